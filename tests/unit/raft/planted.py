@@ -124,7 +124,7 @@ def _read_without_round(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def _read_before_own_commit(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(Leadership, "_knows_commit", lambda leader: True)
+    monkeypatch.setattr(Leadership, "knows_commit", lambda leader: True)
 
 
 def _acknowledge_before_sync(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -234,10 +234,10 @@ def _own_vote_before_sync(monkeypatch: pytest.MonkeyPatch) -> None:
 def _lost_probe_not_repeated(monkeypatch: pytest.MonkeyPatch) -> None:
     rightly = Leadership.on_heartbeat_reply
 
-    def hear(leader: Leadership, message: Message) -> None:
-        progress = leader.progress.get(message.sender)
+    def hear(leader: Leadership, node: int, context: bytes) -> None:
+        progress = leader.progress.get(node)
         if progress is None or progress.state is not ProgressState.PROBE:
-            rightly(leader, message)
+            rightly(leader, node, context)
         else:
             progress.recent_active = True
 
@@ -245,15 +245,8 @@ def _lost_probe_not_repeated(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def _heartbeats_tell_no_commit(monkeypatch: pytest.MonkeyPatch) -> None:
-    rightly = Leadership._send_heartbeat
-
-    def send(leader: Leadership, node: int) -> None:
-        tell = leader._send
-        leader._send = lambda message: tell(replace(message, commit=0))
-        rightly(leader, node)
-        leader._send = tell
-
-    monkeypatch.setattr(Leadership, "_send_heartbeat", send)
+    rightly = Leadership._heartbeat
+    monkeypatch.setattr(Leadership, "_heartbeat", lambda leader, node: replace(rightly(leader, node), commit=0))
 
 
 def _joint_learner_never_joins(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -42,6 +42,7 @@ PEERS = (
     frozenset({"a destroyed peer stays dead", "no living peer is destroyed", "a peer id names one replica"}) | STOPPED
 )
 RANGES = frozenset({"one range a version", "ranges tile the key space", "no overlap on a store"}) | STOPPED
+LEASES = DATA | {"no lease for a deposed leader"}
 LIVENESS = frozenset({"liveness"})
 
 
@@ -62,6 +63,15 @@ DEPOSED = Scale(
     fault_phase_s=10,
     fault_rates=FaultRates(delay_us=1_000, fault_every_ms=500, failpoint=50),
     faults=("stall_leader", "isolate_leader"),
+)
+# Replies are on their way when the leader stops, and reach it after the next election.
+LATE_REPLIES = Scale(
+    stores=3,
+    clients=6,
+    keys=2,
+    fault_phase_s=10,
+    fault_rates=FaultRates(delay_us=60_000, fault_every_ms=1_000),
+    faults=("stall_leader",),
 )
 # Turns come late, so that each has several writes and several regions.
 FULL_TURNS = Scale(
@@ -301,6 +311,27 @@ def _lease_outlasts_the_promise(monkeypatch: pytest.MonkeyPatch) -> None:
     )
 
 
+def _lease_renewed_by_sending(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Shared heartbeats count before anybody has answered them."""
+    rightly = Replica.take_heartbeats
+
+    def take(replica: Replica) -> Any:
+        if replica.has_lease:
+            replica._lease.renew(replica.raft.term, replica._lease.now(), replica.settings.lease_s)
+        return rightly(replica)
+
+    monkeypatch.setattr(Replica, "take_heartbeats", take)
+
+
+def _lease_counted_from_the_reply(monkeypatch: pytest.MonkeyPatch) -> None:
+    rightly = LeaderLease.on_promise
+    monkeypatch.setattr(
+        LeaderLease,
+        "on_promise",
+        lambda lease, raft, peer, _, lasts_s: rightly(lease, raft, peer, lease.now(), lasts_s),
+    )
+
+
 def _lease_survives_a_handover(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(Raft, "may_lease", True)
 
@@ -392,9 +423,9 @@ PLANTED = (
     Planted("stale peer answers reads", _stale_peer_answers_reads, 8, DATA),
     Planted("follower does not catch up", _follower_does_not_catch_up, 7, DATA),
     Planted("acknowledged when proposed", _acknowledged_when_proposed, 0, DATA),
-    Planted("acknowledged before sync", _acknowledged_before_sync, 1, DATA, POWER_CUTS),
+    Planted("acknowledged before sync", _acknowledged_before_sync, 9, DATA, POWER_CUTS),
     Planted("write applied at a wrong version", _write_at_a_wrong_version, 1, DATA | RANGES, RACES),
-    Planted("applied index before the data", _applied_before_data, 1, DATA, POWER_CUTS),
+    Planted("applied index before the data", _applied_before_data, 0, DATA, POWER_CUTS),
     Planted("durable as soon as written", _durable_at_once, 0, DATA, POWER_CUTS),
     Planted("shared entry loses writes", _shared_entry_loses_writes, 0, DATA, FULL_TURNS),
     Planted(
@@ -406,21 +437,23 @@ PLANTED = (
     ),
     Planted("no snapshot for who needs it", _no_snapshot_for_who_needs_it, 0, LIVENESS),
     Planted("snapshot of a later state", _snapshot_of_a_later_state, 1, DATA),
-    Planted("merge without catching up", _merge_without_catching_up, 3, RANGES | DATA | PEERS, SPLITS),
-    Planted("merge into a changed target", _merge_into_a_changed_target, 4, RANGES | DATA | PEERS | LIVENESS, RACES),
+    Planted("merge without catching up", _merge_without_catching_up, 6, RANGES | DATA | PEERS, SPLITS),
+    Planted("merge into a changed target", _merge_into_a_changed_target, 2, RANGES | DATA | PEERS | LIVENESS, RACES),
     Planted("source of a merge takes late writes", _source_takes_late_writes, 0, RANGES | DATA | LIVENESS, RACES),
-    Planted("read index skipped", _read_index_skipped, 19, DATA, HANDOVERS),
-    Planted("lease outlasts the promise", _lease_outlasts_the_promise, 183, DATA, LEFT_BEHIND),
-    Planted("lease survives a handover", _lease_survives_a_handover, 4, DATA, HANDOVERS),
-    Planted("lease without a clock", _lease_by_a_clock_that_stops, 24, DATA, DEPOSED),
+    Planted("read index skipped", _read_index_skipped, 19, LEASES, HANDOVERS),
+    Planted("lease outlasts the promise", _lease_outlasts_the_promise, 1, LEASES, LEFT_BEHIND),
+    Planted("lease survives a handover", _lease_survives_a_handover, 0, LEASES, HANDOVERS),
+    Planted("lease without a clock", _lease_by_a_clock_that_stops, 1, LEASES, DEPOSED),
+    Planted("lease renewed by sending", _lease_renewed_by_sending, 1, LEASES, LEFT_BEHIND),
+    Planted("lease counted from the reply", _lease_counted_from_the_reply, 7, LEASES, LATE_REPLIES),
     Planted(
-        "step at a wrong epoch", _step_at_a_wrong_epoch, 4, PEERS | {"who left a region does not come back"}, LATE_STEPS
+        "step at a wrong epoch", _step_at_a_wrong_epoch, 6, PEERS | {"who left a region does not come back"}, LATE_STEPS
     ),
-    Planted("ids given again", _ids_given_again, 7, PEERS | LIVENESS | {"no id is given twice"}),
+    Planted("ids given again", _ids_given_again, 2, PEERS | LIVENESS | {"no id is given twice"}),
     Planted("timestamp bound not kept", _bound_not_kept, 0, STAMPS, CLOCKS),
-    Planted("PD leader starts by its clock", _leader_starts_by_its_clock, 1, STAMPS, CLOCKS),
-    Planted("timestamps follow the clock back", _stamps_follow_the_clock_back, 5, STAMPS),
-    Planted("timestamps without a round", _stamps_without_a_round, 18, STAMPS, DEPOSED),
-    Planted("PD durable as soon as written", _pd_durable_at_once, 3, PD_STATE, PD_POWER_CUTS),
-    Planted("older heartbeat taken", _older_heartbeat_taken, 36, frozenset({"PD never goes back"})),
+    Planted("PD leader starts by its clock", _leader_starts_by_its_clock, 0, STAMPS, CLOCKS),
+    Planted("timestamps follow the clock back", _stamps_follow_the_clock_back, 1, STAMPS),
+    Planted("timestamps without a round", _stamps_without_a_round, 24, STAMPS, DEPOSED),
+    Planted("PD durable as soon as written", _pd_durable_at_once, 15, PD_STATE, PD_POWER_CUTS),
+    Planted("older heartbeat taken", _older_heartbeat_taken, 26, frozenset({"PD never goes back"})),
 )

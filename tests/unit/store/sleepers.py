@@ -10,11 +10,12 @@ from msgspec.structs import replace
 
 from drillyard.emulator.raft.types import MessageKind, RaftOptions, Restored
 from drillyard.emulator.store.commands import Put, Write
+from drillyard.emulator.store.lease import no_clock
 from drillyard.emulator.store.neighbours import Pulse
 from drillyard.emulator.store.region import Epoch, Peer, Region, configuration_of
 from drillyard.emulator.store.replica import Context, Envelope, Outcome, Readable, Replica, StoreSettings
 from drillyard.emulator.store.state import ColumnFamily, Pair, Span
-from drillyard.emulator.store.store import RestoredReplica, Store, beginning
+from drillyard.emulator.store.store import RestoredReplica, Store, StoreMessage, beginning
 
 ELECTION = 10
 HEARTBEAT = 2
@@ -56,21 +57,27 @@ class Night:
     cut: set[tuple[int, int]] = field(default_factory=set)  # one direction each
     down: set[int] = field(default_factory=set)  # stopped, with all they know
     messages_a_tick: int = 1 << 30  # that the machine can carry; the others wait
-    sent: int = 0  # messages between peers
+    has_leases: bool = False
+    ticks: int = 0
+    sent: int = 0  # messages, without pulses
     pulses: int = 0
     elections: int = 0  # votes that were asked for, not only sounded out
 
     def __post_init__(self) -> None:
         self.random_below = random.Random(self.seed)
-        self.queue: deque[Envelope | Pulse] = deque()
+        self.queue: deque[Envelope | StoreMessage] = deque()
         self.room = self.messages_a_tick
         self.pairs = {store_id: Pairs() for store_id in range(1, self.stores + 1)}
         self.there: dict[int, Store] = {}
         for store_id in self.pairs:
-            store = self.there[store_id] = Store(store_id, self.settings, self.random_below.randrange)
+            store = self.there[store_id] = self._new_store(store_id)
             for number in range(self.regions):
                 region = self.region(100 + number)
                 store.restore(RestoredReplica(region, 10 * region.id + store_id, beginning(region)))
+
+    def _new_store(self, store_id: int) -> Store:
+        now = (lambda: self.ticks * self.settings.tick_ms / 1000) if self.has_leases else no_clock
+        return Store(store_id, self.settings, self.random_below.randrange, now=now)
 
     def region(self, region_id: int) -> Region:
         peers = tuple(Peer(10 * region_id + store_id, store_id) for store_id in range(1, self.stores + 1))
@@ -80,6 +87,7 @@ class Night:
 
     def tick(self, times: int = 1) -> None:
         for _ in range(times):
+            self.ticks += 1
             self.room = self.messages_a_tick
             for store_id, store in self.there.items():
                 if store_id not in self.down:
@@ -102,9 +110,10 @@ class Night:
                 self._deliver(self.queue.popleft())
 
     def _turn(self, store: Store) -> None:
-        for pulse in store.take_pulses():
-            self.pulses += 1
-            self.queue.append(pulse)
+        for message in store.take_messages():
+            self.pulses += isinstance(message, Pulse)
+            self.sent += not isinstance(message, Pulse)
+            self.queue.append(message)
         while store.has_ready:
             for said in store.ready(self.pairs[store.id]):
                 work = said.work
@@ -118,14 +127,12 @@ class Night:
                     assert callable(ticket)
                     ticket(outcome)
 
-    def _deliver(self, said: Envelope | Pulse) -> None:
-        sender, to = (said.sender, said.to) if isinstance(said, Pulse) else (said.sender.store_id, said.to.store_id)
+    def _deliver(self, said: Envelope | StoreMessage) -> None:
+        sender, to = (said.sender.store_id, said.to.store_id) if isinstance(said, Envelope) else (said.sender, said.to)
         if (sender, to) in self.cut or to in self.down:
             return
-        if isinstance(said, Pulse):
-            self.there[to].on_pulse(said)
-        else:
-            self.queue.extend(self.there[to].step(said))
+        store = self.there[to]
+        self.queue.extend(store.step(said) if isinstance(said, Envelope) else store.on_message(said))
 
     # ---- mishaps ----
 
@@ -145,7 +152,7 @@ class Night:
     def restart(self, store_id: int) -> None:
         """With the disk as it was: everything that was written is durable here."""
         before = self.there[store_id]
-        store = self.there[store_id] = Store(store_id, self.settings, self.random_below.randrange)
+        store = self.there[store_id] = self._new_store(store_id)
         for replica in before.replicas.values():
             raft = replica.raft
             entries = tuple(raft._log.slice(raft.first_index, raft.last_index, 1 << 30))
@@ -222,6 +229,6 @@ class Night:
         if store is None:
             return False
         answers: list[Outcome] = []
-        store.read(answers.append, self.context(store, region_id))
+        outcome = store.read(answers.append, self.context(store, region_id))
         self.settle()
-        return any(isinstance(answer, Readable) for answer in answers)
+        return any(isinstance(answer, Readable) for answer in (outcome, *answers))

@@ -591,3 +591,21 @@ def test_digests_tell_regions_and_terms_apart() -> None:
                 watch.tick()
             seen.add(watch.pulses()[0].digest)
     assert len(seen) == 199 * 5
+
+
+@pytest.mark.parametrize("regions", [1, 12])
+def test_a_leader_that_was_deposed_and_removed_in_its_sleep_leaves(regions: int) -> None:
+    night = Night(regions)
+    night.fall_asleep()
+    old = night.leader()
+    night.down.add(old.id)
+    night.until(night.is_served)
+    new = night.leader()
+    replica = new.replicas[100]
+    for kind in (ChangeKind.ADD_LEARNER, ChangeKind.REMOVE):
+        change = ChangePeers((PeerChange(kind, old.replicas[100].me),))
+        assert new.apply_step(RegionStep(100, replica.region.epoch, replica.me.id, change)) == ""
+        night.tick(HEARTBEAT)
+    night.fall_asleep()
+    night.down.clear()
+    night.until(lambda: 100 not in old.replicas, 3 * ELECTION)

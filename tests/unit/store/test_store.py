@@ -100,6 +100,8 @@ class Bench:
         self.turn()
 
     def turn(self) -> None:
+        for message in self.store.take_messages():
+            self.sent += getattr(message, "envelopes", ())
         while self.store.has_ready:
             for said in self.store.ready(self.state):
                 work = said.work

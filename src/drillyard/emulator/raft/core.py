@@ -598,7 +598,33 @@ class Raft:
 
     def _on_heartbeat_reply(self, message: Message) -> None:
         if self._leadership is not None:
-            self._leadership.on_heartbeat_reply(message)
+            self._leadership.on_heartbeat_reply(message.sender, message.context)
+
+    # ---- heartbeats that the shell carries for many groups at once ---------------------------------------------
+
+    def take_heartbeats(self) -> list[Message]:
+        """A leader's heartbeats, without a Ready. It sends none itself while they are taken in each interval."""
+        return self._lead().take_heartbeats()
+
+    def accept_heartbeat(self, message: Message, *, promises: bool) -> bool:
+        """Take a plain heartbeat of the known leader; the shell answers it. False: the message is for `step`."""
+        is_known = message.term == self.term and message.sender == self.leader and not self.is_leader
+        if not is_known or message.context:
+            return False
+        self._elapsed = 0
+        self._log.commit_to(message.commit)
+        if promises:
+            self._promised = self._options.promise_ticks
+        return True
+
+    def on_heartbeat_accepted(self, node: int) -> None:
+        """The shell's answer for a node that follows this leader in this term."""
+        self._lead().on_heartbeat_reply(node)
+
+    @property
+    def knows_commit(self) -> bool:
+        """Whether this node leads, and has committed an entry of its own term."""
+        return self._leadership is not None and self._leadership.knows_commit()
 
     # ---- what the shell has to do ------------------------------------------------------------------------------
 

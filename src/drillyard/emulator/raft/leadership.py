@@ -243,17 +243,26 @@ class Leadership:
             if not self._hears_quorum():
                 return False
         if self._heartbeat_elapsed >= self._options.heartbeat_ticks:
+            for heartbeat in self.take_heartbeats():
+                self._send(heartbeat)
             self._heartbeat_elapsed = 0
-            for node, progress in self.progress.items():
-                progress.answered = False
-                self._send_heartbeat(node)
         return True
+
+    def take_heartbeats(self) -> list[Message]:
+        """The regular heartbeats. The next interval begins after the next tick."""
+        self._heartbeat_elapsed = -1
+        heartbeats = []
+        for node, progress in self.progress.items():
+            if node != self._node:
+                progress.answered = not progress.has_unanswered()
+                heartbeats.append(self._heartbeat(node))
+        return heartbeats
 
     @property
     def is_settled(self) -> bool:
         """Whether no read, handover or message to a follower is under way, and the commit index is known."""
         nothing = not (self.transferee or self._waiting or self._batch or self.confirmed or self._due)
-        return nothing and self._knows_commit()
+        return nothing and self.knows_commit()
 
     def resume(self) -> None:
         """After time stood still: every follower hears of this leader, and has a full timeout to answer."""
@@ -271,27 +280,29 @@ class Leadership:
         return has_quorum(self._configuration, active)
 
     def _send_heartbeat(self, node: int) -> None:
+        if node != self._node:
+            self._send(self._heartbeat(node))
+
+    def _heartbeat(self, node: int) -> Message:
         """A heartbeat names the latest batch of reads, so every later one repeats a lost one."""
-        if node == self._node:
-            return
         context = self._read_batch.to_bytes(8, "big") if self._batch else b""
         commit = min(self.progress[node].match, self._log.commit)  # nothing that it may not hold
-        self._send(Message(MessageKind.HEARTBEAT, self._node, node, self._term, commit=commit, context=context))
+        return Message(MessageKind.HEARTBEAT, self._node, node, self._term, commit=commit, context=context)
 
-    def on_heartbeat_reply(self, message: Message) -> None:
-        progress = self.progress.get(message.sender)
+    def on_heartbeat_reply(self, node: int, context: bytes = b"") -> None:
+        progress = self.progress.get(node)
         if progress is None:
             return
         progress.recent_active = True
-        if message.context:
-            batch = int.from_bytes(message.context, "big")
+        if context:
+            batch = int.from_bytes(context, "big")
             progress.acknowledged_reads = max(progress.acknowledged_reads, batch)
             self._confirm_reads()
         if progress.state is ProgressState.PROBE:
             progress.probe_sent = False
             if progress.match < self._log.last_index or progress.sent_commit < self._log.commit:
                 self._send_append(progress)
-        elif progress.state is ProgressState.REPLICATE and progress.has_unanswered() and not progress.answered:
+        elif not progress.answered and progress.state is ProgressState.REPLICATE and progress.has_unanswered():
             progress.answered = True  # once for each heartbeat
             self._send_append(progress)  # alive but silent about appends: its answer tells whether any was lost
 
@@ -308,11 +319,11 @@ class Leadership:
         """The reads that this leadership leaves unanswered."""
         return (self._batch[1] if self._batch else []) + self._waiting
 
-    def _knows_commit(self) -> bool:
+    def knows_commit(self) -> bool:
         return self._log.term_at(self._log.commit) == self._term
 
     def _may_open_batch(self) -> bool:
-        return bool(self._waiting) and self._batch is None and self._knows_commit()
+        return bool(self._waiting) and self._batch is None and self.knows_commit()
 
     def _open_batch(self) -> None:
         if not self._may_open_batch():

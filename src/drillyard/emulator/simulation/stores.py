@@ -21,7 +21,6 @@ from drillyard.emulator.simulation.shared_state import REGION_PERIOD_US, STORE_P
 from drillyard.emulator.simulation.world import MILLISECOND_US, SimulatedMember, Violation
 from drillyard.emulator.store.commands import CompareAndSwap, Write, pack_peer
 from drillyard.emulator.store.execution import Execution, begin_region
-from drillyard.emulator.store.neighbours import Pulse
 from drillyard.emulator.store.region import Peer, Region, SplitIds, configuration_of, spans_of
 from drillyard.emulator.store.replica import (
     FIRST_STATE,
@@ -34,6 +33,7 @@ from drillyard.emulator.store.replica import (
     RegionReady,
     RegionReport,
 )
+from drillyard.emulator.store.shared_heartbeats import HeartbeatReplies
 from drillyard.emulator.store.split_keys import Survey
 from drillyard.emulator.store.state import ColumnFamily, Pair, Span
 from drillyard.emulator.store.store import (
@@ -41,6 +41,7 @@ from drillyard.emulator.store.store import (
     RestoredReplica,
     Split,
     Store,
+    StoreMessage,
     StoreReady,
     first_region,
 )
@@ -481,15 +482,24 @@ class SimulatedStore(SimulatedMember):
         if store is not None and self.world.random.happens(100):
             self.soon(partial(self._guard, store.report_unreachable, to.store_id))
 
-    def _send_pulse(self, pulse: Pulse) -> None:
-        to = self._shared.store(pulse.to)
-        if to is not None:
-            self._shared.network.send(self, to, partial(to.on_pulse, pulse))
+    def _send_to_store(self, message: StoreMessage) -> None:
+        to = self._shared.store(message.to)
+        if to is None:
+            return
+        is_linked = self._shared.network.send(self, to, partial(to.on_store_message, message))
+        if not is_linked or not to.is_up:
+            self._miss(to)
 
-    def on_pulse(self, pulse: Pulse) -> None:
-        store = self.store
-        if store is not None:
-            self._guard(store.on_pulse, pulse)
+    def on_store_message(self, message: StoreMessage) -> None:
+        if self.store is not None:
+            self._guard(self._take_store_message, self.store, message)
+
+    def _take_store_message(self, store: Store, message: StoreMessage) -> None:
+        for answer in store.on_message(message):
+            self.send(answer)
+        if isinstance(message, HeartbeatReplies) and message.asked_at is not None:
+            for region_id, _, _ in message.followers:
+                self._check_leases(region_id)
 
     def send_snapshot(self, envelope: Envelope) -> None:
         """The view is taken now; it travels for a while."""
@@ -579,8 +589,8 @@ class SimulatedStore(SimulatedMember):
             self._execution.finish()
         except (ProtocolBroken, AssertionError, ValueError) as broken:
             raise Violation("the store stopped itself", f"{self}: {broken!r}") from broken
-        for pulse in store.take_pulses():
-            self._send_pulse(pulse)
+        for message in store.take_messages():
+            self._send_to_store(message)
         due = store.reports_due()
         if due:
             self._report(due)
@@ -638,7 +648,16 @@ class SimulatedStore(SimulatedMember):
                 and witness.see_leader(region.id, replica.raft.term, work.peer_id)
             ):
                 self.world.log(f"{self} leads region {region.id} in term {replica.raft.term}")
+                self._check_leases(region.id)
                 self._failpoint(region.id, "election")
+
+    def _check_leases(self, region_id: int) -> None:
+        """A stale read needs a client at the wrong moment; the lease that would allow it is seen without one."""
+        stores = [member.store for member in self._shared.known.values() if member.store is not None]
+        leaders = [store.replicas[region_id] for store in stores if store.leads(region_id)]
+        for leader in leaders:
+            if leader.has_lease and any(other.raft.term > leader.raft.term for other in leaders):
+                raise Violation("no lease for a deposed leader", f"peer {leader.me.id} of region {region_id} has one")
 
     def pairs_of(self, region: Region) -> tuple[Pair, ...]:
         return tuple(self.disk.scan(Span(region.start, region.end), 1 << 30))

@@ -1,9 +1,9 @@
 """Settled regions sleep: their replicas neither tick nor talk until something happens (TiKV: hibernated regions).
 
 A region is settled when everything proposed is committed and applied by every peer, and nothing is asked, moved or
-changed. After an election timeout of that, or at once if nobody used it since its leader was elected, its leader says
-so with each heartbeat. A follower that has the same log, all of it applied, falls asleep and answers so; a leader that
-has such an answer from all its peers falls asleep too.
+changed. If nobody has used it for an election timeout, or since its leader was elected, its leader then says so with
+each heartbeat. A follower that has the same log, all of it applied, falls asleep and answers so; a leader that has such
+an answer from all its peers falls asleep too.
 
 Rules:
 - Sleep is never part of a decision. A sleeping replica keeps every promise; a leader that sleeps still needs a round
@@ -125,7 +125,7 @@ class Hibernation:
     def wake(self, replica: Replica, *, has_work: bool = False) -> None:
         rest = replica.rest
         if has_work:
-            rest.settled_ticks, rest.is_asking, rest.is_used = 0, False, True
+            rest.unused_ticks, rest.is_asking, rest.is_used = 0, False, True
         if not rest.is_asleep:
             return
         self.pass_time(replica)
@@ -152,15 +152,16 @@ class Hibernation:
         if self._settings.hibernate:
             self._neighbours.contact(peer.store_id for peer in replica.region.peers)
 
-    def on_message(self, envelope: Envelope) -> None:
-        if sleeping := self._neighbours.on_contact(envelope.sender.store_id):
+    def on_contact(self, store_id: int) -> None:
+        if sleeping := self._neighbours.on_contact(store_id):
             self._leaders_to_wake |= dict.fromkeys(sleeping)
 
     def take_pulse(self, pulse: Pulse) -> None:
         self._leaders_to_wake |= dict.fromkeys(self._neighbours.take(pulse))
         for region_id in self._neighbours.denied_by(pulse):
             self._leave_leader(self._replicas[region_id])
-        if pulse.trusted:
+        if pulse.trusted is not None:
+            self._leaders_to_wake |= dict.fromkeys(self._neighbours.missing_in(pulse))
             led = (
                 (replica.region.id, replica.raft.term)
                 for replica in self._replicas.values()
@@ -223,8 +224,7 @@ class Hibernation:
 
     def _follow_asleep(self, replica: Replica, last_index: int) -> None:
         """The leader is settled with a log that ends there. A heartbeat says as committed only what the peer has."""
-        raft, rest = replica.raft, replica.rest
-        leader = replica.leader
+        raft, leader = replica.raft, replica.leader
         may_sleep = leader is not None and raft.last_index == last_index and raft.is_settled and replica.is_idle
         if not self._settings.hibernate or not may_sleep:
             self.wake(replica)
@@ -233,21 +233,20 @@ class Hibernation:
         self._neighbours.remove_region(replica.region.id)  # it may have slept under another leader
         self._fall_asleep(replica)
         self._neighbours.add_leader_there(replica.region.id, raft.term, leader.store_id)
-        rest.settled_ticks = 0
 
     # ---- who may sleep ----
 
     def consider(self, replica: Replica) -> None:
         """After a tick of a replica that is awake: may it ask its peers to sleep, or sleep itself?"""
         rest = replica.rest
-        leads = replica.raft.is_leader
-        rest.is_used = rest.is_used and leads
-        if not self._settings.hibernate or not leads or not self._is_settled(replica):
-            rest.settled_ticks, rest.is_asking = 0, False
-            rest.agreed.clear()
+        if not replica.raft.is_leader:
+            rest.is_used = rest.is_asking = False
             return
-        rest.settled_ticks += 1
-        if rest.is_used and rest.settled_ticks < self._settings.raft.election_ticks:
+        rest.unused_ticks += 1
+        if rest.is_used and rest.unused_ticks < self._settings.raft.election_ticks:
+            return
+        if not self._settings.hibernate or not self._is_settled(replica):
+            rest.unused_ticks, rest.is_asking = 0, False
             return
         if not rest.is_asking:
             replica.forget_log()

@@ -10,6 +10,8 @@ Rules:
   sleep it trusts to the sender. While the two differ, somebody sleeps under a leader that is awake, deposed or
   restarted; this is normal for moments. When they have not agreed for an election timeout, the store is asked which of
   the regions it does not lead, and those are to be woken. A restarted store, which leads nothing, denies them all.
+- The question names all regions that sleep in trust of the store. A leader that sleeps there and is not named is to be
+  woken: it may have been deposed and removed in its sleep, and then no peer sends it anything.
 - A pulse that speaks of replicas asleep where none is gets a pulse back: the leader may take a store for silent that
   holds nothing, has nobody to send pulses to, and is to be given a replica.
 - A store that begins sends pulses to all for an election timeout, so that whoever sleeps without its peers wakes.
@@ -36,7 +38,9 @@ class Pulse(Struct, frozen=True, array_like=True, tag=2):
     sender: Uint
     to: Uint
     digest: Uint  # of the sleeping regions that the sender leads and of which the receiver has a peer
-    trusted: tuple[Uint, ...] = ()  # a question: which of these regions (their marks) does the receiver not lead?
+    trusted: tuple[Uint, ...] | None = (
+        None  # a question: which of these regions (their marks) does the receiver not lead?
+    )
     denied: tuple[Uint, ...] | None = None  # the answer
 
 
@@ -106,7 +110,7 @@ class Neighbours:
         neighbour = self._neighbour(pulse.sender)
         if pulse.digest == neighbour.digest_there:
             neighbour.agreed = self.ticks
-        elif not neighbour.is_connected:
+        elif not neighbour.led_there:
             neighbour.expects_pulse = True
         if pulse.denied is not None:
             neighbour.agreed = self.ticks
@@ -120,9 +124,16 @@ class Neighbours:
         denied = frozenset(pulse.denied)
         return tuple(region for region, mark in self._neighbour(pulse.sender).led_there.items() if mark in denied)
 
+    def missing_in(self, question: Pulse) -> tuple[int, ...]:
+        """The regions whose leaders sleep here while their peers on the asking store do not sleep under them."""
+        trusted = frozenset(question.trusted or ())
+        return tuple(
+            region for region, mark in self._neighbour(question.sender).led_here.items() if mark not in trusted
+        )
+
     def answer(self, pulse: Pulse, led: Iterable[tuple[int, int]]) -> Pulse:
         """To a question, by all regions that are led here, with their terms."""
-        denied = frozenset(pulse.trusted) - {mark_of(region_id, term) for region_id, term in led}
+        denied = frozenset(pulse.trusted or ()) - {mark_of(region_id, term) for region_id, term in led}
         digest = self._neighbour(pulse.sender).digest_here
         return Pulse(self._store_id, pulse.sender, digest, denied=tuple(sorted(denied)))
 
@@ -197,7 +208,7 @@ class Neighbours:
         if is_given_up or silence > self._election_ticks:
             neighbour.is_silent, neighbour.suspected = True, None
             return StoreAlarm(StoreFailure.SILENT, tuple(neighbour.led_there), tuple(neighbour.led_here))
-        if neighbour.led_there and self.ticks - neighbour.agreed > self._election_ticks:
+        if (neighbour.led_there or neighbour.expects_pulse) and self.ticks - neighbour.agreed > self._election_ticks:
             neighbour.agreed = self.ticks
             neighbour.is_query_due = True
         return None
@@ -208,10 +219,11 @@ class Neighbours:
         is_new = self.ticks <= self._election_ticks
         pulses = []
         for store_id, neighbour in self._known.items():
-            is_asked, neighbour.is_query_due = neighbour.is_query_due and neighbour.is_connected, False
-            if is_asked or (is_time and (neighbour.is_connected or neighbour.expects_pulse or is_new)):
+            is_concerned = neighbour.is_connected or neighbour.expects_pulse
+            is_asked, neighbour.is_query_due = neighbour.is_query_due and is_concerned, False
+            if is_asked or (is_time and (is_concerned or is_new)):
                 neighbour.expects_pulse = False
-                trusted = tuple(neighbour.led_there.values()) if is_asked else ()
+                trusted = tuple(neighbour.led_there.values()) if is_asked else None
                 pulses.append(Pulse(self._store_id, store_id, neighbour.digest_here, trusted))
         return pulses
 

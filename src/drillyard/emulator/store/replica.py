@@ -17,7 +17,7 @@ Rules:
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 
 from google.protobuf.message import DecodeError
 from msgspec.structs import replace
@@ -157,9 +157,11 @@ class Replica:
         self._writes = WriteQueue()
         self._lease = LeaderLease(now)
         self._reads = ReadQueue(self._lease)
+        self._read_tick: int | None = None  # of the last read
         self._known: dict[int, Peer] = {}
         self._led = False
         self._reported: object = None
+        self._has_reported_down = False
         self.has_reported_pending = False  # PD was told of a pending peer, and waits to hear that it is so no more
 
     # ---- requests ----
@@ -207,9 +209,14 @@ class Replica:
         """A leader refuses while leadership is on its way to another peer, which may not know it yet."""
         return NotLeader(self.region.id, None if self.is_leader else self.leader)
 
+    @property
+    def has_lease(self) -> bool:
+        return self._lease.holds(self.raft)
+
     def is_readable(self, context: Context) -> bool:
         """Whether the state may be read at once: under the lease, and with all that is committed applied."""
         raft = self.raft
+        self._read_tick = self.watch.ticks
         is_current = context.version == self.region.epoch.version and self.merging is None
         return is_current and self._lease.holds(raft) and raft.applied >= raft.commit
 
@@ -221,7 +228,7 @@ class Replica:
             return ReadIndexNotReady(self.region.id, "the region is being merged into another one")
         if self.is_readable(context):
             return Readable(self.region, self.raft.commit)
-        if self._lease.holds(self.raft):
+        if self.has_lease:
             self._reads.add_at(ticket, context.version, self.raft.commit)
         else:
             self._reads.add(ticket, context.version)
@@ -241,12 +248,13 @@ class Replica:
     # ---- time and messages ----
 
     def tick(self) -> None:
-        self.watch.ticks += 1
-        self.raft.tick()
-        self.leaderless_ticks = 0 if self.raft.leader else self.leaderless_ticks + 1
-        if self.is_leader and self.watch.ticks % self.settings.log_gc_ticks == 0:
+        raft, watch = self.raft, self.watch
+        watch.ticks += 1
+        raft.tick()
+        self.leaderless_ticks = 0 if raft.leader else self.leaderless_ticks + 1
+        if raft.is_leader and watch.ticks % self.settings.log_gc_ticks == 0:
             self.forget_log()
-        if self.raft.leader == 0 and self.watch.ticks % (2 * self.settings.raft.election_ticks) == 0:
+        if raft.leader == 0 and watch.ticks % (2 * self.settings.raft.election_ticks) == 0:
             self._contact_peers()
 
     def _contact_peers(self) -> None:
@@ -267,6 +275,33 @@ class Replica:
         if envelope.message.kind is _SNAPSHOT:
             self._incoming = envelope.region
         self.raft.step(envelope.message)
+
+    @property
+    def was_read_lately(self) -> bool:
+        """Whether its lease is worth renewing. The last promise ends before the region may sleep, where none does."""
+        if self._read_tick is None:
+            return False
+        options = self.settings.raft
+        return self.watch.ticks - self._read_tick <= options.election_ticks - options.promise_ticks
+
+    def take_heartbeats(self) -> tuple[Envelope, ...]:
+        return self._addressed(self.raft.take_heartbeats())
+
+    def accept_heartbeat(self, envelope: Envelope, *, promises: bool) -> bool:
+        """False: nothing has changed, and the envelope is to be taken as an ordinary one."""
+        if envelope.to.id != self.me.id or envelope.epoch != self.region.epoch or envelope.message is None:
+            return False
+        if self.rest.is_asleep or self.is_installing or self.is_destroyed:
+            return False
+        return self.raft.accept_heartbeat(envelope.message, promises=promises)
+
+    def on_heartbeat_accepted(self, peer_id: int, term: int, asked_at: float | None) -> None:
+        raft = self.raft
+        if raft.is_leader and raft.term == term:
+            self.watch.on_contact(peer_id)
+            raft.on_heartbeat_accepted(peer_id)
+            if asked_at is not None:
+                self._lease.on_promise(raft, peer_id, asked_at, self.settings.lease_s)
 
     def destroy(self, box: Outbox) -> None:
         self.is_destroyed = True
@@ -418,7 +453,7 @@ class Replica:
         source.destroy(box)
         self._merged.append((source.region, source.me.id))
 
-    def _addressed(self, messages: tuple[Message, ...]) -> tuple[Envelope, ...]:
+    def _addressed(self, messages: Iterable[Message]) -> tuple[Envelope, ...]:
         """Without snapshots, and without messages to unknown peers."""
         return tuple(
             [sent for message in messages if message.kind is not _SNAPSHOT and (sent := self._envelope(message))]
@@ -472,7 +507,7 @@ class Replica:
     def _change_role(self, box: Outbox) -> None:
         self._led = self.is_leader
         if self._led:
-            self.watch.expect_all(self.region.peers)
+            self.watch.expect_all(peer for peer in self.region.peers if peer.id != self.me.id)
             self.asked_to_merge = (0, 0)
             self._compaction_asked = 0
             return
@@ -641,6 +676,14 @@ class Replica:
         if self._led and (work.has_record or work.compact_to or self.has_reported_pending or self._reported is None):
             self.check_report(box)
 
+    def check_down_peers(self, box: Outbox) -> None:
+        settings = self.settings
+        if (
+            self._has_reported_down
+            or self.watch.longest_silence() * settings.tick_ms >= settings.max_peer_down_s * 1000
+        ):
+            self.check_report(box)
+
     def check_report(self, box: Outbox) -> None:
         """Asks for a heartbeat to PD at once if anything that PD decides by has changed."""
         if self.is_destroyed or not self._led or not self.is_leader:
@@ -650,6 +693,7 @@ class Replica:
         facts = (self.raft.term, self.region, pending, down)
         if facts != self._reported:
             self._reported, self.has_reported_pending = facts, bool(pending)
+            self._has_reported_down = bool(down)
             box.reports_due.add(self.region.id)
 
     def report(self, *, may_be_candidate: bool = False) -> RegionReport | None:

@@ -1,7 +1,8 @@
 """A store: every replica that lives on one member, and the rules between them. Pure: tick, step, ready.
 
 The shell brings time (`tick`), Raft messages (`step`), clients' requests (`write`, `read`) and PD's steps
-(`apply_step`), then takes `ready` until there is none, and reports what became durable.
+(`apply_step`), then takes `ready` until there is none, and reports what became durable. It also carries what stores
+send each other for many regions at once (`take_messages`, `on_message`).
 
 Rules:
 - A replica is made by a message from a peer of its region, and never again under the same or a lower peer id once it
@@ -63,6 +64,7 @@ from drillyard.emulator.store.replica import (
     Replica,
     StoreSettings,
 )
+from drillyard.emulator.store.shared_heartbeats import HeartbeatReplies, Heartbeats, gather_heartbeats
 from drillyard.emulator.store.state import WritableState
 from drillyard.emulator.store.steps import (
     ChangePeers,
@@ -87,6 +89,7 @@ __all__ = [
     "RestoredReplica",
     "Split",
     "Store",
+    "StoreMessage",
     "StoreReady",
     "TransferLeader",
     "Unsupported",
@@ -94,6 +97,7 @@ __all__ = [
     "first_region",
 ]
 
+StoreMessage = Pulse | Heartbeats | HeartbeatReplies
 Result = TypeVar("Result")
 CANDIDATES = frozenset({MessageKind.VOTE, MessageKind.PRE_VOTE})
 
@@ -145,6 +149,8 @@ class Store:
         self._hibernation = Hibernation((store_id, settings), self.replicas, self._touch)
         self._campaigns = Campaigns(store_id, self._hibernation.hears_quorum)
         self._pending_votes = PendingVotes()
+        self._ticks = 0
+        self._messages: list[StoreMessage] = []
 
     @property
     def tombstones(self) -> dict[int, int]:
@@ -187,20 +193,27 @@ class Store:
         self._hibernation.tick(self._box)
         self._pending_votes.tick(self.settings.raft.election_ticks)
         awake = [(region_id, self.replicas[region_id]) for region_id in sorted(self._hibernation.awake)]
+        self._ticks += 1
+        if awake and self._ticks % self.settings.raft.heartbeat_ticks == 0:
+            self._messages += gather_heartbeats(self.id, (replica for _, replica in awake), self._now())
         impatient = {region_id: replica for region_id, replica in awake if replica.raft.is_impatient}
         admitted = self._campaigns.admit(impatient, self.replicas, self.settings.raft.election_ticks)
         for region_id, replica in awake:
-            if replica.is_installing:
-                continue
-            if region_id in impatient and region_id not in admitted:
-                continue
-            replica.tick()
-            replica.resume()
-            replica.check_report(self._box)
-            self._hibernation.consider(replica)
-            self._mark_if_due(replica)
-            if replica.merging is not None and replica.watch.ticks % self.settings.merge_check_ticks == 0:
-                self._advance_merge(replica)
+            if not replica.is_installing and (region_id not in impatient or region_id in admitted):
+                self._tick_replica(replica)
+
+    def _tick_replica(self, replica: Replica) -> None:
+        raft = replica.raft
+        replica.tick()
+        self._hibernation.consider(replica)
+        if raft.is_leader:
+            replica.check_down_peers(self._box)
+        elif raft.leader and raft.applied == raft.commit and replica.merging is None:
+            return  # most replicas: a follower that has nothing to do
+        replica.resume()
+        self._mark_if_due(replica)
+        if replica.merging is not None and replica.watch.ticks % self.settings.merge_check_ticks == 0:
+            self._advance_merge(replica)
 
     def _touch(self, region_id: int) -> None:
         self._touched[region_id] = None
@@ -213,19 +226,49 @@ class Store:
         ):
             self._touched[region_id] = None
 
-    def take_pulses(self) -> list[Pulse]:
-        """Signs of life for other stores, to be sent as soon as may be."""
-        return self._hibernation.take_pulses()
+    def take_messages(self) -> list[StoreMessage]:
+        """For other stores, to be sent at once."""
+        messages, self._messages = self._messages, []
+        messages += self._hibernation.take_pulses()
+        return messages
 
-    def on_pulse(self, pulse: Pulse) -> None:
-        if pulse.to == self.id:
-            self._hibernation.take_pulse(pulse)
+    def on_message(self, message: StoreMessage) -> tuple[Envelope, ...]:
+        """What comes back is to be sent at once."""
+        if message.to != self.id:
+            return ()
+        if isinstance(message, Pulse):
+            self._hibernation.take_pulse(message)
+            return ()
+        self._hibernation.on_contact(message.sender)
+        if isinstance(message, Heartbeats):
+            return self._on_heartbeats(message)
+        for region_id, peer_id, term in message.followers:
+            replica = self.replicas.get(region_id)
+            if replica is not None and not replica.rest.is_asleep:
+                replica.on_heartbeat_accepted(peer_id, term, message.asked_at)
+                self._mark_if_due(replica)
+        return ()
+
+    def _on_heartbeats(self, heartbeats: Heartbeats) -> tuple[Envelope, ...]:
+        followers, promises = [], heartbeats.asked_at is not None
+        answers: list[Envelope] = []
+        for envelope in heartbeats.envelopes:
+            replica = self.replicas.get(envelope.region_id)
+            if replica is not None and replica.accept_heartbeat(envelope, promises=promises):
+                followers.append((envelope.region_id, replica.me.id, replica.raft.term))
+                if replica.raft.applied < replica.raft.commit:
+                    self._mark_if_due(replica)
+            else:
+                answers += self.step(envelope)
+        if followers:
+            self._messages.append(HeartbeatReplies(self.id, heartbeats.sender, heartbeats.asked_at, tuple(followers)))
+        return tuple(answers)
 
     def step(self, envelope: Envelope) -> tuple[Envelope, ...]:
         """Takes a message from another store; what comes back is to be sent at once."""
         if envelope.to.store_id != self.id:
             return ()
-        self._hibernation.on_message(envelope)
+        self._hibernation.on_contact(envelope.sender.store_id)
         if envelope.message is None:
             self._leave(envelope)
             return ()
@@ -614,8 +657,8 @@ class Store:
 
     @property
     def has_output(self) -> bool:
-        """Whether there is anything to take: by `ready`, `take_pulses` or `reports_due`."""
-        return bool(self._touched or self._box.reports_due or self._hibernation.has_pulses)
+        """Whether there is anything to take: by `ready`, `take_messages` or `reports_due`."""
+        return bool(self._touched or self._messages or self._box.reports_due or self._hibernation.has_pulses)
 
     def has_new_snapshot(self, region_id: int) -> bool:
         """Whether a snapshot of the region has come that no `ready` has dealt with yet."""

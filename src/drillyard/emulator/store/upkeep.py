@@ -54,6 +54,9 @@ class PeerWatch:
     def silence(self, peer_id: int) -> int:
         return self.ticks - self._last_contact.get(peer_id, self.ticks)
 
+    def longest_silence(self) -> int:
+        return self.ticks - min(self._last_contact.values()) if self._last_contact else 0
+
 
 class HibernationState(Struct):
     """How far a replica is on its way to sleep (see `hibernation`)."""
@@ -61,7 +64,7 @@ class HibernationState(Struct):
     is_asleep: bool = False
     is_asking: bool = False  # a leader asks its peers with each heartbeat
     is_used: bool = False  # it had work since its leader was elected, or since it slept: more may follow
-    settled_ticks: int = 0
+    unused_ticks: int = 0
     since: int = 0  # the store's tick up to which time has passed for a sleeper
     agreed: set[int] = field(default_factory=set)  # peers that said that they sleep
 
@@ -100,6 +103,8 @@ def forgettable(raft: Raft, watch: PeerWatch, settings: StoreSettings) -> int:
         raft.log_bytes / settings.log_gc_bytes_limit,
         (raft.applied - raft.first_index) / settings.log_gc_count_limit,
     )
+    if fullness < 1 and raft.applied - raft.first_index < settings.log_gc_threshold:
+        return 0
     waited_for = [
         progress.match
         for peer_id, progress in raft.progress().items()

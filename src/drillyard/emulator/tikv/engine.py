@@ -27,7 +27,6 @@ from drillyard.emulator.raft.types import ProtocolBroken, Restored
 from drillyard.emulator.store.commands import Proposal, needs_space
 from drillyard.emulator.store.errors import DiskFull, RegionError
 from drillyard.emulator.store.execution import Execution, begin_region
-from drillyard.emulator.store.neighbours import Pulse
 from drillyard.emulator.store.region import Region, configuration_of
 from drillyard.emulator.store.replica import (
     FIRST_STATE,
@@ -40,7 +39,7 @@ from drillyard.emulator.store.replica import (
     RegionReady,
     StoreSettings,
 )
-from drillyard.emulator.store.store import PeerValidity, RegionStep, RestoredReplica, Store, StoreReady
+from drillyard.emulator.store.store import PeerValidity, RegionStep, RestoredReplica, Store, StoreMessage, StoreReady
 from drillyard.emulator.tikv.records import (
     ARRIVING_PREFIX,
     FOUNDED_KEY,
@@ -263,16 +262,16 @@ class Engine:
     def deliver(self, packed: bytes) -> None:
         """A message from another store. Raises `MalformedRecord`."""
         envelope = unpack_envelope(packed)
-        if isinstance(envelope, Pulse):
-            self._guard(self.store.on_pulse, envelope)
+        if not isinstance(envelope, Envelope):
+            self._guard(self._on_message, envelope)
         elif envelope.message is None or not envelope.message.entries or self.storage.available >= APPEND_FLOOR_BYTES:
             self._guard(self._step, envelope)
 
     async def receive_snapshot(self, packed: bytes, chunks: AsyncIterator[bytes]) -> None:
         """A snapshot from another store; returns when the replica has taken it up or refused it."""
         envelope = unpack_envelope(packed)
-        if isinstance(envelope, Pulse):
-            raise RpcError(Status.INVALID_ARGUMENT, "a pulse brings no snapshot")
+        if not isinstance(envelope, Envelope):
+            raise RpcError(Status.INVALID_ARGUMENT, "only a message for one region brings a snapshot")
         region_id = envelope.region_id
         if region_id in self._installing or self.store.has_new_snapshot(region_id):
             raise RpcError(Status.ABORTED, f"a snapshot of region {region_id} is being installed")
@@ -300,6 +299,10 @@ class Engine:
 
     def _step(self, envelope: Envelope) -> None:
         for answer in self.store.step(envelope):
+            self.send(answer)
+
+    def _on_message(self, message: StoreMessage) -> None:
+        for answer in self.store.on_message(message):
             self.send(answer)
 
     def _guard(self, call: Callable[..., object], *arguments: object) -> None:
@@ -340,8 +343,8 @@ class Engine:
         self.on_turn(took_s)
         if applied:
             self.on_applied(took_s)
-        for pulse in self.store.take_pulses():
-            self._transport.send(pulse.to, pack_message(pulse))
+        for message in self.store.take_messages():
+            self._transport.send(message.to, pack_message(message))
         due = self.store.reports_due()
         if due:
             self.on_reports_due(due)

@@ -12,6 +12,7 @@ import msgspec
 from google.protobuf.message import DecodeError
 
 from drillyard.emulator.host import raft_codec
+from drillyard.emulator.raft.types import MessageKind
 from drillyard.emulator.store.commands import pack_peer
 from drillyard.emulator.store.commands import pack_region as pack_region
 from drillyard.emulator.store.commands import unpack_epoch as unpack_epoch
@@ -33,10 +34,11 @@ from drillyard.emulator.store.errors import (
     StaleCommand,
     StoreNotMatch,
 )
-from drillyard.emulator.store.neighbours import Pulse
 from drillyard.emulator.store.region import Region
 from drillyard.emulator.store.replica import Envelope, Merging
+from drillyard.emulator.store.shared_heartbeats import Heartbeats
 from drillyard.emulator.store.state import ColumnFamily, Span
+from drillyard.emulator.store.store import StoreMessage
 from drillyard.wire import drillpb, errorpb
 
 IDENTITY_KEY = b"2i"
@@ -46,7 +48,7 @@ APPLIED_PREFIX = b"2a"
 ARRIVING_PREFIX = b"2s"
 _PREFIXES = {ColumnFamily.DEFAULT: b"z", ColumnFamily.LOCK: b"x", ColumnFamily.WRITE: b"y"}
 _ENDS = {family: bytes([prefix[0] + 1]) for family, prefix in _PREFIXES.items()}
-_ENVELOPES: msgspec.msgpack.Decoder[Envelope | Pulse] = msgspec.msgpack.Decoder(Envelope | Pulse)
+_ENVELOPES: msgspec.msgpack.Decoder[Envelope | StoreMessage] = msgspec.msgpack.Decoder(Envelope | StoreMessage)
 
 NORMAL = drillpb.ReplicaRecord.State.NORMAL
 INSTALLING = drillpb.ReplicaRecord.State.INSTALLING
@@ -103,7 +105,7 @@ def merging_in(record: drillpb.ReplicaRecord) -> Merging | None:
     return Merging(unpack_region(record.merging.target), record.merging.min_index, record.merging_index)
 
 
-def unpack_envelope(packed: bytes) -> Envelope | Pulse:
+def unpack_envelope(packed: bytes) -> Envelope | StoreMessage:
     """Raises `raft_codec.MalformedRecord` for what no peer of ours would send."""
     try:
         envelope = _ENVELOPES.decode(packed)
@@ -112,6 +114,10 @@ def unpack_envelope(packed: bytes) -> Envelope | Pulse:
                 raise ValueError("a region comes only with the data of its snapshot")
             for entry in envelope.message.entries:
                 drillpb.Command.FromString(entry.data)  # once it is committed it is too late to refuse it
+        elif isinstance(envelope, Heartbeats):
+            kinds = {each.message and each.message.kind for each in envelope.envelopes}
+            if kinds != {MessageKind.HEARTBEAT}:
+                raise ValueError("only heartbeats are shared")
     except (ValueError, DecodeError, msgspec.DecodeError) as error:
         raise raft_codec.MalformedRecord(str(error)) from error
     return envelope
