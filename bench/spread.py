@@ -14,6 +14,7 @@ from bench.splitting import split, spread
 REGIONS = (16, 256)
 ACTIONS = ("put", "get")
 TURNS = 5
+RUN_S = 4.0
 ASLEEP_S = 2.0  # until regions that were used sleep, and take no CPU from the next cluster
 
 Members = dict[str, dict[str, Any]]
@@ -48,5 +49,5 @@ def measure(results: Results) -> None:
 
 def _run(members: Members, client: Client, action: str) -> tuple[float, float]:
     used_s = cpu_s(members)
-    seen = Load(client, pd_addresses(members)).run(action)
+    seen = Load(client, pd_addresses(members)).run(action, seconds=RUN_S)
     return seen.rate, (cpu_s(members) - used_s) / seen.all

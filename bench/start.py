@@ -10,6 +10,7 @@ import sys
 import tempfile
 import time
 from pathlib import Path
+from typing import Unpack
 
 import drillyard
 from bench import figures
@@ -29,7 +30,7 @@ from bench.failover import PD_SERVES
 from bench.figures import Figure, Results
 from bench.plan import BenchFailed
 from drillyard.clients.tikv import RawClient
-from drillyard.faces.api import Yard
+from drillyard.faces.api import ClusterOptions, Yard
 from drillyard.report import Ending
 
 MEMBER, SERVER = "tikv0", "drillyard.emulator.tikv.server"
@@ -47,6 +48,9 @@ FORKED = (
     Figure("forks-members-cpu", "CPU of the six members until `up` has ended: forked, times started alone", "x", 0.5),
     Figure("forks-cpu", "the same with the CPU of the command", "x", 0.5),
     Figure("forks-up", "time of `drillyard up`: forked, times started alone", "x"),
+    Figure(
+        "forks-fresh-cpu", "CPU of a fresh cluster for a test, with the test's process: forked, times alone", "x", 0.5
+    ),
 )
 IDLE_S = 5.0  # from ready until memory is read
 
@@ -86,8 +90,18 @@ def forks(results: Results) -> None:
             )
             path.chmod(0o700)
         alone = _start_costs(*(f"--{role}-binary={path}" for role, path in executables.items()))
-    for figure, one, other in zip(FORKED, _start_costs(), alone, strict=True):
+        fresh_alone = _fresh_cpu_s(pd_binary=executables["pd"], tikv_binary=executables["tikv"])
+    for figure, one, other in zip(FORKED, (*_start_costs(), _fresh_cpu_s()), (*alone, fresh_alone), strict=True):
         results.add(figure, one / other)
+
+
+def _fresh_cpu_s(**options: Unpack[ClusterOptions]) -> float:
+    began = time.process_time()
+    with drillyard.cluster_sync(**options) as cluster:
+        own_s = time.process_time() - began
+        assert cluster.report is not None
+        members = {row.name: {"pid": row.pid} for row in cluster.report.members}
+        return own_s + cpu_s(members) + ended_children_cpu_s(members)
 
 
 def _start_costs(*options: str) -> tuple[float, float, float]:
