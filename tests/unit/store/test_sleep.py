@@ -609,3 +609,31 @@ def test_a_leader_that_was_deposed_and_removed_in_its_sleep_leaves(regions: int)
     night.fall_asleep()
     night.down.clear()
     night.until(lambda: 100 not in old.replicas, 3 * ELECTION)
+
+
+def test_a_restart_long_ago_does_not_delay_the_next_election() -> None:
+    """A replica that restarts elects nobody for some ticks, and may sleep before they are over."""
+
+    def ticks_until_served(*, is_restarted: bool) -> int:
+        night = Night(30)
+        night.fall_asleep()
+        if is_restarted:
+            night.kill(1)
+            night.tick(4 * ELECTION)
+            night.restart(1)
+        night.tick(10 * ELECTION)
+        night.kill(2)
+        return night.until(lambda: all(night.leader(region_id) for region_id in night.ids))
+
+    assert ticks_until_served(is_restarted=True) == ticks_until_served(is_restarted=False)
+
+
+def test_a_promise_lasts_no_shorter_in_sleep(night: Night) -> None:
+    store = next(store for store in night.there.values() if not store.leads(100))
+    replica = store.replicas[100]
+    store._hibernation.pass_time(replica)
+    replica.raft._promised = 7
+    night.tick(3)
+    store._hibernation.wake(replica)
+    replica.tick()  # the tick that wakes a replica is also its first
+    assert replica.raft.promised == 7 - 3

@@ -355,6 +355,10 @@ class Raft:
         else:
             self._elapsed = max(self._elapsed, silence)
 
+    def age_promise(self, ticks: int) -> None:
+        """So many ticks have certainly passed without a call of `tick`."""
+        self._promised = max(0, self._promised - ticks)
+
     def suspect_leader(self, patience: int) -> None:
         """Somebody knows that the leader is gone: vote for others from now on, and campaign in `patience` ticks."""
         if self.role is RaftRole.FOLLOWER:

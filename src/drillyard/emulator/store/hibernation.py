@@ -6,8 +6,8 @@ each heartbeat. A follower that has the same log, all of it applied, falls aslee
 an answer from all its peers falls asleep too.
 
 Rules:
-- Sleep is never part of a decision. A sleeping replica keeps every promise; a leader that sleeps still needs a round
-  of heartbeats for a read and a quorum for a write, so one that was deposed in its sleep can do no harm.
+- Sleep is never part of a decision. A sleeping replica keeps a promise as long as one that is awake. A leader that
+  sleeps still needs a round of heartbeats for a read and a quorum for a write, so a deposed one can do no harm.
 - Whatever else comes wakes: a request, a step of PD, and every message that does not itself speak of sleep. A leader
   that wakes sends heartbeats at once, which wake its peers, unless there is no work: then it asks them to sleep on.
 - Nobody sleeps in trust of a store that is not heard (`neighbours`). What it led wakes here and elects: not all
@@ -193,6 +193,7 @@ class Hibernation:
             return
         neighbours = self._neighbours
         slept, replica.rest.since = neighbours.ticks - replica.rest.since, neighbours.ticks
+        replica.raft.age_promise(max(0, slept - 1))  # it may wake in time for the present tick
         others = (peer for peer in replica.region.peers if peer.id != replica.me.id)
         replica.watch.pass_time(slept, {peer.id: neighbours.silence(peer.store_id) for peer in others})
 

@@ -278,7 +278,7 @@ class Replica:
 
     @property
     def was_read_lately(self) -> bool:
-        """Whether its lease is worth renewing. The last promise ends before the region may sleep, where none does."""
+        """Whether its lease is worth renewing. The last promise ends before the region may sleep."""
         if self._read_tick is None:
             return False
         options = self.settings.raft
