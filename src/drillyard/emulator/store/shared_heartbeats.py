@@ -27,7 +27,7 @@ from drillyard.emulator.store.replica import Replica
 MAX_HEARTBEATS = 256  # in one message, which is handled without a pause
 
 
-class Heartbeats(Struct, frozen=True, array_like=True, tag=3):
+class SharedHeartbeats(Struct, frozen=True, array_like=True, tag=3):
     sender: Uint  # stores
     to: Uint
     asked_at: float | None  # on the sender's clock; None: no promise is asked for
@@ -41,7 +41,7 @@ class HeartbeatReplies(Struct, frozen=True, array_like=True, tag=4):
     followers: tuple[tuple[Uint, Uint, Uint], ...]  # region, peer, term
 
 
-def gather_heartbeats(store_id: int, replicas: Iterable[Replica], now: float) -> list[Heartbeats]:
+def gather_heartbeats(store_id: int, replicas: Iterable[Replica], now: float) -> list[SharedHeartbeats]:
     """Takes the heartbeats of those that lead, before they tick."""
     gathered: dict[tuple[int, float | None], list[Envelope]] = defaultdict(list)
     for replica in replicas:
@@ -50,7 +50,7 @@ def gather_heartbeats(store_id: int, replicas: Iterable[Replica], now: float) ->
             for envelope in replica.take_heartbeats():
                 gathered[envelope.to.store_id, asked_at].append(envelope)
     return [
-        Heartbeats(store_id, to, asked_at, tuple(envelopes[first : first + MAX_HEARTBEATS]))
+        SharedHeartbeats(store_id, to, asked_at, tuple(envelopes[first : first + MAX_HEARTBEATS]))
         for (to, asked_at), envelopes in gathered.items()
         for first in range(0, len(envelopes), MAX_HEARTBEATS)
     ]

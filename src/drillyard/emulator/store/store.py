@@ -64,7 +64,7 @@ from drillyard.emulator.store.replica import (
     Replica,
     StoreSettings,
 )
-from drillyard.emulator.store.shared_heartbeats import HeartbeatReplies, Heartbeats, gather_heartbeats
+from drillyard.emulator.store.shared_heartbeats import HeartbeatReplies, SharedHeartbeats, gather_heartbeats
 from drillyard.emulator.store.state import WritableState
 from drillyard.emulator.store.steps import (
     ChangePeers,
@@ -97,7 +97,7 @@ __all__ = [
     "first_region",
 ]
 
-StoreMessage = Pulse | Heartbeats | HeartbeatReplies
+StoreMessage = Pulse | SharedHeartbeats | HeartbeatReplies
 Result = TypeVar("Result")
 CANDIDATES = frozenset({MessageKind.VOTE, MessageKind.PRE_VOTE})
 
@@ -240,7 +240,7 @@ class Store:
             self._hibernation.take_pulse(message)
             return ()
         self._hibernation.on_contact(message.sender)
-        if isinstance(message, Heartbeats):
+        if isinstance(message, SharedHeartbeats):
             return self._on_heartbeats(message)
         for region_id, peer_id, term in message.followers:
             replica = self.replicas.get(region_id)
@@ -249,7 +249,7 @@ class Store:
                 self._mark_if_due(replica)
         return ()
 
-    def _on_heartbeats(self, heartbeats: Heartbeats) -> tuple[Envelope, ...]:
+    def _on_heartbeats(self, heartbeats: SharedHeartbeats) -> tuple[Envelope, ...]:
         followers, promises = [], heartbeats.asked_at is not None
         answers: list[Envelope] = []
         for envelope in heartbeats.envelopes:

@@ -36,7 +36,7 @@ from drillyard.emulator.store.errors import (
 )
 from drillyard.emulator.store.region import Region
 from drillyard.emulator.store.replica import Envelope, Merging
-from drillyard.emulator.store.shared_heartbeats import Heartbeats
+from drillyard.emulator.store.shared_heartbeats import SharedHeartbeats
 from drillyard.emulator.store.state import ColumnFamily, Span
 from drillyard.emulator.store.store import StoreMessage
 from drillyard.wire import drillpb, errorpb
@@ -114,7 +114,7 @@ def unpack_envelope(packed: bytes) -> Envelope | StoreMessage:
                 raise ValueError("a region comes only with the data of its snapshot")
             for entry in envelope.message.entries:
                 drillpb.Command.FromString(entry.data)  # once it is committed it is too late to refuse it
-        elif isinstance(envelope, Heartbeats):
+        elif isinstance(envelope, SharedHeartbeats):
             kinds = {each.message and each.message.kind for each in envelope.envelopes}
             if kinds != {MessageKind.HEARTBEAT}:
                 raise ValueError("only heartbeats are shared")
