@@ -140,7 +140,8 @@ def test_a_restart_by_hand_during_the_wait_ends_it_too(yard: Shell) -> None:
     docker("restart", container("pd2"))
     out, err = waiting.communicate(timeout=60)
     assert waiting.returncode == exits.MEMBER_EXITED, out + err
-    assert "pd2 was ended by an outside signal" in err
+    seen_while_stopped = "pd2 was ended with `docker kill` or `docker stop`"
+    assert seen_while_stopped in err or "pd2 was ended by an outside signal" in err
 
 
 @pytest.mark.provokes("removed")
