@@ -469,26 +469,18 @@ class SimulatedStore(SimulatedMember):
             self.send(answer)
 
     def send(self, envelope: Envelope) -> None:
-        to = self._shared.store(envelope.to.store_id)
-        if to is None:
-            return
-        is_linked = self._shared.network.send(self, to, partial(to.on_message, envelope))
-        if not is_linked or not to.is_up:
-            self._miss(to)
-
-    def _miss(self, to: SimulatedStore) -> None:
-        """A connection that broke may be noticed, and only some of the time."""
-        store = self.store
-        if store is not None and self.world.random.happens(100):
-            self.soon(partial(self._guard, store.report_unreachable, to.store_id))
+        if (to := self._shared.store(envelope.to.store_id)) is not None:
+            self._transmit(to, partial(to.on_message, envelope))
 
     def _send_to_store(self, message: StoreMessage) -> None:
-        to = self._shared.store(message.to)
-        if to is None:
-            return
-        is_linked = self._shared.network.send(self, to, partial(to.on_store_message, message))
-        if not is_linked or not to.is_up:
-            self._miss(to)
+        if (to := self._shared.store(message.to)) is not None:
+            self._transmit(to, partial(to.on_store_message, message))
+
+    def _transmit(self, to: SimulatedStore, deliver: Callable[[], None]) -> None:
+        """A connection that broke may be noticed, and only some of the time."""
+        is_broken = not self._shared.network.send(self, to, deliver) or not to.is_up
+        if is_broken and self.store is not None and self.world.random.happens(100):
+            self.soon(partial(self._guard, self.store.report_unreachable, to.store_id))
 
     def on_store_message(self, message: StoreMessage) -> None:
         if self.store is not None:
