@@ -38,9 +38,8 @@ class Pulse(Struct, frozen=True, array_like=True, tag=2):
     sender: Uint
     to: Uint
     digest: Uint  # of the sleeping regions that the sender leads and of which the receiver has a peer
-    trusted: tuple[Uint, ...] | None = (
-        None  # a question: which of these regions (their marks) does the receiver not lead?
-    )
+    # A question: which of these regions (their marks) does the receiver not lead?
+    trusted: tuple[Uint, ...] | None = None
     denied: tuple[Uint, ...] | None = None  # the answer
 
 

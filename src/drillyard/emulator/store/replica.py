@@ -214,7 +214,10 @@ class Replica:
         return self._lease.holds(self.raft)
 
     def is_readable(self, context: Context) -> bool:
-        """Whether the state may be read at once: under the lease, and with all that is committed applied."""
+        """Whether the state may be read at once: under the lease, and with all that is committed applied.
+
+        Each call counts as a read for `was_read_lately`.
+        """
         raft = self.raft
         self._read_tick = self.watch.ticks
         is_current = context.version == self.region.epoch.version and self.merging is None
