@@ -15,7 +15,6 @@ import json
 import os
 from collections.abc import AsyncGenerator, AsyncIterator, Iterable, Mapping
 from contextlib import asynccontextmanager
-from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -63,7 +62,6 @@ STARTING = (Operation.START, Operation.RESTART)
 ENDING = (Operation.STOP, Operation.KILL, Operation.RESTART)
 PAUSING = {Operation.PAUSE: "pause", Operation.RESUME: "unpause"}  # by Docker's names
 CREATE_S = 120.0
-EMULATED_OPEN_FILES = "20000"  # what any daemon may give
 
 
 class ComposeRuntime:
@@ -149,22 +147,19 @@ class ComposeRuntime:
             elif plan.adopted:
                 await to_its_end(self._start_adopted(plan, before))
             else:
-                ready, kinds = await self._prepare(plan, server, version, notify)
-                await to_its_end(self._create(ready, before, kinds))
+                kinds = await self._prepare(plan, server, version, notify)
+                await to_its_end(self._create(plan, before, kinds))
         return await self.deployment(plan.name)
 
     async def _prepare(
         self, plan: ComposePlan, server: Mapping[str, Any], version: tuple[int, ...], notify: Notify
-    ) -> tuple[ComposePlan, dict[str, str]]:
-        """Everything that may refuse the start before anything is made; the plan as it will run, and what kind of
-        server each member is."""
+    ) -> dict[str, str]:
+        """Everything that may refuse the start before anything is made. Returns each member's kind of server."""
         compose_checks.check_compose(plan, version)
         kinds = await compose_checks.have_images(self._docker, plan, str(server.get("Arch", "")), notify)
-        if kinds[plan.image_of(Role.TIKV)] == "emulated" and compose_file.TIKV_OPEN_FILES not in plan.variables:
-            plan = replace(plan, variables={**plan.variables, compose_file.TIKV_OPEN_FILES: EMULATED_OPEN_FILES})
         await compose_checks.check_ports(self._docker, plan)
         notify(compose_plans.memory_limits(plan))
-        return plan, {member.name: kinds[plan.image_of(member.role)] for member in plan.topology.members}
+        return {member.name: kinds[plan.image_of(member.role)] for member in plan.topology.members}
 
     async def _create(self, plan: ComposePlan, before: Iterable[Container], kinds: Mapping[str, str]) -> None:
         plan.write_file()

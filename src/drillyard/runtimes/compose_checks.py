@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Callable
 
 from drillyard.errors import PortTaken
-from drillyard.runtimes import ports
+from drillyard.runtimes import compose_file, ports
 from drillyard.runtimes.compose_plans import ComposePlan
 from drillyard.runtimes.docker import Docker, DockerRefused, kind_of
 from drillyard.topology import LOOPBACK
@@ -18,10 +18,10 @@ Notify = Callable[[str], None]
 
 
 def check_compose(plan: ComposePlan, version: tuple[int, ...]) -> None:
-    has_settings = any(plan.topology.overrides_of(member) for member in plan.topology.members)
+    has_settings = any(compose_file.settings_of(plan.topology, member) for member in plan.topology.members)
     if has_settings and version and version < CONFIGS_SINCE:
         told, least = (".".join(str(part) for part in one) for one in (version, CONFIGS_SINCE))
-        fix = f"install {least} or newer, or use `--profile upstream`, three stores and no settings of your own"
+        fix = f"install {least} or newer"
         raise DockerRefused(f"`docker compose` {told} cannot write settings into a container", fix)
 
 

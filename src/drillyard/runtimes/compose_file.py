@@ -9,13 +9,15 @@ published on loopback. Pure text: no Docker, no file.
 from __future__ import annotations
 
 import json
+import math
 import re
 import shlex
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
 
 from drillyard.errors import Misuse
-from drillyard.topology import LOOPBACK, Files, Member, Profile, Purpose, Role, Topology, render_config
+from drillyard.runtimes import store_settings
+from drillyard.topology import LOOPBACK, Config, Files, Member, Profile, Purpose, Role, Topology, render_config
 
 PD_IMAGE, TIKV_IMAGE = "PD_IMAGE", "TIKV_IMAGE"
 PD_MEMORY, TIKV_MEMORY = "PD_MEMORY", "TIKV_MEMORY"
@@ -25,7 +27,7 @@ DEFAULTS: Mapping[str, str] = {  # the variables that are not ports, each with w
     TIKV_IMAGE: "pingcap/tikv:v8.5.5",
     PD_MEMORY: "512m",
     TIKV_MEMORY: "1536m",
-    TIKV_OPEN_FILES: "100000",  # a real TiKV wants 82,920 and exits without them
+    TIKV_OPEN_FILES: "4096",  # Linux's default hard limit; a container cannot have more than its daemon
 }
 IMAGE_OF = {Role.PD: PD_IMAGE, Role.TIKV: TIKV_IMAGE}
 MEMORY_OF = {Role.PD: PD_MEMORY, Role.TIKV: TIKV_MEMORY}
@@ -41,6 +43,7 @@ PORT_VARIABLES: Mapping[tuple[Role, Purpose], str] = {  # of the first member of
     (Role.TIKV, Purpose.STATUS): "TIKV_STATUS_PORT",
 }
 CONFIG_PATH = "/etc/drillyard/config.toml"
+WAS_UP = "/dev/shm/store-was-up"  # noqa: S108 - in the container, and empty at each of its starts
 HEALTH_PATHS = {Role.PD: "/pd/api/v1/health", Role.TIKV: "/status"}
 HEALTH_PURPOSE = {Role.PD: Purpose.CLIENT, Role.TIKV: Purpose.STATUS}
 GRACE_S = {Role.PD: 30, Role.TIKV: 20}  # three real PD that are stopped together take 13 to 14 s
@@ -50,10 +53,11 @@ _PLAIN_KEY = re.compile(r"[a-z][a-z0-9_-]*[0-9]")  # never a word that YAML read
 
 _HEADER = """\
 # A TiKV cluster of {pd} PD and {tikv} TiKV. Printed by `drillyard render compose`; a test holds the two together.
+# It needs Docker Compose 2.23.1 or newer, and no other file.
 #
-#   docker compose -f subjects/tikv/docker-compose.yaml up -d
+#   docker compose -f subjects/tikv/docker-compose.yaml up -d --wait
 #   curl http://localhost:2379/pd/api/v1/health
-#   curl -s http://localhost:2379/pd/api/v1/stores | grep -c '"state_name": "Up"'      # prints 3 when it is up
+#   curl -s http://localhost:2379/pd/api/v1/stores | grep -c '"state_name": "Up"'      # prints {tikv}
 #   docker compose -f subjects/tikv/docker-compose.yaml down          # add --volumes to delete the data too
 #
 # Images. The default is a release that is built for ARM64 and AMD64. Another one: PD_IMAGE and TIKV_IMAGE. The older
@@ -68,13 +72,16 @@ _HEADER = """\
 #
 # Memory. PD_MEMORY and TIKV_MEMORY are limits, {total} in all. A TiKV gives 45 % of its limit to its block cache.
 #
-# Open files. A real TiKV wants 82,920 and exits without them. A daemon that may not give so many refuses the start;
-# other servers need less: TIKV_OPEN_FILES.
+# Settings are at the end of the file. Without them a TiKV demands 123,880 open files, fills 1 % of the disk with a
+# placeholder, and (8.5.5) waits 20 s at `down` for another store to take its leaders.
 #
-# Health checks ask every 2 s and wait 3 s, because a longer interval is a floor under the start: no TiKV is started
-# before all PD have passed one. (`start_interval` would be better, but older daemons refuse it.) They take curl or
-# wget, whichever the image has, and ask 127.0.0.1 too: BusyBox's wget tries one address only, which may be ::1. A PD
-# passes when it knows a leader; whether the cluster works is another question: `drillyard verify`.
+# Open files. TIKV_OPEN_FILES is the limit of a TiKV. It must be at least 1000 + 2 x rocksdb.max-open-files +
+# raftdb.max-open-files, and at most the hard limit of the Docker daemon.
+#
+# Health checks run every 2 s, because no TiKV is started before all PD have passed one. (`start_interval` would be
+# better, but older daemons refuse it.) They take curl or wget, whichever the image has, and ask 127.0.0.1 too:
+# BusyBox's wget tries one address only, which may be ::1. A PD passes when it knows a leader. A TiKV passes when it
+# answers and PD has listed it as Up since its start, which takes 10 s. `drillyard verify` checks the whole cluster.
 """
 
 
@@ -119,6 +126,22 @@ def variable_of(topology: Topology, name: str, purpose: Purpose) -> str:
     return PORT_VARIABLES[member.role, purpose] if is_first else ""
 
 
+def settings_of(topology: Topology, member: Member) -> Config:
+    """The content of a container's configuration file. Without any it has no file."""
+    return {**(store_settings.SMALL_MACHINE if member.role is Role.TIKV else {}), **topology.overrides_of(member)}
+
+
+def open_files_needed(topology: Topology) -> int:
+    """What the store with the highest demand needs."""
+    stores = topology.of_role(Role.TIKV)
+    return max((store_settings.open_files_needed(settings_of(topology, store)) for store in stores), default=0)
+
+
+def defaults_of(topology: Topology) -> dict[str, str]:
+    """`DEFAULTS`, with more open files where the stores' settings need them."""
+    return {**DEFAULTS, TIKV_OPEN_FILES: str(max(int(DEFAULTS[TIKV_OPEN_FILES]), open_files_needed(topology)))}
+
+
 def render(asked: Topology) -> str:
     """The file for a topology as it was asked for: hosts left out, asked-for ports are those of this machine."""
     topology = in_containers(asked)
@@ -129,7 +152,7 @@ def render(asked: Topology) -> str:
     parts = [_HEADER.format(pd=count[Role.PD], tikv=count[Role.TIKV], total=f"{total:g} GiB"), "services:"]
     parts += ["\n".join(_service(topology, member, ports)) for member in topology.members]
     parts.append("volumes:\n" + "\n".join(f"  {_key(f'{member.name}-data')}:" for member in topology.members))
-    configs = [(member, topology.overrides_of(member)) for member in topology.members]
+    configs = [(member, settings_of(topology, member)) for member in topology.members]
     if any(config for _, config in configs):
         parts.append("configs:\n" + "\n".join(_config(member, config) for member, config in configs if config))
     return "\n".join([parts[0], parts[1], "\n\n".join(parts[2:])]) + "\n"
@@ -137,11 +160,11 @@ def render(asked: Topology) -> str:
 
 def _service(topology: Topology, member: Member, ports: Mapping[tuple[str, Purpose], int | None]) -> list[str]:
     role = member.role
-    has_config = bool(topology.overrides_of(member))
-    flags = topology.flags_of(member, Files("/data", CONFIG_PATH if has_config else ""))
+    config = settings_of(topology, member)
+    flags = topology.flags_of(member, Files("/data", CONFIG_PATH if config else ""))
     lines = [
         f"  {_key(member.name)}:",
-        f"    image: {_variable(IMAGE_OF[role])}",
+        f"    image: {_variable(topology, IMAGE_OF[role])}",
         "    command: >",
         *(f"      {_literal(shlex.quote(flag))}" for flag in flags),
     ]
@@ -156,21 +179,44 @@ def _service(topology: Topology, member: Member, ports: Mapping[tuple[str, Purpo
     if mapped:
         lines += ["    ports:", *mapped]
     lines += ["    volumes:", f"      - {_mount(member.name)}"]
-    if has_config:
+    if config:
         lines += ["    configs:", f"      - source: {_key(f'{member.name}-config')}", f"        target: {CONFIG_PATH}"]
     lines += [
         "    healthcheck:",
-        f"      test: {json.dumps(['CMD-SHELL', health_check(role)])}",
+        *_health_test(topology, member),
         "      interval: 2s",
-        "      timeout: 3s",
+        f"      timeout: {3 if role is Role.PD else 15}s",  # the name of a PD that is down can take 10 s to fail
         "      retries: 10",
         "      start_period: 30s",
-        f"    mem_limit: {_variable(MEMORY_OF[role])}",
-        *(["    ulimits:", f"      nofile: {_variable(TIKV_OPEN_FILES)}"] if role is Role.TIKV else []),
-        f"    stop_grace_period: {GRACE_S[role]}s",
+        f"    mem_limit: {_variable(topology, MEMORY_OF[role])}",
+        *(["    ulimits:", f"      nofile: {_variable(topology, TIKV_OPEN_FILES)}"] if role is Role.TIKV else []),
+        f"    stop_grace_period: {GRACE_S[role] + math.ceil(store_settings.leader_wait_s(config))}s",
         "    restart: on-failure",
     ]
     return lines
+
+
+def _health_test(topology: Topology, member: Member) -> list[str]:
+    if member.role is Role.PD:
+        return [f"      test: {json.dumps(['CMD-SHELL', health_check(Role.PD)])}"]
+    script = _literal(store_health_check(member.address(Purpose.CLIENT), topology.pd_endpoints))
+    return ["      test:", "        - CMD-SHELL", "        - |", *(f"          {line}" for line in script.splitlines())]
+
+
+def store_health_check(address: str, pds: Sequence[str]) -> str:
+    """A shell script that passes when the store answers and PD has listed it as Up. PD shows an uptime only after a
+    heartbeat of this run. After that PD is not asked again, so a failure of PD makes no store unhealthy."""
+    return f"""\
+{health_check(Role.TIKV)} || exit 1
+[ -e {WAS_UP} ] && exit 0
+if command -v curl >/dev/null; then get='curl -fsS -m 1'; else get='wget -q -T 1 -O -'; fi
+for pd in {" ".join(pds)}; do
+  stores=$($get http://$pd/pd/api/v1/stores) && break
+done
+echo "$stores" | grep -E '"(address|state_name|uptime)":' | tr -d ' ",' | tr '\\n' ' ' |
+  grep -qF 'address:{address} state_name:Up uptime:' || {{ echo 'PD does not list this store as Up'; exit 1; }}
+touch {WAS_UP} || true
+"""
 
 
 def health_check(role: Role) -> str:
@@ -184,8 +230,8 @@ def health_check(role: Role) -> str:
     return f"{no_proxy}; if command -v curl >/dev/null; then {curl}; else {wget} {url} || {wget} {numeric}; fi"
 
 
-def _config(member: Member, config: Mapping[str, object]) -> str:
-    text = render_config(config)  # type: ignore[arg-type]
+def _config(member: Member, config: Config) -> str:
+    text = render_config(config)
     lines = [f"  {_key(f'{member.name}-config')}:", "    content: |"]
     return "\n".join(lines + [f"      {_literal(line)}".rstrip() for line in text.splitlines()])
 
@@ -196,8 +242,8 @@ def _host_port(topology: Topology, name: str, purpose: Purpose, asked: int | Non
     return f"${{{variable}:-{default}}}" if variable else str(default)
 
 
-def _variable(name: str) -> str:
-    return f"${{{name}:-{DEFAULTS[name]}}}"
+def _variable(topology: Topology, name: str) -> str:
+    return f"${{{name}:-{defaults_of(topology)[name]}}}"
 
 
 def _key(name: str) -> str:

@@ -78,7 +78,7 @@ class ComposePlan:
             for (name, purpose), port in self.published.items()
             if (variable := compose_file.variable_of(self.asked, name, purpose))
         }
-        return {**compose_file.DEFAULTS, **self.variables, **ports}
+        return {**compose_file.defaults_of(self.asked), **self.variables, **ports}
 
     def service_of(self, member: str) -> str:
         return self.services.get(member, member)
@@ -144,9 +144,6 @@ def variables_of(before: ComposePlan | None, images: Images) -> dict[str, str]:
     """The file's variables: as asked for, as set in this environment, as remembered."""
     remembered = dict(before.variables) if before else {}
     wanted = {name: value for name in compose_file.DEFAULTS if (value := os.environ.get(name))} | images.variables
-    image = compose_file.TIKV_IMAGE
-    if wanted.get(image, remembered.get(image)) != remembered.get(image):
-        remembered.pop(compose_file.TIKV_OPEN_FILES, None)  # another server may not be content with so many
     return remembered | wanted
 
 

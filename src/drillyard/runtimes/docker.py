@@ -335,7 +335,7 @@ _REFUSALS: tuple[tuple[str, str, str], ...] = (
     (
         r"error setting rlimit",
         "the Docker daemon may not give a container so many open files",
-        "raise the daemon's own limit; where no real TiKV runs, which needs 82,920, set TIKV_OPEN_FILES lower",
+        "set TIKV_OPEN_FILES to the daemon's hard limit or less, or raise that limit",
     ),
     (
         r"no matching manifest for (?P<platform>\S+)",

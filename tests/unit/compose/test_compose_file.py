@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import re
 import shlex
+import tomllib
 from pathlib import Path
 
 import pytest
@@ -12,7 +13,8 @@ import pytest
 from drillyard.errors import Misuse
 from drillyard.faces.api import Wanted, render_compose
 from drillyard.runtimes import compose_file
-from drillyard.topology import Config, Files, Member, Profile, Purpose, Role, Topology
+from drillyard.runtimes.compose_checks import CONFIGS_SINCE
+from drillyard.topology import Config, Files, Member, Profile, Purpose, Role, Topology, flatten
 from drillyard.topology_file import parse_topology
 
 SUBJECT = Path(__file__).parents[3] / "subjects" / "tikv"
@@ -32,6 +34,7 @@ TIKV_FLAGS = [
     "--advertise-status-addr=tikv2:20180",
     "--data-dir=/data",
     "--pd=pd0:2379,pd1:2379,pd2:2379",
+    "--config=/etc/drillyard/config.toml",
 ]
 ODD_NAMES = ["yes", "1", "On", "a.b", "null", "pd", "0x1", "1e1", "N", "PD-1", "x_"]
 
@@ -133,15 +136,20 @@ def test_every_member_has_its_image_its_limit_its_policy_and_its_health_check(na
         Role.TIKV: ("image: ${TIKV_IMAGE:-pingcap/tikv:v8.5.5}", "mem_limit: ${TIKV_MEMORY:-1536m}", "20s"),
     }[role]
     assert {image, memory, f"stop_grace_period: {grace}", "restart: on-failure"} <= set(lines)
-    check, *others = under(lines, "healthcheck")
-    assert json.loads(check.removeprefix("test: ")) == ["CMD-SHELL", compose_file.health_check(role)]
-    assert others == ["interval: 2s", "timeout: 3s", "retries: 10", "start_period: 30s"]
-    assert ("nofile: ${TIKV_OPEN_FILES:-100000}" in "\n".join(lines)) == (role is Role.TIKV)
+    *check, interval, timeout, retries, start = under(lines, "healthcheck")
+    assert (interval, retries, start) == ("interval: 2s", "retries: 10", "start_period: 30s")
+    if role is Role.PD:
+        assert json.loads(check[0].removeprefix("test: ")) == ["CMD-SHELL", compose_file.health_check(role)]
+    else:
+        script = compose_file.store_health_check(f"{name}:20160", ["pd0:2379", "pd1:2379", "pd2:2379"])
+        assert [line[4:] for line in check[3:]] == script.replace("$", "$$").splitlines()
+    assert timeout == ("timeout: 3s" if role is Role.PD else "timeout: 15s")
+    assert ("nofile: ${TIKV_OPEN_FILES:-4096}" in "\n".join(lines)) == (role is Role.TIKV)
 
 
-def test_nothing_in_the_usual_file_needs_a_new_compose() -> None:
-    for word in ("configs:", "start_interval", "name:", "version:"):
-        assert word not in {line.strip() for line in default().splitlines()}
+def test_the_file_names_the_compose_that_it_needs_and_runs_on_an_old_daemon() -> None:
+    assert f"needs Docker Compose {'.'.join(map(str, CONFIGS_SINCE))} or newer" in default()
+    assert not re.search(r"(?m)^\s*(start_interval|name|version|file|env_file):", default())
 
 
 @pytest.mark.parametrize(
@@ -165,7 +173,6 @@ def test_the_health_check_asks_with_curl_or_with_wget(role: Role, url: str) -> N
             {
                 "PD_IMAGE": "drillyard/pd-source:local",
                 "TIKV_IMAGE": "drillyard/tikv-emulator:local",
-                "TIKV_OPEN_FILES": "20000",
             },
         ),
     ],
@@ -219,32 +226,41 @@ def test_inside_a_container_everybody_has_the_servers_own_ports() -> None:
     assert inside.member("tikv0").addresses == {"client": "tikv0:20160", "status": "tikv0:20180"}
 
 
-CONFIGS: list[tuple[str, Topology, dict[str, list[str]]]] = [
-    ("the usual one", compose_file.default_topology(), {}),
-    ("fewer stores than replicas", compose_file.default_topology(1, 2), {"pd0": ["[replication]", "max-replicas = 1"]}),
-    ("a setting as the server has it", of(Member("pd0", Role.PD, config={"lease": 3})), {"pd0": ["[replication]"]}),
+STORE: Config = {
+    "rocksdb.max-open-files": 256,
+    "raftdb.max-open-files": 256,
+    "storage.reserve-space": "0MB",
+    "server.graceful-shutdown-timeout": "0s",
+}
+ONE_REPLICA: Config = {"replication.max-replicas": 1}
+CONFIGS: list[tuple[str, Topology, dict[str, Config]]] = [
+    ("the usual one", compose_file.default_topology(), {"tikv0": STORE, "tikv1": STORE, "tikv2": STORE}),
+    ("fewer stores than replicas", compose_file.default_topology(1, 1), {"pd0": ONE_REPLICA, "tikv0": STORE}),
+    ("a setting as the server has it", of(Member("pd0", Role.PD, config={"lease": 3})), {"pd0": ONE_REPLICA}),
     (
         "a setting of one member",
         of(
             Member("pd0", Role.PD, config={"replication.max-replicas": 3}),
-            Member("tikv0", Role.TIKV, config={"raftstore.raft-heartbeat-ticks": 2, "storage.reserve-space": "0MB"}),
+            Member("tikv0", Role.TIKV, config={"raftstore.raft-heartbeat-ticks": 2, "storage.reserve-space": "5GB"}),
         ),
-        {"tikv0": ["[storage]", 'reserve-space = "0MB"']},
+        {"tikv0": {**STORE, "storage.reserve-space": "5GB"}},
     ),
 ]
 
 
+def test_the_limit_of_files_and_the_grace_follow_a_stores_own_settings() -> None:
+    own: Config = {"rocksdb.max-open-files": 4000, "server.graceful-shutdown-timeout": "1m500ms"}
+    text = compose_file.render(of(Member("pd0", Role.PD), Member("tikv0", Role.TIKV, config=own)))
+    assert {"  nofile: ${TIKV_OPEN_FILES:-9256}", "stop_grace_period: 81s"} <= set(blocks(text, "services")["tikv0"])
+
+
 @pytest.mark.parametrize(("asked", "expected"), [case[1:] for case in CONFIGS], ids=[case[0] for case in CONFIGS])
-def test_only_what_differs_from_the_servers_own_becomes_a_config(
-    asked: Topology, expected: dict[str, list[str]]
-) -> None:
+def test_only_what_differs_from_the_servers_own_becomes_a_config(asked: Topology, expected: dict[str, Config]) -> None:
     text = compose_file.render(asked)
-    configs = blocks(text, "configs") if expected else {}
+    configs = blocks(text, "configs")
     assert [f"{name}-config" for name in expected] == list(configs)
-    assert ("configs:" in text) == bool(expected)
-    for name, lines in expected.items():
-        content = under(configs[f"{name}-config"], "content")
-        assert content[: len(lines)] == lines
+    for name, settings in expected.items():
+        assert flatten(tomllib.loads("\n".join(under(configs[f"{name}-config"], "content")))) == settings
         service = blocks(text, "services")[name]
         assert under(service, "configs") == [f"- source: {name}-config", "  target: /etc/drillyard/config.toml"]
         assert words(service)[-1] == "--config=/etc/drillyard/config.toml"
@@ -276,7 +292,7 @@ def test_a_flag_arrives_as_it_was_given(flag: str) -> None:
     asked = of(Member("pd0", Role.PD, config={"replication.max-replicas": 3}), member)
     inside = compose_file.in_containers(asked)
     found = words(blocks(compose_file.render(asked), "services")["tikv0"])
-    assert tuple(found) == inside.flags_of(inside.member("tikv0"), Files("/data"))
+    assert tuple(found) == inside.flags_of(inside.member("tikv0"), Files("/data", compose_file.CONFIG_PATH))
     assert found[-2:] == [flag, "--last"]
 
 

@@ -177,7 +177,7 @@ OLD: list[tuple[str, str, Topology, bool]] = [
     ("v2.20.0, settings of one's own", "v2.20.0", Topology(LEASE, Profile.UPSTREAM), True),
     ("2.23.0", "2.23.0", LAPTOP, True),
     ("2.20.0, fewer stores than replicas", "2.20.0", compose_file.default_topology(1, 1), True),
-    ("2.20.0, the servers' own settings", "2.20.0", compose_file.default_topology(3, 3, Profile.UPSTREAM), False),
+    ("2.20.0, the usual topology", "2.20.0", compose_file.default_topology(3, 3, Profile.UPSTREAM), True),
     ("2.23.1", "2.23.1", LAPTOP, False),
     ("a version that is not told", "dev", LAPTOP, False),
 ]
@@ -200,7 +200,7 @@ def test_settings_want_a_compose_that_can_write_them(
         asyncio.run(runtime.start(plan))
     told = version.lstrip("v")
     assert raised.value.problem == f"`docker compose` {told} cannot write settings into a container"
-    fix = "install 2.23.1 or newer, or use `--profile upstream`, three stores and no settings of your own"
+    fix = "install 2.23.1 or newer"
     assert raised.value.fix == fix
     assert acts_of(fake) == [], "before anything is made"
     assert not plan.file.exists()
@@ -221,7 +221,7 @@ def test_a_start_makes_all_and_starts_pd_alone(runtime: ComposeRuntime, plan: Co
     assert told == ["memory limits: 2 PD with 512m each, 2 TiKV with 1536m each (a TiKV's block cache: 45% of it)"]
     remembered = compose_plans.load(plan.directory)
     assert remembered is not None
-    assert remembered.environment["TIKV_OPEN_FILES"] == "20000", "an emulated store is content with few"
+    assert remembered.environment["TIKV_OPEN_FILES"] == "4096", "the same for every kind of store"
 
 
 def test_a_start_writes_down_which_ends_it_finds(runtime: ComposeRuntime, plan: ComposePlan, fake: FakeDocker) -> None:

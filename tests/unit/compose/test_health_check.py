@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import json
+import shutil
 import subprocess
 from pathlib import Path
 
 import pytest
 
-from drillyard.runtimes.compose_file import health_check
+from drillyard.runtimes.compose_file import WAS_UP, health_check, store_health_check
 from drillyard.topology import Role
 
 CURL, LOCALHOST, NUMERIC = "curl", "wget localhost", "wget 127.0.0.1"
@@ -31,9 +33,33 @@ class Image:
         )
         path.chmod(0o755)
 
+    def check_store(self, program: str, stores: list[tuple[str, str, bool]], *, status: int = 0) -> bool:
+        """Whether the check of tikv1 passes. pd0 is down; pd1 lists stores: name, state, whether it has an uptime."""
+        listed = [
+            {
+                "store": {"address": f"{name}:20160", "peer_address": "tikv1:20160", "state_name": state},
+                "status": {"uptime": "10s"} if has_uptime else {},
+            }
+            for name, state, has_uptime in stores
+        ]
+        answer = json.dumps({"stores": listed}, indent=2)
+        path = self._directory / "bin" / program
+        path.write_text(
+            f"#!/bin/sh\ncase \"$*\" in */status) exit {status} ;; *//pd1:*) echo '{answer}' ;; *) exit 7 ;; esac\n"
+        )
+        path.chmod(0o755)
+        for tool in ("grep", "tr", "touch"):
+            if not path.with_name(tool).exists():
+                path.with_name(tool).symlink_to(str(shutil.which(tool)))
+        script = store_health_check("tikv1:20160", ["pd0:2379", "pd1:2379", "pd2:2379"])
+        return self._run(script.replace(WAS_UP, str(self._directory / "was-up"))) == 0
+
     def check(self, role: Role) -> int:
         """How the health check ends there."""
-        shell = ["/bin/sh", "-c", health_check(role)]
+        return self._run(health_check(role))
+
+    def _run(self, script: str) -> int:
+        shell = ["/bin/sh", "-c", script]
         ran = subprocess.run(shell, env={"PATH": str(self._directory / "bin")}, capture_output=True, check=False)
         return ran.returncode
 
@@ -88,3 +114,15 @@ def test_wget_throws_the_answer_away_and_gives_up_in_time(image: Image) -> None:
     assert [call[:-1] for call in image.calls] == [["wget", "-q", "-T", "1", "-O", "/dev/null"]] * 2, (
         "two of them fit into the timeout"
     )
+
+
+@pytest.mark.parametrize("program", ["curl", "wget"])
+def test_a_store_passes_once_pd_lists_it_as_up_in_this_run(image: Image, program: str) -> None:
+    other = ("tikv2", "Up", True)
+    assert not image.check_store(program, [other])
+    assert not image.check_store(program, [other, ("tikv1", "Down", False), other])
+    assert not image.check_store(program, [("tikv1", "Disconnected", True), other])
+    assert not image.check_store(program, [("tikv1", "Up", False), other]), "the heartbeat is of the run before"
+    assert image.check_store(program, [("tikv1", "Offline", True), ("tikv1", "Up", True)])
+    assert image.check_store(program, []), "PD is not asked again"
+    assert not image.check_store(program, [("tikv1", "Up", True)], status=22)
