@@ -1,7 +1,10 @@
 from __future__ import annotations
 
+import os
 import re
+import shutil
 from collections.abc import Iterator
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -25,6 +28,17 @@ class ByParts(LoadScopeScheduling):
 @pytest.hookimpl(optionalhook=True)
 def pytest_xdist_make_scheduler(config: pytest.Config, log: Any) -> ByParts:
     return ByParts(config, log)
+
+
+@pytest.fixture(scope="session")
+def real_tikv() -> Path:
+    """The tikv-server that DRILLYARD_TIKV_BINARY names. Without the variable the test is skipped."""
+    named = os.environ.get("DRILLYARD_TIKV_BINARY")
+    if not named:
+        pytest.skip("needs a real TiKV: set DRILLYARD_TIKV_BINARY to a tikv-server")
+    found = shutil.which(named)
+    assert found, f"DRILLYARD_TIKV_BINARY={named} cannot be run"
+    return Path(found).absolute()
 
 
 @pytest.fixture(scope="module")
