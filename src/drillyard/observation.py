@@ -128,6 +128,12 @@ class StoresSeen:
     stores: tuple[StoreSeen, ...]
 
 
+def store_at(stores: Iterable[StoreSeen], address: str) -> StoreSeen | None:
+    """The store of the member at an address. After `replace` PD also lists the old one there, in any order, until its
+    replicas are made anew. Ids only grow, so the member has the highest."""
+    return max((one for one in stores if one.address == address), key=lambda one: one.store_id, default=None)
+
+
 @dataclass(frozen=True, slots=True)
 class CountSeen:
     """A number PD gave: its regions, its replica setting, or how many regions a check endpoint lists."""
