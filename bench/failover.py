@@ -21,7 +21,7 @@ from drillyard.faces.api import Yard
 PROBE_S = 0.5  # the longest that one attempt may take
 PAUSE_S = 0.005
 GIVE_UP_S = 60.0
-PD_SERVES = "PD cluster leader is ready to serve"
+PD_SERVES = "PD leader is ready to serve"
 
 
 @dataclass(frozen=True, slots=True)

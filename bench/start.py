@@ -37,7 +37,7 @@ MEMBER, SERVER = "tikv0", "drillyard.emulator.tikv.server"
 COMMANDS = ("list", "connect", "logs", "verify", "diagnose", f"restart {MEMBER}", f"kill {MEMBER}", f"start {MEMBER}")
 # What a member writes when it has done its part of a gate; the last of these lines is the truth about "ready".
 STEPS = {
-    "PD's leader serves, and all know it": (PD_SERVES, "pd leader is known"),
+    "PD's leader serves, and all know it": (PD_SERVES, "start to watch pd leader"),
     "the last store serves": ("TiKV is ready to serve",),
     "the region has its three replicas": ("operator finish",),
 }

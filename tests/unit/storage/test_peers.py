@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import os
+import socket
 import tempfile
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import suppress
@@ -20,6 +21,7 @@ from drillyard.emulator.host.peer_streams import PREFACE, SLICE_FRAMES, framed
 from drillyard.emulator.host.peers import Transport, TransportOptions
 from drillyard.emulator.host.raft_codec import pack_message, unpack_message
 from drillyard.emulator.raft.types import Message, MessageKind
+from drillyard.emulator.tikv.raft_lines import StoreConnectionLog
 from drillyard.wire import drillpb
 from drillyard.wire.rpc import Channel, RpcError, Status
 from drillyard.wire.services import PEER
@@ -127,6 +129,7 @@ def play(scenario: Callable[[Scene], Awaitable[None]], options: TransportOptions
             address.known = await receiver.start(lines)
             unreachable: list[int] = []
             sender = Transport(address.resolve, unreachable.append, lines.log, options)
+            sender.observer = StoreConnectionLog(lines.log, 1)
             sender.identify(CLUSTER, 1)
             try:
                 await scenario(Scene(lines, address, receiver, sender, unreachable))
@@ -159,7 +162,7 @@ def test_envelopes_arrive_in_order_over_one_stream() -> None:
 def test_a_target_that_goes_and_comes_back_elsewhere_is_found_again() -> None:
     async def scenario(scene: Scene) -> None:
         scene.sender.send(2, envelope(1))
-        await until(lambda: scene.receiver.arrived == [1])
+        await until(lambda: scene.receiver.arrived == [1] and scene.lines.count("connection established") == 1)
         await scene.receiver.stop()
 
         def is_tried_again() -> bool:
@@ -176,11 +179,22 @@ def test_a_target_that_goes_and_comes_back_elsewhere_is_found_again() -> None:
             return 3 in other.arrived
 
         await until(arrives)
-        assert scene.lines.count("no raft stream to a member") >= 1
-        assert scene.lines.count("is back") == 1
+        assert scene.lines.count("connection aborted") == scene.lines.count("broadcasting unreachable") == 1
+        await until(lambda: scene.lines.count("connection established") == 2)
         await other.stop()
 
     play(scenario)
+
+
+def test_a_port_that_accepts_and_never_answers_is_not_logged_as_connected() -> None:
+    async def scenario(scene: Scene) -> None:
+        with socket.create_server(("127.0.0.1", 0)) as stopped:
+            scene.address.known = f"127.0.0.1:{stopped.getsockname()[1]}"
+            scene.sender.send(2, envelope(1))
+            await until(lambda: bool(scene.unreachable))
+        assert (scene.lines.count("connect failed"), scene.lines.count("connection established")) == (1, 0)
+
+    play(scenario, replace(QUICK, keepalive_s=0.02))
 
 
 def test_an_idle_stream_that_ends_is_noticed_before_the_next_envelope() -> None:
@@ -221,7 +235,7 @@ def test_a_member_without_a_usable_address_is_unreachable(answer: str | RpcError
         working, scene.address.known = scene.address.known, answer
         scene.sender.send(2, envelope(1))
         await until(lambda: len(scene.unreachable) >= 2)
-        assert scene.lines.count("no raft stream to a member") == 1  # not for each attempt
+        assert scene.lines.count(" failed") == 1  # not for each attempt
         scene.address.known = working
         scene.sender.send(2, envelope(2))
         await until(lambda: 2 in scene.receiver.arrived)
@@ -408,7 +422,7 @@ def test_only_a_member_that_stands_still_is_given_up() -> None:
         assert scene.unreachable == []
         scene.receiver.connections[0].transport.pause_reading()
         await until(lambda: scene.unreachable == [2])
-        assert scene.lines.count("no sign of life") == 1
+        assert scene.lines.count("Keepalive watchdog fired") == 1
 
     play(scenario, replace(QUICK, keepalive_s=0.1))
 

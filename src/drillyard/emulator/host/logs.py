@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import sys
 import time
 import traceback
@@ -18,7 +19,8 @@ from pathlib import Path
 from types import FrameType
 
 LEVELS = {"trace": 5, "debug": 10, "info": 20, "warn": 30, "warning": 30, "error": 40, "critical": 50, "fatal": 50}
-_QUOTED_FOR = frozenset('"=[]')
+_NEEDS_QUOTES = re.compile(r'[\x00-\x20"=\[\]]')
+_JSON = json.JSONEncoder(ensure_ascii=False)
 
 
 class Logger:
@@ -72,7 +74,9 @@ class Logger:
     def _write(self, level: str, message: str, fields: dict[str, object]) -> None:
         caller = sys._getframe(2)
         parts = [f"[{self._now()}] [{level}] [{_place(caller)}] [{quoted(message)}]"]
-        parts += [f"[{quoted(key)}={quoted(_text(value))}]" for key, value in fields.items()]
+        parts += [
+            f"[{quoted(key)}={value if type(value) is int else quoted(_text(value))}]" for key, value in fields.items()
+        ]
         if self.lost:
             parts.append(f"[lost_lines={self.lost}]")
         try:
@@ -103,9 +107,7 @@ def open_log(path: str | Path | None, level: str = "info") -> Logger:
 
 def quoted(text: str) -> str:
     """The text itself, or as a JSON string where it would otherwise break the line's form."""
-    if any(character <= " " or character in _QUOTED_FOR for character in text):
-        return json.dumps(text, ensure_ascii=False)
-    return text
+    return _JSON.encode(text) if _NEEDS_QUOTES.search(text) else text
 
 
 def _text(value: object) -> str:

@@ -36,6 +36,7 @@ class _End(asyncio.Protocol):
 
     def __init__(self) -> None:
         self.failure = ""  # why the connection has ended
+        self.is_timed_out = False
         self._loop = asyncio.get_running_loop()
         self._received = bytearray()
         self._is_behind = False  # frames wait for the next turn of the loop
@@ -85,6 +86,7 @@ class _End(asyncio.Protocol):
 
     def keep_alive(self, period_s: float) -> None:
         if self._silent_periods == 3:
+            self.is_timed_out = True
             self.end_connection(f"no sign of life for {3 * period_s:.1f} s")
         elif not self.failure:
             self._silent_periods += 1
@@ -104,15 +106,18 @@ class _End(asyncio.Protocol):
 
 
 class PeerSender(_End):
-    """`on_room` is called when `has_room` holds again."""
+    """`on_room` is called when `has_room` holds again, `on_answer` at the first answer. Only that shows that the
+    other member runs: the kernel accepts connections for a stopped process, too."""
 
-    def __init__(self, hello: bytes, on_room: Callable[[], None]) -> None:
+    def __init__(self, hello: bytes, on_room: Callable[[], None], on_answer: Callable[[], None]) -> None:
         super().__init__()
         self.has_room = True
         self.lost = asyncio.Event()
         self.on_lost = self.lost.set
         self._hello = hello
         self._on_room = on_room
+        self._on_answer = on_answer
+        self._is_answered = False
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         super().connection_made(transport)
@@ -133,6 +138,9 @@ class PeerSender(_End):
     def _on_frame(self, payload: bytes) -> None:
         if payload:
             self.end_connection(payload.decode(errors="replace"))
+        elif not self._is_answered:
+            self._is_answered = True
+            self._on_answer()
 
 
 class PeerReceiver(_End):

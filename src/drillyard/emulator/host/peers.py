@@ -54,6 +54,32 @@ class TransportOptions(Struct, frozen=True):
     silence_s: float = 10.0  # how long the sender of a snapshot may say nothing
 
 
+class PeerAttempt(Struct):
+    """One connection to a member, as far as it has come."""
+
+    member: int
+    address: str = ""  # empty while it is not known
+    queued: int = 0  # envelopes that waited for it
+    is_answered: bool = False
+    is_timed_out: bool = False
+
+
+class PeerObserver:
+    """Is told of the streams to other members. Each server logs them in its own words."""
+
+    def connecting(self, attempt: PeerAttempt) -> None:
+        """The address is known."""
+
+    def connected(self, attempt: PeerAttempt) -> None:
+        """The member has answered."""
+
+    def lost(self, attempt: PeerAttempt, reason: str) -> None:
+        """The stream has ended after an answer."""
+
+    def failed(self, attempt: PeerAttempt, reason: str) -> None:
+        """The attempt has ended without an answer."""
+
+
 class Transport:
     """Sends to the other members, and serves what they send. `me` is known once the member knows who it is."""
 
@@ -66,6 +92,7 @@ class Transport:
     ) -> None:
         self.dropped = 0  # envelopes
         self.overflows = 0  # those of them for which a queue was full
+        self.observer = PeerObserver()
         self._resolve = resolve
         self._on_unreachable = on_unreachable
         self._log = log
@@ -228,18 +255,20 @@ class Transport:
     def options(self) -> TransportOptions:
         return self._options
 
-    @property
-    def log(self) -> Logger:
-        return self._log
+    async def open_stream(self, attempt: PeerAttempt, on_room: Callable[[], None]) -> PeerSender:
+        def on_answer() -> None:
+            attempt.is_answered = True
+            self.observer.connected(attempt)
 
-    async def open_stream(self, target: int, on_room: Callable[[], None]) -> PeerSender:
-        address = await self._address(target)
+        target = attempt.member
+        address = attempt.address = await self._address(target)
+        self.observer.connecting(attempt)
         host, port = _host_and_port(target, address)
         hello = self._hello(target).SerializeToString()
         try:
             async with asyncio.timeout(self._options.connect_s):
                 _, sender = await asyncio.get_running_loop().create_connection(
-                    lambda: PeerSender(hello, on_room), host, port, ssl=tls.client_context(address, tls.GRPC)
+                    lambda: PeerSender(hello, on_room, on_answer), host, port, ssl=tls.client_context(address, tls.GRPC)
                 )
         except TimeoutError:
             raise RpcError(Status.UNAVAILABLE, f"{address} takes no connection") from None
@@ -270,7 +299,6 @@ class _Route:
         self._sender: PeerSender | None = None
         self._wake = asyncio.Event()  # a connection is needed
         self._retry_now = asyncio.Event()
-        self._trouble = ""  # the last one that was logged
         self.task = self._loop.create_task(self._run())
         self.task.add_done_callback(self._raise_alarm)
 
@@ -303,10 +331,12 @@ class _Route:
             await self._wake.wait()
             began = self._loop.time()
             self._retry_now.clear()  # one that comes during the attempt counts: that may have been too early
+            attempt = PeerAttempt(self._target)
             try:
-                await self._stream()
+                await self._stream(attempt)
             except RpcError as error:
-                self._note_trouble(error)
+                observer = self._transport.observer
+                (observer.lost if attempt.is_answered else observer.failed)(attempt, str(error))
             self._transport.report_unreachable(self._target)
             if self._loop.time() - began > options.longest_pause_s:
                 pause_s = options.shortest_pause_s  # it had lasted
@@ -317,13 +347,14 @@ class _Route:
             pause_s = min(2 * pause_s, options.longest_pause_s)
             self._drop_stale()
 
-    async def _stream(self) -> None:
+    async def _stream(self, attempt: PeerAttempt) -> None:
         """One stream, from its connection to its end, which is always a failure."""
-        sender = self._sender = await self._transport.open_stream(self._target, self._flush)
+        sender = self._sender = await self._transport.open_stream(attempt, self._flush)
         try:
+            attempt.queued = len(self._queue)
             self._flush()
-            self._note_connected()
             await sender.lost.wait()
+            attempt.is_timed_out = sender.is_timed_out
         finally:
             self._sender = None
             sender.end_connection()
@@ -357,18 +388,6 @@ class _Route:
         if not task.cancelled() and (error := task.exception()) is not None:
             message = f"the raft stream to member {self._target} is given up"
             self._loop.call_exception_handler({"message": message, "exception": error, "task": task})
-
-    def _note_trouble(self, error: RpcError) -> None:
-        """Once for each different trouble, not once for each attempt."""
-        text = str(error)
-        if text != self._trouble:
-            self._trouble = text
-            self._transport.log.warn("no raft stream to a member", member=self._target, error=text)
-
-    def _note_connected(self) -> None:
-        if self._trouble:
-            self._trouble = ""
-            self._transport.log.info("raft stream to a member is back", member=self._target)
 
 
 def _host_and_port(member: int, address: str) -> tuple[str, int]:

@@ -18,6 +18,7 @@ from drillyard.emulator.host.logs import Logger
 from drillyard.emulator.host.peers import Transport
 from drillyard.emulator.host.storage import Batch, RaftLog, Storage
 from drillyard.emulator.pd import snapshots
+from drillyard.emulator.pd.raft_lines import PdElectionLog
 from drillyard.emulator.placement.cluster import ClusterState
 from drillyard.emulator.placement.outcomes import CommandOutcome
 from drillyard.emulator.placement.replication import Replication, SnapshotPolicy
@@ -70,6 +71,8 @@ class Consensus:
         self.introduced: dict[int, drillpb.PdMember] = {}
         meta, cluster, restored = self._restore()
         self._raft = Raft(config.member_id, restored, config.options, random_below)
+        self._elections = PdElectionLog(log, config.member_id)
+        self._raft.on_election = self._elections.write
         self._replication = Replication(self._raft, (meta, cluster), SnapshotPolicy(SNAPSHOT_EVERY, LOG_KEPT), self)
         self.is_new = self._raft.last_index == 0
         self._transport: Transport | None = None
@@ -302,6 +305,7 @@ class Consensus:
         self.on_install()
 
     def role_changed(self) -> None:
+        self._elections.on_leader(self.leader, self.term)
         gathering, self._gathering = self._gathering, []
         self._confirm_all(gathering, False)
         if not self.leads:

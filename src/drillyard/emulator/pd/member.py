@@ -32,6 +32,7 @@ MEET_EVERY_S = 0.02
 ASK_EVERY_S = 1.0
 LEAVE_S = 0.5
 HAND_OVER_S = 5.0
+NO_LEADER = "[PD:member:ErrEtcdLeaderNotFound]etcd leader not found"
 
 
 class MemberRefused(Exception):
@@ -135,6 +136,10 @@ class PdMember:
     # ---- leadership ----
 
     def _on_change(self) -> None:
+        if self.leadership is not None and self.consensus.term == self.consensus.cluster.lead.term:
+            self._log.info("no longer a leader because lease has expired, pd leader will step down")
+        elif self.leadership is not None:
+            self._log.info("etcd leader changed, resigns pd leadership", **{"old-pd-leader-name": self.options.name})
         if self.leadership is not None or self._taking_over is not None:
             self._lose_leadership()
         if self.consensus.leads:
@@ -158,32 +163,35 @@ class PdMember:
     def _notify_changed(self) -> None:
         leader = self.leader()
         leader_id = leader.id if leader is not None else 0
-        if leader is not None and leader_id != self._seen_leader:
-            self._log.info("pd leader is known", leader=leader.name, leader_id=leader_id, term=self.consensus.term)
+        if leader_id != self._seen_leader:
+            self._log_change(leader)
         self._seen_leader = leader_id
         if leader is not None and leader_id != self.identity.record.id:
             self._last_leader = leader
         self.changed.set()
         self.changed = asyncio.Event()
 
+    def _log_change(self, leader: drillpb.PdMember | None) -> None:
+        if self._seen_leader not in (0, self.identity.record.id):
+            self._log.info("pd leader has changed, try to re-campaign a pd leader")
+        if leader is not None and leader.id != self.identity.record.id:
+            described = str(to_pdpb(leader)).replace(": ", ":").replace("\n", " ")
+            self._log.info("start to watch pd leader", **{"pd-leader": described})
+
     async def _take_over(self) -> None:
         """From the election to the first moment at which this member may serve."""
         candidate = Candidate(self.identity.record.id, self._fresh_cluster_id)
-        self._log.info("campaign pd leader ok", campaign_leader_name=self.options.name, term=self.consensus.term)
+        name = {"campaign-leader-name": self.options.name}
+        self._log.info("start to campaign PD leader", **name)
         try:
             start = await begin(self.consensus, self._context.clock, candidate)
         except (ProposalDropped, Undetermined) as error:
-            self._log.warn("lost leadership before it began", error=str(error))
+            self._log.error("campaign PD leader meets error due to etcd error", **name, error=str(error))
             return
         self.leadership = PdLeadership(self.consensus, self._context, start)
         self._taking_over = None
-        self._log.info(
-            "PD cluster leader is ready to serve",
-            pd_leader_name=self.options.name,
-            cluster_id=self.cluster_id,
-            first_timestamp_ms=start.first_ms,
-            first_id=start.ids[0],
-        )
+        self._log.info("campaign PD leader ok", **name)
+        self._log.info("PD leader is ready to serve", **{"leader-name": self.options.name})
         self._notify_changed()
 
     def _lose_leadership(self) -> None:
@@ -193,7 +201,6 @@ class PdMember:
         if self.leadership is not None:
             self.leadership.end()
             self.leadership = None
-            self._log.warn("no longer the leader", term=self.consensus.term, leader=self.consensus.leader)
 
     # ---- introductions ----
 
@@ -329,6 +336,8 @@ class PdMember:
         while self.consensus.leader == 0 and not self.is_removed:
             await asyncio.sleep(ASK_EVERY_S)
             if self.consensus.leader == 0:
+                if self.cluster_id:  # a new group has had no leader yet
+                    self._log.error("failed to pass pre-check, check pd leader later", error=NO_LEADER)
                 await self.announce()
         self._asking = None
 

@@ -39,6 +39,7 @@ from drillyard.emulator.pd.leadership import MemberContext, WallClock
 from drillyard.emulator.pd.member import MemberRefused, PdMember, PdMemberIdentity, split_url
 from drillyard.emulator.pd.metrics import CallMetrics, PdMetrics, add_size
 from drillyard.emulator.pd.proposals import Proposals
+from drillyard.emulator.pd.raft_lines import PdConnectionLog
 from drillyard.emulator.pd.services import late_services
 from drillyard.emulator.pd.upkeep import Sweeper
 from drillyard.emulator.placement.cluster import ClusterState
@@ -300,6 +301,7 @@ class PdServer(Struct, frozen=True):
         proposals, sweeper = Proposals(member), Sweeper(consensus)
         member.on_applied.append(sweeper.look)
         transport = Transport(resolve, consensus.report_unreachable, log)
+        transport.observer = PdConnectionLog(log, identity.record.id)
         member.on_contact = transport.retry_now
         peer_handlers = {
             **transport.handlers(consensus.deliver_snapshot),

@@ -36,6 +36,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 
 from drillyard.emulator.raft.configuration import VoteResult, changed, electors, is_joint, tally
+from drillyard.emulator.raft.events import ElectionEvent, ElectionStep
 from drillyard.emulator.raft.leadership import Leadership
 from drillyard.emulator.raft.log import EntryLog
 from drillyard.emulator.raft.progress import Progress
@@ -90,6 +91,7 @@ class Raft:
         "is_leader",
         "leader",
         "node",
+        "on_election",
         "role",
         "term",
     )
@@ -97,6 +99,7 @@ class Raft:
     def __init__(self, node: int, restored: Restored, options: RaftOptions, random_below: Callable[[int], int]) -> None:
         state = restored.hard_state
         self.node = node
+        self.on_election: Callable[[ElectionEvent], None] | None = None
         self.term = state.term
         self.role, self.is_leader = RaftRole.FOLLOWER, False
         self.leader = 0
@@ -330,6 +333,7 @@ class Raft:
             self._promised -= 1
         if self._leadership is not None:
             if not self._leadership.tick():
+                self._report(ElectionStep.QUORUM_LOST)
                 self._follow(self.term, 0)
             return
         self._elapsed += 1
@@ -371,7 +375,15 @@ class Raft:
 
     # ---- roles -------------------------------------------------------------------------------------------------
 
+    def _report(self, step: ElectionStep, message: Message | None = None) -> None:
+        if self.on_election is not None:
+            state = (self.node, self.role, self.term, self._vote, self._log.last_term, self._log.last_index)
+            votes = tuple([granted for voter, granted in self._votes.items() if voter != self.node])
+            lease_ticks = max(self._promised, self._options.election_ticks - self._elapsed)
+            self.on_election(ElectionEvent(step, message, *state, electors(self.configuration), votes, lease_ticks))
+
     def _follow(self, term: int, leader: int) -> None:
+        is_change = term != self.term or self.role is not RaftRole.FOLLOWER
         if term != self.term:
             self.term, self._vote = term, 0
         if self._leadership is not None:
@@ -382,6 +394,8 @@ class Raft:
         self.leader = leader
         self._elapsed = 0
         self._draw_timeout()
+        if is_change:
+            self._report(ElectionStep.NEW_ROLE)
 
     def _may_campaign(self) -> bool:
         """Only a voter may, and only one that has applied every change of which it knows that it is committed."""
@@ -394,6 +408,7 @@ class Raft:
 
     def _seek_pre_votes(self) -> None:
         """Ask who would vote for this node in the next term, without beginning it."""
+        self._report(ElectionStep.STARTED)
         self._stand(RaftRole.PRE_CANDIDATE)
         self._ask_for_votes(MessageKind.PRE_VOTE, self.term + 1, forced=False)
         self._count_vote(self.node, granted=True)
@@ -412,12 +427,15 @@ class Raft:
         self._votes = {}
         self._elapsed = 0
         self._draw_timeout()
+        self._report(ElectionStep.NEW_ROLE)
 
     def _ask_for_votes(self, kind: MessageKind, term: int, *, forced: bool) -> None:
         index, log_term = self._log.last_index, self._log.last_term
         for node in electors(self.configuration):
             if node != self.node:
                 self._messages.append(Message(kind, self.node, node, term, index, log_term, forced=forced))
+        if len(electors(self.configuration)) > 1:
+            self._report(ElectionStep.VOTES_REQUESTED)
 
     def _count_vote(self, voter: int, *, granted: bool) -> None:
         self._votes.setdefault(voter, granted)
@@ -436,6 +454,7 @@ class Raft:
         self._elapsed = 0
         self._leadership = Leadership((self.node, self.term), self._log, self._options, self._messages_out)
         self._leadership.take_over(self.configuration)
+        self._report(ElectionStep.NEW_ROLE)
 
     def _messages_out(self, message: Message) -> None:
         self._messages.append(message)
@@ -457,11 +476,13 @@ class Raft:
         kind = message.kind
         if kind in (MessageKind.VOTE, MessageKind.PRE_VOTE):
             if not message.forced and (self._promised or self._hears_leader()):
+                self._report(ElectionStep.VOTE_IGNORED, message)
                 return False
             if kind is MessageKind.PRE_VOTE:
                 return True
         elif kind is MessageKind.PRE_VOTE_REPLY and not message.reject:
             return True  # carries the term that was asked about
+        self._report(ElectionStep.HIGHER_TERM, message)
         self._follow(message.term, message.sender if kind in _FROM_LEADER else 0)
         return True
 
@@ -473,10 +494,12 @@ class Raft:
         if message.kind in _FROM_LEADER:
             self._messages.append(Message(MessageKind.APPEND_REPLY, self.node, message.sender, self.term, reject=True))
         elif message.kind is MessageKind.PRE_VOTE:
+            self._report(ElectionStep.VOTE_REJECTED, message)
             self._refuse_vote(MessageKind.PRE_VOTE_REPLY, message.sender)
 
     def _on_vote_request(self, message: Message) -> None:
         if self._promised and not message.forced:
+            self._report(ElectionStep.VOTE_IGNORED, message)
             return
         is_real = message.kind is MessageKind.VOTE
         is_free = self._vote == message.sender or (self._vote == 0 and self.leader == 0)
@@ -484,6 +507,7 @@ class Raft:
             is_free = (is_free or message.term > self.term) and not self._goes_before(message)
         is_granted = is_free and self._log.is_up_to_date(message.index, message.log_term)
         kind = MessageKind.VOTE_REPLY if is_real else MessageKind.PRE_VOTE_REPLY
+        self._report(ElectionStep.VOTE_CAST if is_granted else ElectionStep.VOTE_REJECTED, message)
         if not is_granted:
             self._refuse_vote(kind, message.sender)
         elif not is_real:
@@ -527,9 +551,14 @@ class Raft:
             self._learn_commit(message)
         if message.kind is MessageKind.VOTE_REPLY:
             if self.role is RaftRole.CANDIDATE:
-                self._count_vote(message.sender, granted=not message.reject)
+                self._count_reply(message)
         elif self.role is RaftRole.PRE_CANDIDATE and (message.reject or message.term == self.term + 1):
-            self._count_vote(message.sender, granted=not message.reject)
+            self._count_reply(message)
+
+    def _count_reply(self, reply: Message) -> None:
+        granted = self._votes.setdefault(reply.sender, not reply.reject)
+        self._report(ElectionStep.VOTE_RECEIVED, reply)
+        self._count_vote(reply.sender, granted=granted)
 
     def _on_leader_contact(self, leader: int) -> None:
         if self.is_leader or self.leader not in (0, leader):
@@ -594,6 +623,8 @@ class Raft:
 
     def _on_timeout_now(self, message: Message) -> None:
         if self.role is RaftRole.FOLLOWER and self._may_campaign():
+            self._report(ElectionStep.HANDED_OVER, message)
+            self._report(ElectionStep.STARTED)
             self._seek_votes(forced=True)
 
     def _on_append_reply(self, message: Message) -> None:

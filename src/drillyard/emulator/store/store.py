@@ -21,12 +21,14 @@ Rules:
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping, Set
+from functools import partial
 from typing import TypeVar
 
 from msgspec import Struct
 from msgspec.structs import replace
 
 from drillyard.emulator.raft import Raft
+from drillyard.emulator.raft.events import ElectionEvent
 from drillyard.emulator.raft.types import HardState, MessageKind, Restored
 from drillyard.emulator.store import proposals
 from drillyard.emulator.store.campaigns import Campaigns
@@ -141,6 +143,7 @@ class Store:
         self.id = store_id
         self.settings = settings
         self.replicas: dict[int, Replica] = {}
+        self.on_election: Callable[[int, ElectionEvent], None] | None = None  # with the region; set before `restore`
         self._random_below = random_below
         self._now = now
         self._promised = settings.raft.promise_ticks  # what replicas may have promised before this store began
@@ -171,6 +174,8 @@ class Store:
         is_alone = [voter.id for voter in found.region.peers] == [found.peer_id]
         promised = 0 if is_alone else max(found.raft.promised, self._promised)
         raft = Raft(found.peer_id, replace(found.raft, promised=promised), self.settings.raft, self._random_below)
+        if self.on_election is not None:
+            raft.on_election = partial(self.on_election, found.region.id)
         replica = Replica(found.region, peer, raft, self.settings, self._now)
         replica.merging = found.merging
         replica.growth.is_unknown = found.region.is_initialized

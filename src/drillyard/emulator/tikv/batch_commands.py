@@ -155,6 +155,9 @@ class BatchCommands:
             response = add()
             if arm is not None:
                 size += getattr(response, arm).MergeFromString(answer.SerializeToString())
+            if arm == "get_health_feedback":  # clients take it from the message, not from the answer
+                message.health_feedback.CopyFrom(answer.health_feedback)
+                self._feedback_at = self._loop.time() + FEEDBACK_S
         if (now := self._loop.time()) >= self._feedback_at:
             self._feedback_at = now + FEEDBACK_S
             message.health_feedback.CopyFrom(self._feedback())

@@ -109,6 +109,8 @@ KEYS = (
     Key("raftstore.merge-check-tick-interval", 2.0, _POSITIVE_SPAN),
     Key("raftstore.merge-max-log-gap", 10, _POSITIVE_COUNT),
     Key("raftstore.peer-stale-state-check-interval", 300.0, _POSITIVE_SPAN),
+    Key("raftstore.abnormal-leader-missing-duration", 600.0, _POSITIVE_SPAN),
+    Key("resolved-ts.advance-ts-interval", 20.0, _POSITIVE_SPAN),
     Key("raftstore.max-leader-missing-duration", 7200.0, _POSITIVE_SPAN),
     Key("coprocessor.region-split-size", 96 << 20, flags.positive(flags.size)),
     Key("coprocessor.region-max-size", None, flags.positive(flags.size)),

@@ -40,6 +40,7 @@ from drillyard.emulator.store.replica import (
     StoreSettings,
 )
 from drillyard.emulator.store.store import PeerValidity, RegionStep, RestoredReplica, Store, StoreMessage, StoreReady
+from drillyard.emulator.tikv.raft_lines import RegionElectionLog
 from drillyard.emulator.tikv.records import (
     ARRIVING_PREFIX,
     FOUNDED_KEY,
@@ -126,6 +127,7 @@ class Engine:
         self.storage.write(leftover)
         # Not the loop's clock: that stands still during a turn, also when the process was stopped in the middle of it.
         self.store = Store(self.identity.store_id, self._settings, random_below, tombstones, time.monotonic)
+        self.store.on_election = RegionElectionLog(self._log).write
         self._execution = Execution(self.store, self._batch, self)
         for region, peer_id, merging in living:
             await asyncio.sleep(0)

@@ -22,7 +22,7 @@ from drillyard.emulator.store.region import scattered
 from drillyard.emulator.store.replica import RegionReport
 from drillyard.emulator.store.store import RegionStep, Split
 from drillyard.emulator.tikv.engine import Engine
-from drillyard.emulator.tikv.pd import RETRY_S, Endpoint, PdLeaderClient, error_of
+from drillyard.emulator.tikv.pd import CALL_TIMEOUT_S, GRPC_ERROR, RETRY_S, Endpoint, PdLeaderClient, error_of
 from drillyard.emulator.tikv.records import pack_region
 from drillyard.emulator.tikv.splitting import Splitting
 from drillyard.emulator.tikv.steps import kind_of, step_of
@@ -63,6 +63,7 @@ class Heartbeats:
         self.traffic = Traffic()
         self.on_step: Callable[[str], None] = lambda kind: None
         self.on_region: Callable[[int], None] = lambda region_id: None  # it was reported
+        self.slow_score: Callable[[], int] = lambda: 1
         self._pd = pd
         self._engine = engine
         self.periods = periods
@@ -83,12 +84,19 @@ class Heartbeats:
         since = int(time.time())
         while True:
             now = int(time.time())
-            answer = await self._pd.call(services.PD.StoreHeartbeat, self._store_request(since, now))
-            error = error_of(answer)
-            if error is not None:
-                self._log.warn("store heartbeat failed", err=error.message)
-            since = now
+            request, since = self._store_request(since, now), now
+            try:
+                async with asyncio.timeout(max(self.periods.store_s, CALL_TIMEOUT_S + 1)):
+                    answer = await self._pd.call(services.PD.StoreHeartbeat, request, self._log_failure)
+            except TimeoutError:
+                self._log_failure("DEADLINE_EXCEEDED: no leader of PD answered")
+                continue
+            if (error := error_of(answer)) is not None:
+                self._log_failure(error.message)
             await asyncio.sleep(self.periods.store_s)
+
+    def _log_failure(self, error: RpcError | str) -> None:
+        self._log.error("store heartbeat failed", err=error)
 
     def _store_request(self, since: int, now: int) -> pdpb.StoreHeartbeatRequest:
         storage, traffic = self._engine.storage, self.traffic.take()
@@ -108,7 +116,7 @@ class Heartbeats:
             bytes_read=traffic.bytes_read,
             keys_read=traffic.keys_read,
             interval=pdpb.TimeInterval(start_timestamp=since, end_timestamp=now),
-            slow_score=1,
+            slow_score=self.slow_score(),
         )
         return pdpb.StoreHeartbeatRequest(header=pdpb.RequestHeader(), stats=stats)
 
@@ -155,7 +163,7 @@ class Heartbeats:
                 outcomes = await asyncio.gather(*parts, return_exceptions=True)
         for outcome in outcomes:
             if isinstance(outcome, RpcError):
-                self._log.warn("region heartbeat stream ended, binding again", pd=leader, err=outcome)
+                self._log.error("failed to send heartbeat", err_code=GRPC_ERROR, err=outcome)
             elif isinstance(outcome, Exception):
                 raise outcome
 
@@ -239,7 +247,7 @@ class Heartbeats:
             return
         if not reason:
             self._declined.pop(step.region_id, None)
-            self._log.info("carrying out a step of PD", region_id=step.region_id, step=step.action)
+            self._log.info(f"try to {kind_of(step)}", region_id=step.region_id, step=step.action)
             return
         if self._declined.get(step.region_id) != (step, reason):
             self._declined[step.region_id] = (step, reason)

@@ -18,7 +18,7 @@ from google.protobuf.message import Message
 from msgspec import Struct
 
 from drillyard.emulator.host.logs import Logger
-from drillyard.wire import pdpb, services
+from drillyard.wire import pdpb, services, tls
 from drillyard.wire.method import Method
 from drillyard.wire.rpc import Channel, RpcError, Status
 
@@ -26,6 +26,8 @@ RETRY_S = 0.05
 DISCOVER_TIMEOUT_S = 1.0
 CALL_TIMEOUT_S = 3.0
 WATCH_S = 1.0
+LOG_EVERY_S = 2.0  # while no leader is found
+GRPC_ERROR = "KV:Pd:Grpc"
 
 Request = TypeVar("Request", bound=Message)
 Response = TypeVar("Response", bound=Message)
@@ -41,6 +43,10 @@ class Endpoint(Struct, frozen=True):
 
     def __str__(self) -> str:
         return f"{self.host}:{self.port}"
+
+    @property
+    def url(self) -> str:
+        return f"{'https' if tls.files_of(str(self)) else 'http'}://{self}"
 
 
 def endpoint_of(text: str) -> Endpoint:
@@ -61,20 +67,21 @@ class PdLeaderClient:
         self._log = log
         self.on_answer: Callable[[str, float], None] = lambda method, took_s: None
         self._suspect: Endpoint | None = None  # the leader that did not answer
+        self._errors: dict[Endpoint, RpcError] = {}  # of the members that did not say who leads
+        self._logged_at = -LOG_EVERY_S
         self._answered_at = -WATCH_S
         self._unknown_nodes: list[int] = []  # the other clusters whose members answered last time
 
     async def connect(self) -> None:
         """Returns when a leader is known."""
-        complained = False
-        while self.leader is None and not await self.discover():
-            if not complained:
-                self._log.warn("failed to connect to PD, trying again", endpoints=",".join(map(str, self._endpoints)))
-                complained = True
+        while self.leader is None and not await self.discover():  # noqa: ASYNC110  # only asking can tell
             await asyncio.sleep(RETRY_S)
 
-    async def call(self, method: Method[Request, Response], request: Request) -> Response:
-        """Asks the leader until it answers."""
+    async def call(
+        self, method: Method[Request, Response], request: Request, on_error: Callable[[RpcError], None] | None = None
+    ) -> Response:
+        """Asks the leader until it answers. The first error is logged, and goes to `on_error`."""
+        has_failed = False
         while True:
             await self.connect()
             leader = self.leader
@@ -96,7 +103,11 @@ class PdLeaderClient:
                     raise PdRefused(error.message) from error
                 if error.status in (Status.UNIMPLEMENTED, Status.INVALID_ARGUMENT):
                     raise
-                self._log.warn("request to PD failed, trying again", method=method.name, pd=leader, err=error)
+                if not has_failed:
+                    has_failed = True
+                    self._log.error("request failed, retry", err_code=GRPC_ERROR, err=error)
+                    if on_error is not None:
+                        on_error(error)
                 self.suspect(leader)
                 await asyncio.sleep(RETRY_S)
 
@@ -116,7 +127,7 @@ class PdLeaderClient:
         except RpcError as failure:
             reason = str(failure)
         if reason:
-            self._log.warn("request to PD failed", method=method.name, pd=leader, err=reason)
+            self._log.error("request failed", err_code=GRPC_ERROR, err=f"{method.name}: {reason}")
             return None
         return answer
 
@@ -133,8 +144,8 @@ class PdLeaderClient:
                     answer = await stream.recv()
                 if answer is not None and answer.timestamp.physical:
                     return int(answer.timestamp.physical << 18 | answer.timestamp.logical)
-            except (RpcError, TimeoutError) as error:
-                self._log.warn("failed to get a timestamp from PD, trying again", pd=leader, err=error)
+            except (RpcError, TimeoutError):
+                self._log.info("TSO stream is closed, reconnect to PD")
                 self.suspect(leader)
             await asyncio.sleep(RETRY_S)
 
@@ -169,6 +180,7 @@ class PdLeaderClient:
         asked = [asyncio.create_task(self._ask(endpoint)) for endpoint in self._endpoints]
         leaders: list[Endpoint] = []
         self._unknown_nodes.clear()
+        self._errors.clear()
         try:
             for answer in asyncio.as_completed(asked):
                 named = await answer
@@ -184,15 +196,35 @@ class PdLeaderClient:
             if len(self._unknown_nodes) * 2 > len(self._endpoints):
                 others = ", ".join(str(cluster_id) for cluster_id in sorted(set(self._unknown_nodes)))
                 raise PdRefused(f"cluster ID mismatch: this store is of cluster {self.cluster_id}, PD of {others}")
+            self._log_no_leader()
             return False
         self._follow(leaders[-1])
         return True
+
+    def _log_no_leader(self) -> None:
+        now = asyncio.get_running_loop().time()
+        if now - self._logged_at < LOG_EVERY_S:
+            return
+        self._logged_at = now
+        for endpoint, error in self._errors.items():
+            self._log.info("connecting to PD endpoint", endpoints=endpoint.url)
+            if self.cluster_id:
+                self._log.error("connect failed", error=error, endpoints=endpoint.url)
+            else:
+                self._log.info("PD failed to respond", err=error, endpoints=endpoint.url)
+        reason = f"failed to connect to PD: no leader is known at {','.join(map(str, self._endpoints))}"
+        if self.cluster_id:
+            self._log.warn("failed to update PD client", error=reason)
+        else:
+            self._log.warn("validate PD endpoints failed", err=reason)
 
     def _follow(self, leader: Endpoint) -> None:
         if leader == self.leader:
             return
         if leader != self._suspect or self.leader is not None:
-            self._log.info("connected to PD leader", endpoints=leader)
+            self._log.info("connected to PD member", endpoints=leader.url)
+            if (before := self.leader or self._suspect) is not None:
+                self._log.info("update pd client", via="", leader=leader.url, prev_via="", prev_leader=before.url)
         self.leader = leader
         self._suspect = None
         self.leader_changed.set()
@@ -201,7 +233,8 @@ class PdLeaderClient:
         request = pdpb.GetMembersRequest()
         try:
             answer = await self.channel(endpoint).unary(services.PD.GetMembers, request, timeout_s=DISCOVER_TIMEOUT_S)
-        except RpcError:
+        except RpcError as error:
+            self._errors[endpoint] = error
             return None
         return self._learn(answer)
 

@@ -46,6 +46,7 @@ from drillyard.emulator.tikv.configuration import (
     written,
 )
 from drillyard.emulator.tikv.deadlocks import Deadlocks
+from drillyard.emulator.tikv.disk_health import DiskHealth
 from drillyard.emulator.tikv.engine import Engine, StoreIds
 from drillyard.emulator.tikv.follower_reads import FollowerReads
 from drillyard.emulator.tikv.forwarding import Forwarding
@@ -55,6 +56,7 @@ from drillyard.emulator.tikv.lock_waits import LockWaits
 from drillyard.emulator.tikv.online_config import OnlineConfig
 from drillyard.emulator.tikv.pd import PdLeaderClient, PdRefused, error_of
 from drillyard.emulator.tikv.pd_metrics import answers_of_pd
+from drillyard.emulator.tikv.raft_lines import StoreConnectionLog
 from drillyard.emulator.tikv.raft_metrics import RaftMetrics, RegionMetrics
 from drillyard.emulator.tikv.raw import RawKv
 from drillyard.emulator.tikv.records import IDENTITY_KEY, data_range, pack_region
@@ -147,13 +149,6 @@ class TikvServer:
             self._log.info("data directory upgraded", from_format=storage.found_format, to_format=ON_DISK_FORMAT)
         storage.on_failure = self._broken
         storage.on_slow_sync = self._log.slow_sync
-        storage.on_sync = (
-            self._member.metrics.histogram(
-                "tikv_raftstore_append_log_duration_seconds", "How long the log took to be durable."
-            )
-            .labels()
-            .observe
-        )
         return storage
 
     def _broken(self, error: Exception) -> None:
@@ -173,6 +168,8 @@ class TikvServer:
         def background(work: Coroutine[Any, Any, None], name: str) -> None:
             stack.callback(self._member.spawn(self._named(work), name).cancel)
 
+        disk = DiskHealth(storage, self._member.metrics, self._log)
+        background(disk.watch_forever(), "watching the disk")
         await pd.connect()
         identity = await self._identify(storage, pd)
         failures = self._member.metrics.counter(
@@ -188,6 +185,7 @@ class TikvServer:
             return self._resolve(pd, store_id)
 
         transport = Transport(resolve, unreachable, self._log)
+        transport.observer = StoreConnectionLog(self._log, identity.store_id)
         transport.identify(identity.cluster_id, identity.store_id)
         stack.push_async_callback(transport.close)
         engine = Engine(identity, storage, transport, configuration.settings, self._log)
@@ -201,6 +199,7 @@ class TikvServer:
         splitting.check_s = lambda: self._configuration.keys["raftstore.split-region-check-tick-interval"]
         validation = Validation(pd, engine, self._member.metrics, self._log)
         validation.check_s = lambda: self._configuration.keys["raftstore.peer-stale-state-check-interval"]
+        validation.abnormal_s = lambda: self._configuration.keys["raftstore.abnormal-leader-missing-duration"]
         heartbeats = Heartbeats(pd, engine, splitting, configuration.periods, self._log)
         regions = RegionMetrics(self._member.metrics, engine)
         splitting.on_measured, heartbeats.on_region = regions.measured, regions.reported
@@ -221,6 +220,7 @@ class TikvServer:
         transactions = TxnKv(waits, concurrency, heartbeats.traffic, txn_metrics, version)
         raw = RawKv(engine, access, heartbeats.traffic, unix_s if version.has_ttl else None, version)
         tools = DebugRequests(engine, access, waits, self._log)
+        tools.slow_score = heartbeats.slow_score = disk.slow_score
         service = TikvService(RequestHandlers(raw, transactions, splitting, stale, tools), engine, self._member.metrics)
         peers = {**transport.handlers(engine.receive_snapshot), **deadlocks.handlers()}
         reads = {**followers.handlers(), **stale.handlers()}

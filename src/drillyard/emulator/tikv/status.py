@@ -158,7 +158,6 @@ class StatusServer:
         engine_size = metrics.gauge("tikv_engine_size_bytes", "The size of the engine's files.", ("db", "type"))
         regions = metrics.gauge("tikv_raftstore_region_count", "Regions on the store.", ("type",))
         reported = metrics.gauge("tikv_pd_heartbeat_tick_total", "Regions on the store, as for PD.", ("type",))
-        missing = metrics.gauge("tikv_raftstore_leader_missing", "Regions whose leader is not known here.").labels()
         traffic = metrics.gauge("tikv_raftstore_snapshot_traffic_total", "Snapshots on their way.", ("type",))
         hibernated = metrics.gauge("tikv_raftstore_hibernated_peer_state", "Peers that sleep or not.", ("state",))
 
@@ -188,7 +187,6 @@ class StatusServer:
             for family in (regions, reported):
                 family.labels("region").set(sum(replica.region.is_initialized for replica in replicas))
                 family.labels("leader").set(sum(replica.is_leader for replica in replicas))
-            missing.set(sum(replica.raft.leader == 0 for replica in replicas))
             asleep = sum(replica.rest.is_asleep for replica in replicas)
             hibernated.labels("awaken").set(len(replicas) - asleep)
             hibernated.labels("hibernated").set(asleep)

@@ -40,7 +40,6 @@ from drillyard.emulator.tikv.txn_answers import check_inside
 from drillyard.wire import keys, kvrpcpb
 
 SLICE_RECORDS = 256
-NO_SCORE = 1  # of slowness: as good as it can be
 _BEHIND = b"\xff" * 9  # behind all versions of a key
 
 LOCK_OPS = {
@@ -65,6 +64,7 @@ class DebugRequests:
         self._access = access
         self._waits = waits
         self._log = log
+        self.slow_score: Callable[[], int] = lambda: 1
         self._feedbacks = int(time.time())
 
     # ---- the whole store ----
@@ -121,7 +121,7 @@ class DebugRequests:
         """The next one. Clients take no notice of a lower number than they have seen, also from before a restart."""
         self._feedbacks += 1
         store_id = self._engine.identity.store_id
-        return kvrpcpb.HealthFeedback(store_id=store_id, feedback_seq_no=self._feedbacks, slow_score=NO_SCORE)
+        return kvrpcpb.HealthFeedback(store_id=store_id, feedback_seq_no=self._feedbacks, slow_score=self.slow_score())
 
     async def broadcast_txn_status(
         self, request: kvrpcpb.BroadcastTxnStatusRequest

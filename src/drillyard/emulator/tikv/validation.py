@@ -1,7 +1,8 @@
 """Asks PD about replicas that have heard no leader for long: they may have been removed, and nobody is left to say so.
 
 Rules: a question for each such replica, one after the other, and only when PD answers at once; what is not answered is
-asked again at the next look. The store decides what the answer means.
+asked again at the next look. The store decides what the answer means. As in TiKV, a voter counts as missing its leader
+only when these checks have found it without one for `abnormal_s`.
 """
 
 from __future__ import annotations
@@ -11,6 +12,7 @@ from collections.abc import Callable
 
 from drillyard.emulator.host.logs import Logger
 from drillyard.emulator.host.metrics import Registry
+from drillyard.emulator.raft import electors
 from drillyard.emulator.store.region import Region
 from drillyard.emulator.store.steps import PeerValidity
 from drillyard.emulator.tikv.engine import Engine
@@ -18,10 +20,16 @@ from drillyard.emulator.tikv.pd import PdLeaderClient
 from drillyard.emulator.tikv.records import unpack_region
 from drillyard.wire import pdpb, services
 
+PeerInTerm = tuple[int, int, int]  # region, peer, term
+
 
 class Validation:
     def __init__(self, pd: PdLeaderClient, engine: Engine, metrics: Registry, log: Logger) -> None:
         self.check_s: Callable[[], float] = lambda: 300.0
+        self.abnormal_s: Callable[[], float] = lambda: 600.0
+        self._leaderless_s: dict[PeerInTerm, float] = {}  # from the first check that found it so to the last
+        missing = metrics.gauge("tikv_raftstore_leader_missing", "Regions that have had no leader for long.").labels()
+        missing.read_from(lambda: len(self._missing()))
         self._pd = pd
         self._engine = engine
         self._log = log
@@ -33,9 +41,34 @@ class Validation:
 
     async def watch_forever(self) -> None:
         while True:
-            await asyncio.sleep(self.check_s())
+            period_s = self.check_s()
+            await asyncio.sleep(period_s)
+            self._check_leaders(period_s)
             for region, peer_id in self._engine.store.leaderless():
                 await self._ask_about(region, peer_id)
+
+    def _leaderless(self) -> list[PeerInTerm]:
+        return [
+            (region_id, replica.me.id, replica.raft.term)
+            for region_id, replica in self._engine.store.replicas.items()
+            if not replica.raft.leader and replica.me.id in electors(replica.raft.configuration)
+        ]
+
+    def _missing(self) -> list[PeerInTerm]:
+        return [peer for peer in self._leaderless() if self._leaderless_s.get(peer, 0) >= self.abnormal_s()]
+
+    def _check_leaders(self, period_s: float) -> None:
+        before = self._leaderless_s
+        self._leaderless_s = {peer: before[peer] + period_s if peer in before else 0 for peer in self._leaderless()}
+        minutes, seconds = divmod(self.abnormal_s(), 60)
+        expect = (f"{minutes:g}m" if minutes else "") + (f"{seconds:g}s" if seconds else "")
+        for region_id, peer_id, _ in self._missing():
+            self._log.warn(
+                "leader missing longer than abnormal_leader_missing_duration",
+                expect=expect,
+                peer_id=peer_id,
+                region_id=region_id,
+            )
 
     async def _ask_about(self, region: Region, peer_id: int) -> None:
         known: dict[int, Region] = {}

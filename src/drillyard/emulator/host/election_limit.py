@@ -1,0 +1,39 @@
+"""Bounds the log lines of elections that are repeated without a result.
+
+Without a quorum a thousand regions campaign again every second or two, in the same term. The first events of each term
+of a group are always logged. The others share a budget, and a line says how many were left out.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable
+
+from drillyard.emulator.host.logs import Logger
+from drillyard.emulator.raft.events import ElectionEvent, ElectionStep
+
+EVENTS_A_TERM = 16
+REPEATS_A_PERIOD = 150
+PERIOD_S = 10.0
+
+
+class ElectionLimit:
+    def __init__(self, log: Logger, now: Callable[[], float] = time.monotonic) -> None:
+        self._log = log
+        self._now = now
+        self._counts: dict[int, tuple[int, int]] = {}  # group -> its term, and the events in it
+        self._repeats = 0
+        self._period_ends = 0.0
+
+    def admits(self, group: int, event: ElectionEvent) -> bool:
+        if (now := self._now()) >= self._period_ends:
+            if self._repeats > REPEATS_A_PERIOD:
+                self._log.info("steps of repeated elections were not logged", count=self._repeats - REPEATS_A_PERIOD)
+            self._repeats, self._period_ends = 0, now + PERIOD_S
+        term, count = self._counts.get(group, (0, 0))
+        count = count + 1 if term == event.term else 1
+        self._counts[group] = (event.term, count)
+        if count <= EVENTS_A_TERM or event.step is ElectionStep.QUORUM_LOST:
+            return True
+        self._repeats += 1
+        return self._repeats <= REPEATS_A_PERIOD
