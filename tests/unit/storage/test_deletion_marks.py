@@ -81,8 +81,27 @@ def test_a_reader_on_the_loop_stops_and_begins_again_when_the_marks_are_gone(sto
     assert len(storage.scan(b"a", None, 3, reverse=reverse, may_stop=True)) == 2
 
 
-def test_marks_that_a_view_still_needs_are_passed_at_last(storage: Storage) -> None:
+@pytest.mark.parametrize("alive", [(), (0,), (0, 1), (500,), (0, 1, 2, 998), (300, 600, 999)], ids=str)
+@pytest.mark.parametrize("start", [b"a", gone(0), gone(500), gone(990)])
+def test_a_backward_read_between_marks_finds_each_pair(storage: Storage, alive: tuple[int, ...], start: bytes) -> None:
+    batch = Batch()
+    for number in alive:
+        batch.put(gone(number), b"v")
+    storage.write(batch)
+
+    async def read() -> list[bytes]:
+        return [key for key, _ in storage.scan(start, None, 99, reverse=True, may_stop=True)]
+
+    wanted = [key for key in (b"a", *map(gone, alive), b"z") if key >= start]
+    assert asyncio.run(storage.past_marks(read)) == wanted[::-1]
+
+
+@pytest.mark.parametrize("reverse", [False, True])
+def test_marks_that_a_view_still_needs_are_passed_at_last(
+    storage: Storage, monkeypatch: pytest.MonkeyPatch, reverse: bool
+) -> None:
     """Whoever is sent a snapshot slowly must not keep others from reading."""
+    monkeypatch.setattr(storage_module, "_MOST_MARKS", 4 * MOST)
     batch = Batch()
     for number in range(1000):
         batch.put(gone(number), b"new")
@@ -94,7 +113,7 @@ def test_marks_that_a_view_still_needs_are_passed_at_last(storage: Storage) -> N
     storage.write(batch)
 
     async def read() -> int:
-        return len(storage.scan(b"a", None, 3, may_stop=True))
+        return len(storage.scan(b"a", None, 3, reverse=reverse, may_stop=True))
 
     assert asyncio.run(storage.past_marks(read)) == 2
     assert slow.get(gone(1)) == b"new"

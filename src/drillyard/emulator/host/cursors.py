@@ -2,8 +2,11 @@
 
 A deleted key leaves a mark until RocksDB compacts the files that hold it, and a cursor steps over each mark. Rules:
 - A cursor ends where its range ends, so marks behind the range cost nothing.
+- A cursor has no lower bound: rocksdict's `set_iterate_lower_bound` sets the upper one. So a backward read can meet
+  marks before its range. When they stop it, it reads the rest of its range forwards.
 - A cursor with `max_marks` steps over no more of them in a row and raises `TooManyMarks`. What is to be done then is
-  decided by the storage's caller: compact the range (`Storage.clear_marks`) and read again.
+  decided by the storage's caller: compact the range (`Storage.past_marks`) and read again. The range of the error
+  must hold the marks, or this never ends. So it reaches to the cursor's end, also when the read ends earlier.
 - Single keys are read by point reads, which look at the key's own marks only.
 - rocksdict's own snapshots serve point reads; their iterators show the present. So a view has both: a snapshot for its
   keys, and one iterator, which shows the moment in which it was made.
@@ -88,9 +91,16 @@ class Cursor:
                 raise
             edge = found[-1][0] if found else None
             if wanted.reverse:
-                raise TooManyMarks(start, edge or end, reverse=True) from None
-            raise TooManyMarks(edge + b"\0" if edge else start, end, reverse=False) from None
+                return found + self._only_pair(start, edge or end, keys_only=keys_only)
+            raise TooManyMarks(edge + b"\0" if edge else start, self._end, reverse=False) from None
         return found
+
+    def _only_pair(self, start: bytes, end: bytes | None, *, keys_only: bool) -> list[Pair]:
+        """The rest of a backward read that marks have stopped. If they lie before it, it has at most one pair."""
+        rest = self.read(Range(start, end, 2), keys_only=keys_only)
+        if len(rest) > 1:
+            raise TooManyMarks(start, end, reverse=True)
+        return rest
 
 
 class StorageSnapshot:

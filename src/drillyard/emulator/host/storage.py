@@ -265,7 +265,9 @@ class Storage:
             await loop.run_in_executor(self._compactor, compact, marks.start, marks.end, options)
             self._cursor = None  # it shows the tables from before
             try:
-                self.scan(marks.start, marks.end, 1, reverse=marks.reverse, may_stop=True)
+                # With the lower limit of backward readers: they read forwards, too.
+                with contextlib.closing(self.view(marks.end, reverse=True, may_stop=True)) as view:
+                    view.scan(marks.start, marks.end, 1, reverse=marks.reverse)
                 self._patience = 1
             except TooManyMarks:  # some view still shows what was there: the next try goes further
                 self._patience *= 4

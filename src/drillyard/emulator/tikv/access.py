@@ -69,11 +69,11 @@ class LiveReading:
 
 
 class FrozenReading:
-    """The locks, records and values of a region as they were when this was made. Close it."""
+    """The locks, records and values before `end` as they were when this was made. Close it."""
 
-    def __init__(self, storage: Storage, region: Region, *, reverse: bool) -> None:
+    def __init__(self, storage: Storage, end: bytes, *, reverse: bool) -> None:
         self._views = {
-            family: storage.view(data_range(Span(b"", region.end, family))[1], reverse=reverse, may_stop=True)
+            family: storage.view(data_range(Span(b"", end, family))[1], reverse=reverse, may_stop=True)
             for family in (ColumnFamily.LOCK, ColumnFamily.WRITE)  # values are read one by one
         }
 
@@ -112,6 +112,7 @@ class ReadSet(Struct, frozen=True):
 
 
 RAW = ReadSet()
+_ALL = Span(b"", b"", ColumnFamily.DEFAULT)
 
 
 class Access:
@@ -190,13 +191,13 @@ class Access:
 
     @asynccontextmanager
     async def viewing(
-        self, context: kvrpcpb.Context, family: ColumnFamily = ColumnFamily.DEFAULT, *, reverse: bool = False
+        self, context: kvrpcpb.Context, span: Span = _ALL, *, reverse: bool = False
     ) -> AsyncIterator[tuple[Region, StorageSnapshot]]:
-        """A view of the region's part of a family, taken when it may be read and closed at the end."""
+        """A view of the region's part of the span, taken when it may be read and closed at the end."""
         taken: list[StorageSnapshot] = []  # who asked may be gone before it learns that the view was taken
 
         def take(region: Region) -> Region:
-            _, end = data_range(Span(region.start, region.end, family))
+            _, end = data_range(Span(*region.clip(span.start, span.end), span.family))
             taken.append(self._engine.storage.view(end, reverse=reverse, may_stop=True))
             return region
 
@@ -221,7 +222,7 @@ class Access:
         taken: list[FrozenReading] = []  # who asked may be gone before it learns of this
 
         def take(region: Region) -> Region:
-            taken.append(FrozenReading(self._engine.storage, region, reverse=reverse))
+            taken.append(FrozenReading(self._engine.storage, region.clip(reads.start, reads.end)[1], reverse=reverse))
             return region
 
         try:

@@ -197,7 +197,8 @@ class RawKv:
             if request.reverse:  # the request's start is where the scan begins: the upper end, itself not included
                 start, end = end, start
             wanted = _Scan(start, end, request.limit, request.reverse, request.key_only, family, self._now_s())
-            async with self._access.viewing(request.context, family, reverse=request.reverse) as (region, view):
+            span = Span(start, end, family)
+            async with self._access.viewing(request.context, span, reverse=request.reverse) as (region, view):
                 add = answer.kvs.add  # looked up once, for protobuf takes as long for that as for a third of a pair
                 for key, value in await self._scan(view, region, wanted):
                     add(key=key, value=value)
@@ -213,7 +214,8 @@ class RawKv:
             asked = [(part.start_key, part.end_key) for part in request.ranges]
             family = self._admit(request, "raw_batch_scan", ranges=asked)
             ranges = [(self._version.bound(start), self._version.bound(end)) for start, end in ranges_of(request)]
-            async with self._access.viewing(request.context, family, reverse=request.reverse) as (region, view):
+            span = Span(b"", b"", family)
+            async with self._access.viewing(request.context, span, reverse=request.reverse) as (region, view):
                 size, now_s, add = 0, self._now_s(), answer.kvs.add
                 for start, end in ranges:
                     wanted = _Scan(start, end, request.each_limit, request.reverse, request.key_only, family, now_s)

@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 import heapq
 from collections.abc import Callable, Coroutine
+from contextlib import ExitStack, closing
 from typing import Any
 
 from msgspec.structs import replace
@@ -42,16 +43,16 @@ async def survey(storage: Storage, region: Region, limits: SplitLimits) -> Surve
 
 async def _survey(storage: Storage, region: Region, limits: SplitLimits) -> Survey:
     found, pause_at = Survey(limits), 0
-    view = storage.view(may_stop=True)
-    try:
-        walks = [view.walk(*data_range(span)) for span in spans_of(region)]
+    with ExitStack() as views:
+        walks = [
+            views.enter_context(closing(storage.view(high, may_stop=True))).walk(low, high)
+            for low, high in map(data_range, spans_of(region))
+        ]
         for place, value in heapq.merge(*walks, key=lambda pair: pair[0][1:]):
             found.pass_by(place[1:], len(place) - 1 + len(value))
             if found.count % SLICE == 0 or found.size >= pause_at:
                 pause_at = found.size + SLICE_BYTES
                 await asyncio.sleep(0)
-    finally:
-        view.close()
     return found
 
 

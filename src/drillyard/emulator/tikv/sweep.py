@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
+from contextlib import closing
 
 from drillyard.emulator.host.logs import Logger
 from drillyard.emulator.store import expiry
@@ -48,12 +49,13 @@ class Sweep:
 
     async def sweep(self, region: Region, leader: Peer) -> int:
         """How many keys it proposed to delete."""
-        now_s, view = self._clock(), self._engine.storage.view(may_stop=True)
+        now_s = self._clock()
         found: list[Expire] = []
         proposed = seen = size = walked = 0
-        try:
-            for span in self._spans(region):
-                for place, packed in view.walk(*data_range(span)):
+        for span in self._spans(region):
+            low, high = data_range(span)
+            with closing(self._engine.storage.view(high, may_stop=True)) as view:
+                for place, packed in view.walk(low, high):
                     seen, walked = seen + 1, walked + len(place) + len(packed)
                     if _is_over(packed, now_s):
                         found.append(Expire(key_at(place), now_s, span.family))
@@ -64,9 +66,7 @@ class Sweep:
                     if seen >= SLICE_PAIRS or walked >= SLICE_BYTES:
                         seen = walked = 0
                         await asyncio.sleep(0)
-            proposed += await self._delete(found, region, leader)
-        finally:
-            view.close()
+        proposed += await self._delete(found, region, leader)
         if proposed:
             self._log.info("expired pairs are deleted", region_id=region.id, keys=proposed)
         return proposed
