@@ -223,7 +223,7 @@ def needs_example(name: str) -> bool:
 def alternatives(pattern: str) -> list[str]:
     """A pattern's alternatives, as readable as an expression can be: without the tail that only says "and the rest"."""
     depth, parts = 0, [""]
-    for character in pattern:
+    for character in re.findall(r"\\.|.", pattern):
         depth += (character == "(") - (character == ")")
         if character == "|" and depth == 0:
             parts.append("")

@@ -13,6 +13,7 @@ from drillyard.errors import RuntimeRefusal
 from drillyard.judge import causes, ends
 from drillyard.judge.ends import Cause, EndedMember
 from drillyard.judge.facts import Facts, WaitTiming
+from drillyard.judge.log_lines import cut
 from drillyard.judge.readiness import Verdict
 from drillyard.member import DeployedMember
 from drillyard.observation import Probe, Reading
@@ -46,7 +47,7 @@ async def explain(scope: Scope, picture: Picture, pace: WaitTiming, ending: Endi
         last_reading=_last_reading(verdict),
         culprit=culprit.name if culprit else "",
         log_path=words.where,
-        log_lines=words.lines[-LAST_LINES:],
+        log_lines=tuple(cut(line) for line in words.lines[-LAST_LINES:]),
         cause=cause,
         next_command=_next_command(deployment, culprit),
         state=state_words(deployment),

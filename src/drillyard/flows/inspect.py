@@ -15,7 +15,7 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 
 from drillyard.errors import PlanUnreadable, RuntimeRefusal
-from drillyard.judge.ends import logged_at
+from drillyard.judge.log_lines import logged_at
 from drillyard.judge.survivability import Survivability, survivability_of
 from drillyard.report import MemberRow, member_rows
 from drillyard.runtimes.contract import DeployedMember, Deployment, Network

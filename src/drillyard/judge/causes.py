@@ -18,8 +18,9 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 
 from drillyard.judge import ends
-from drillyard.judge.ends import DISK_FULL, KEPT, OPEN_FILES, STAMP, TOMBSTONE, Cause, logged_at
+from drillyard.judge.ends import DISK_FULL, KEPT, MORE_FILES, OPEN_FILES, TOMBSTONE, Cause
 from drillyard.judge.facts import Facts
+from drillyard.judge.log_lines import STAMP, find, logged_at, of_last_run
 from drillyard.judge.readiness import CLOCK_SKEW_S, DISCONNECTED_S, PD_PROBES, Gate, has_too_few_replicas
 from drillyard.judge.survivability import survivability_of
 from drillyard.observation import (
@@ -92,12 +93,8 @@ def cause_of(facts: Facts) -> Cause | None:
 
 
 def is_telling(line: str) -> bool:
-    """Whether a log line matters to somebody who looks for a cause: the server complains, or the catalogue knows it."""
-    return _LEVEL.search(line) is not None or any(
-        re.search(pattern, line, re.IGNORECASE)
-        for pattern in (*_WORDS, *(kind.pattern for kind in ends.KINDS))
-        if pattern
-    )
+    """Whether the catalogue knows a log line."""
+    return ends.is_known(line) or any(find(pattern, [line]) for pattern in _WORDS)
 
 
 def _filled(known: CatalogueEntry, found: Found, facts: Facts) -> Cause:
@@ -321,10 +318,8 @@ def _by_words(pattern: str, *, everywhere: bool = False) -> Callable[[Facts], Fo
         named = facts.named()
         members = [one.name for one in facts.observation.started.members]
         for name in (*named, *(members if everywhere else ())):
-            for line in facts.recent(name) if name in members and facts.runs(name) else ():
-                found = re.search(pattern, line, re.IGNORECASE)
-                if found is not None:
-                    return Found((name,), ends.quoted(found[0]))
+            if name in members and facts.runs(name) and (found := find(pattern, facts.recent(name))):
+                return Found((name,), found)
         return None
 
     return sign
@@ -356,7 +351,7 @@ def _store_is(state: str) -> Callable[[Facts], Found | None]:
 
 def _tombstone(facts: Facts) -> Found | None:
     """PD lists no tombstones unless it is asked for them; the store itself is told with each heartbeat."""
-    return _store_is("Tombstone")(facts) or _by_words(TOMBSTONE)(facts)
+    return _store_is("Tombstone")(facts) or _by_words(_OWN_TOMBSTONE)(facts)
 
 
 def _removed_pd(facts: Facts) -> Found | None:
@@ -443,7 +438,7 @@ def _quiet_s(facts: Facts, name: str) -> float:
     kind that it had not written before in this run (a loop that tries again says the same again)."""
     now = facts.observation.at
     newest, kinds = facts.process(name).began_at, set[str]()
-    for line in ends.of_last_run(facts.words.get(name, ())):
+    for line in of_last_run(facts.words.get(name, ())):
         kind = re.sub(r"[\d.:/+-]+", "", STAMP.sub("", line))
         if kind not in kinds:
             kinds.add(kind)
@@ -459,11 +454,14 @@ def _own_failures(facts: Facts, name: str) -> list[str]:
 
 # --- words -----------------------------------------------------------------------------------------------------------
 
-_LEVEL = re.compile(r"\[(?:WARN|ERROR|FATAL|CRITICAL|PANIC)\]|\bpanic(?:ked)?\b", re.IGNORECASE)
-_DISK_FULL = DISK_FULL + r'|disk ?(?:is )?(?:almost )?full[^"]*|nospace'
+_DISK_FULL = (
+    DISK_FULL + r'|disk ?(?:is )?(?:almost )?full\b(?! peer)[^"]*|\bnospace\b'
+    r"|disk usage \w+->(?:Almost|Already)Full|(?P<over>disk usage \w+->Normal)"
+)
+_OWN_TOMBSTONE = rf"store heartbeat failed.*?(?P<found>{TOMBSTONE})"  # other lines are about other stores
 # etcd's words of a sync that took over a second, and the emulated members'.
 _SLOW_DISK = r"slow fdatasync.*|sync duration of .*"
-_WORDS = (_DISK_FULL, OPEN_FILES, _SLOW_DISK)
+_WORDS = (_DISK_FULL, OPEN_FILES, _SLOW_DISK, _OWN_TOMBSTONE)
 
 
 def join(names: Iterable[str]) -> str:
@@ -546,7 +544,7 @@ CATALOGUE: tuple[CatalogueEntry, ...] = (
     ),
     CatalogueEntry(
         "crashed",
-        "A member was ended by a signal that a program brings upon itself (SIGSEGV, SIGABRT, …).",
+        "A member panicked, or was ended by a signal that a program brings upon itself (SIGSEGV, SIGABRT, …).",
         _crashed,
         "{found}",
         KEPT,
@@ -590,7 +588,7 @@ CATALOGUE: tuple[CatalogueEntry, ...] = (
         _by_words(OPEN_FILES, everywhere=True),
         "{who} may open too few files: {found}",
         KEPT,
-        "raise the limit (ulimits.nofile in the Compose file, `ulimit -n` elsewhere) to 82920 or more and restart it",
+        f"{MORE_FILES}; then restart it",
     ),
     CatalogueEntry(
         "store-tombstone",

@@ -3,7 +3,8 @@
 Rules: an end is looked at with its facts first (out of memory, a signal from outside) and with its last log lines
 after that; the table is in order, a root before what follows from it, and the first that fits is named. What fits
 nothing has no cause: nobody guesses. The words that are looked for are the servers' own (TiKV and PD 6.0 to 8.5, the
-etcd inside PD, the emulated members).
+etcd inside PD, the emulated members). Healthy servers log alarming warnings, so a fix that destroys data is given only
+for a fatal line of the run that ended.
 
 Not here: what is wrong with members that run (causes), reading logs, and what to do automatically.
 """
@@ -11,23 +12,21 @@ Not here: what is wrong with members that run (causes), reading logs, and what t
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable
 from dataclasses import dataclass
-from datetime import datetime
 
+from drillyard.judge.log_lines import FATAL, find, level_of, logged_at, of_last_run, panic_in, quoted
 from drillyard.member import DeployedMember, EndedBy, Exit
 
 CRASHES = {4, 5, 6, 7, 8, 11, 31}  # SIGILL, TRAP, ABRT, BUS, FPE, SEGV, SYS: what a program brings upon itself
 TIMESTAMP_RACE = "timestamp-race"
 LAST_WORDS_S = 60.0  # what was said longer before an end is about something else
-LINES = 200  # how much of a log is worth looking at
-MOST_QUOTED = 240  # characters of a line
-STAMP = re.compile(r"\[(\d{4}/\d\d/\d\d \d\d:\d\d:\d\d\.\d{3} [+-]\d\d:\d\d)\]")
+START_NOTED_S = 2.0  # a start is noted a moment after the process has begun
+LINES = 500  # how much of a log is worth looking at: a real PD writes about 200 lines while it stops
 # PD's words, TiKV's and the emulated members'.
 _SIGNALLED = re.compile(
-    r"got signal to exit|receive signal \S+, stopping server|received signal to exit", re.IGNORECASE
+    r"got signal to exit|receive signal \S+, (?:stopping server|starting graceful shutdown)|received signal to exit",
+    re.IGNORECASE,
 )
-_WELCOME = re.compile(r"Welcome to (?:TiKV|Placement Driver)")
 
 
 @dataclass(frozen=True, slots=True)
@@ -76,6 +75,11 @@ class EndKind:
     fix: str
     by: EndedBy | None = None
     is_replaced: bool = False  # by an empty one, with `drillyard replace`; `fix` is for containers
+    is_emptied: bool = False  # `fix` offers to start without the data
+
+    @property
+    def destroys_data(self) -> bool:
+        return self.is_replaced or self.is_emptied
 
 
 KEPT = "what it acknowledged is on its disk and on the other replicas"
@@ -86,6 +90,10 @@ UNTOUCHED = "its data was not touched: it ended before it served"
 DISK_FULL = r"no space left on device.*|storage failed \(disk.full\).*|mvcc: database space exceeded"
 OPEN_FILES = r"too many open files.*"
 TOMBSTONE = r"store (?:\d+ )?is (?:a )?tombstone.*"
+MORE_FILES = (
+    "raise the limit (TIKV_OPEN_FILES for containers, `ulimit -n` elsewhere), or lower rocksdb.max-open-files and "
+    "raftdb.max-open-files"
+)
 
 # Read from the top: the first that fits is the cause.
 KINDS: tuple[EndKind, ...] = (
@@ -114,7 +122,7 @@ KINDS: tuple[EndKind, ...] = (
     ),
     EndKind(
         "port-taken",
-        r"port is already allocated.*|address already in use.*|maybe another instance is binding with this address.*",
+        r"port is already allocated.*|address already in use|maybe another instance is binding with this address.*",
         "{member} cannot listen: {found}",
         UNTOUCHED,
         "stop what listens there, or choose another port",
@@ -130,14 +138,16 @@ KINDS: tuple[EndKind, ...] = (
     EndKind(
         "bad-flag",
         r"unknown (?:shorthand )?flag:? .*|Found argument .* which wasn't expected.*|flag provided but not defined: .*"
-        r"|parse cmd flags error.*|unknown argument .*",
+        r"|parse cmd flags error.*|unknown argument .*|invalid (?:capacity|label): .*",
         "{member} refuses a flag: {found}",
         UNTOUCHED,
         "take the flag out, or write it as the server knows it",
     ),
     EndKind(
         "bad-config",
-        r"unknown key .*|invalid configuration: .*|invalid auto generated configuration file.*"
+        r"invalid configuration: .*|invalid auto generated configuration file.*|^toml: .*|^Near line \d+ .*"
+        r"|failed to validate (?:raftstore )?config(?!: invalid configuration).*"
+        r"|unable to switch `storage.api_version`.*"
         r"|unknown configuration options: .*|critical config check failed: .*|-server: \S+\.toml: (?P<found>.*)",
         "{member} refuses its configuration: {found}",
         UNTOUCHED,
@@ -149,11 +159,13 @@ KINDS: tuple[EndKind, ...] = (
         "{member} holds the data of another cluster: {found}",
         "nothing was written: a member never serves the data of one cluster to another",
         "give it the PD that its data belongs to, or start all members empty (`drillyard down --delete-data{option}`)",
+        is_emptied=True,
     ),
     EndKind(
         "pd-data-lost",
         r"has already been bootstrapped|member count is unequal|error validating peerURLs.*"
-        r"|has been permanently removed from the cluster|has already been part of this cluster with another data.*",
+        r"|has been permanently removed from the cluster|has already been part of this cluster with another data.*"
+        r"|tocommit\(\d+\) is out of range",
         "{member} does not fit the PD cluster that is there: {found}",
         "what PD knows is safe while a quorum of the other PD has it; this member takes no part",
         "start all PD with the data of one cluster, or all of them empty",
@@ -180,7 +192,7 @@ KINDS: tuple[EndKind, ...] = (
         r"maximum number of open file descriptors is too small.*|" + OPEN_FILES,
         "{member} may open too few files: {found}",
         KEPT,
-        "raise the limit (ulimits.nofile in the Compose file, `ulimit -n` elsewhere) to 82920 or more",
+        MORE_FILES,
     ),
     EndKind(
         "data-in-use",
@@ -195,6 +207,7 @@ KINDS: tuple[EndKind, ...] = (
         "{member} does not take what is in its data directory for its own: {found}",
         "nothing was written",
         "give it an empty directory",
+        is_emptied=True,
     ),
     EndKind(
         "newer-format",
@@ -202,11 +215,14 @@ KINDS: tuple[EndKind, ...] = (
         "{member} does not know the format of its data: {found}",
         UNTOUCHED,
         "start it with the version that wrote the data, or give it an empty directory",
+        is_emptied=True,
     ),
     EndKind(
         "data-corrupted",
         r"storage failed \(corrupted\).*|cannot be opened \(corrupted\).*|has lost acknowledged writes.*"
-        r"|the identity record \S+ cannot be read|Corruption: .*",
+        r"|the identity record \S+ cannot be read|\bCorruption(?:: |\().*|panic_mark_file \S+ exists"
+        r"|wal(?:pb)?: crc mismatch|failed to open database.*(?:invalid database|checksum error)"
+        r"|Page expected to be: \d+, but self identifies as \d+",
         "{member} finds its data damaged, and serves none of it: {found}",
         "what it acknowledged is on the other replicas; its own copy is not to be trusted",
         "move its data away and let it come back empty: a store is deleted in PD first, a PD member removed and joined "
@@ -273,14 +289,29 @@ def cause_by_kernel(ended: EndedMember) -> Cause | None:
 def cause_by_log_lines(ended: EndedMember) -> Cause | None:
     """The reason for the end, from the runtime, or from the system and the server."""
     end = ended.end
-    is_from_outside = end.signal is not None and end.signal not in CRASHES  # whatever it had said before
-    lines = (end.error, *(() if is_from_outside else _last_words(ended)))
-    for kind in KINDS:
-        words = _words_for(kind, ended, lines)
+    is_from_outside = end.signal is not None and end.signal not in CRASHES
+    lines = () if is_from_outside else _last_words(ended)
+    if end.code == 0 and _was_signalled(ended, lines):
+        lines = ()  # whatever it had said before, it ran until it was stopped
+    fatal = [line for line in lines if level_of(line) in FATAL]
+    plain = [line for line in lines if not level_of(line)]
+    is_explained = end.code == 0 or panic_in(lines) is not None or _was_signalled(ended, lines)
+    complaints = [] if is_explained else [line for line in lines if level_of(line) in ("ERROR", "WARN")]
+    proof = fatal or (plain if end.code != 0 else [])
+    searches = [(kind, proof if kind.destroys_data else [end.error, *fatal, *plain]) for kind in KINDS]
+    searches += [(kind, complaints) for kind in KINDS if not kind.destroys_data]
+    for kind, evidence in searches:
+        words = quoted(end.error) if kind.by is end.by else find(kind.pattern, evidence) if kind.pattern else None
         if words is not None:
             text = kind.text.format(member=ended.name, found=words)
             return Cause(kind.name, text, kind.data, _fix(kind, ended), (ended.name,))
     return None
+
+
+def is_known(line: str) -> bool:
+    """Whether the line can be the evidence for a row of the table."""
+    is_fatal = level_of(line) in ("", *FATAL)
+    return any(find(kind.pattern, [line]) for kind in KINDS if kind.pattern and (is_fatal or not kind.destroys_data))
 
 
 def _fix(kind: EndKind, ended: EndedMember) -> str:
@@ -289,54 +320,28 @@ def _fix(kind: EndKind, ended: EndedMember) -> str:
     return kind.fix.format(option=ended.option)
 
 
-def _words_for(kind: EndKind, ended: EndedMember, lines: Iterable[str]) -> str | None:
-    """The finding of a row in an end; None when it does not fit."""
-    if kind.by is not None and kind.by is ended.end.by:
-        return quoted(ended.end.error)
-    for line in lines if kind.pattern else ():
-        found = re.search(kind.pattern, line, re.IGNORECASE)
-        if found is not None:
-            return quoted(found.groupdict().get("found") or found[0])
-    return None
-
-
-def quoted(words: str) -> str:
-    """The message of a log line, without the line's own quotes and brackets, and without the stack behind it."""
-    first = words.partition("\\n")[0].strip(' "[]\\')
-    return first if len(first) <= MOST_QUOTED else first[: MOST_QUOTED - 1] + "…"
-
-
 def cause_by_signal(ended: EndedMember) -> Cause | None:
     """A crash, or an end that somebody else brought about: servers end well when a signal asks them to."""
-    end, name = ended.end, ended.name
-    if end.signal in CRASHES:
+    end, name, lines = ended.end, ended.name, _last_words(ended)
+    panic = panic_in(reversed(lines)) if end.code or end.signal in CRASHES else None
+    if panic is not None or end.signal in CRASHES:
         fix = f"see its last lines (`drillyard logs {name}{ended.option}`)"
-        return Cause("crashed", f"{name} {how_ended(end)}", KEPT, fix, (name,))
-    is_signalled = end.signal is not None or any(_SIGNALLED.search(line) for line in _last_words(ended))
-    if end.by is not EndedBy.DOCKER and not is_signalled:
+        return Cause("crashed", f"{name} crashed: {panic}" if panic else f"{name} {how_ended(end)}", KEPT, fix, (name,))
+    if end.signal is None and not _was_signalled(ended, lines):
         return None
     how = how_ended(end) if end.signal is not None or end.by is EndedBy.DOCKER else "was ended by an outside signal"
     return Cause("killed", f"{name} {how}", KEPT, f"`drillyard start {name}{ended.option}`", (name,))
 
 
+def _was_signalled(ended: EndedMember, lines: tuple[str, ...]) -> bool:
+    return ended.end.by is EndedBy.DOCKER or any(_SIGNALLED.search(line) for line in lines)
+
+
 def _last_words(ended: EndedMember) -> tuple[str, ...]:
-    """The lines of the run that ended, the last first, without those that tell a time long before the end."""
-    lines, at = reversed(of_last_run(ended.lines)), ended.end.at
-    return tuple(line for line in lines if at - logged_at(line, at) <= LAST_WORDS_S)
-
-
-def logged_at(line: str, otherwise: float) -> float:
-    """When a line was written, in seconds since the epoch: PD and TiKV write [2026/09/20 08:15:30.123 +00:00]."""
-    found = STAMP.match(line)
-    if found is None:
-        return otherwise
-    try:
-        return datetime.strptime(found[1], "%Y/%m/%d %H:%M:%S.%f %z").timestamp()
-    except ValueError:
-        return otherwise
-
-
-def of_last_run(lines: tuple[str, ...]) -> tuple[str, ...]:
-    """The lines since the server last introduced itself: what an earlier run died of is not the cause of this end."""
-    starts = [at for at, line in enumerate(lines) if _WELCOME.search(line)]
-    return lines[starts[-1] :] if starts else lines
+    """The lines of the run that ended, the last first, without those that tell a time long before the end. A real TiKV
+    can exit before its first line is written; then only the time tells its lines from those of the run before."""
+    at, started_at = ended.end.at, ended.member.started_at
+    since = at - LAST_WORDS_S
+    if started_at is not None and started_at <= at:
+        since = max(since, started_at - START_NOTED_S)
+    return tuple(line for line in reversed(of_last_run(ended.lines)) if logged_at(line, at) >= since)

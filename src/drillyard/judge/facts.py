@@ -8,8 +8,8 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 
-from drillyard.judge import ends
-from drillyard.judge.ends import EndedMember, logged_at
+from drillyard.judge.ends import EndedMember
+from drillyard.judge.log_lines import logged_at, of_last_run
 from drillyard.judge.readiness import Readiness, Status
 from drillyard.member import DeployedMember
 from drillyard.observation import Observation, Probe, StoreSeen, StoresSeen
@@ -92,7 +92,7 @@ class Facts:
 
     def recent(self, name: str) -> tuple[str, ...]:
         """Log lines of the member's present run that tell their time, the newest first, none older than a minute."""
-        lines = reversed(ends.of_last_run(self.words.get(name, ())))
+        lines = reversed(of_last_run(self.words.get(name, ())))
         return tuple(line for line in lines if self.observation.at - logged_at(line, 0.0) <= RECENT_S)
 
     def named(self) -> tuple[str, ...]:

@@ -28,7 +28,7 @@ from typing import TYPE_CHECKING
 
 from drillyard.runtimes import fork_server, journal
 from drillyard.runtimes.connections import Client
-from drillyard.runtimes.processes import NOT_STARTED, Guard, identity, spawn
+from drillyard.runtimes.processes import NOT_STARTED, Guard, identity, mark_start, spawn
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -89,6 +89,8 @@ class Keeper:
         return member in self.restarting and self.closing is None
 
     def start(self, *members: str) -> None:
+        for member in members:
+            mark_start(self.specs[member]["out"])
         together = [self.specs[member] for member in members if fork_server.can_start(self.specs[member]["argv"])]
         started = fork_server.start(together) if len(together) > 1 and self.guard is None else {}
         for member in members:  # first all of them, then the records: a disk that syncs slowly delays nobody

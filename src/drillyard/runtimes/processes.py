@@ -75,6 +75,16 @@ def _open_handle(pid: int) -> int | None:
         return None
 
 
+def mark_start(out_path: str) -> None:
+    """Separate a member's output from that of its earlier runs: its lines have no time."""
+    try:
+        if os.stat(out_path).st_size:  # noqa: PTH116 - the keeper imports little
+            with open(out_path, "a") as out:  # noqa: PTH123
+                out.write("[drillyard: started again]\n")
+    except OSError:  # the first run, or a full disk
+        return
+
+
 def spawn(argv: list[str], out_path: str, *, dies_with_us: bool) -> int:
     """Start a member and return its pid. Call it from the main thread: on Linux the death of the *thread* counts.
 

@@ -25,7 +25,7 @@ RACE = (
     'Other(\\"[components/pd_client/src/tso.rs:100]: Timestamp channel is dropped\\")"]'
 )
 FILES = (
-    '[FATAL] ["the maximum number of open file descriptors is too small, got 20000, expect greater or equal to 82920"]'
+    '[FATAL] ["the maximum number of open file descriptors is too small, got 20000, expect greater or equal to 123880"]'
 )
 ONCE_MORE = "asked for a timestamp before PD could grant one, and gave up; it is started once more"
 Set = Callable[[StubCluster], None]

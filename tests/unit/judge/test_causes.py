@@ -497,15 +497,14 @@ def test_what_only_looks_like_it_is_not_it(name: str, case: Case) -> None:
     [
         (line("slow fdatasync"), True),
         (line("all is well", level="INFO"), False),
-        (line("trouble", level="ERROR"), True),
-        (line("cluster ID mismatch", level="INFO"), True),
-        ("thread 'main' panicked at src/main.rs", True),
+        (line("trouble", level="ERROR"), False),
+        (line("cluster ID mismatch", level="FATAL"), True),
+        (line("request cluster ID mismatch"), False),
         ("Too many open files", True),
-        (line("no panic: the word alone is enough", level="INFO"), True),
         ("", False),
     ],
 )
-def test_which_lines_matter(text: str, is_telling: bool) -> None:
+def test_which_lines_the_catalogue_knows(text: str, is_telling: bool) -> None:
     assert causes.is_telling(text) is is_telling
 
 

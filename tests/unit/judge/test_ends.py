@@ -120,7 +120,7 @@ WORDS: list[tuple[EndedMember, str, str]] = [
     ),
     (
         tikv(
-            f'{STAMP} [ERROR] [tikv_server.py:1] ["cluster ID mismatch: '
+            f'{STAMP} [FATAL] [tikv_server.py:1] ["cluster ID mismatch: '
             'the data directory is of cluster 7, PD serves cluster 9"]'
         ),
         "cluster-id-mismatch",
@@ -164,10 +164,10 @@ WORDS: list[tuple[EndedMember, str, str]] = [
     (
         tikv(
             f'{STAMP} [FATAL] [server.rs:1] ["the maximum number of open file descriptors is too small, got 20000, '
-            'expect greater or equal to 82920"]'
+            'expect greater or equal to 123880"]'
         ),
         "open-files",
-        "got 20000, expect greater or equal to 82920",
+        "got 20000, expect greater or equal to 123880",
     ),
     (
         tikv(

@@ -45,7 +45,6 @@ _SAID = (
 )
 _LEVELS = tuple((mark, re.compile(pattern)) for mark, pattern in _SAID)
 _NUMBER = re.compile(r"\d+(?:[0-9A-F]{4,})?")  # and keys
-_LEVEL_WORD = re.compile(r"\[(?:WARN|ERROR|FATAL|CRITICAL|PANIC)\]|\bpanic(?:ked)?\b", re.IGNORECASE)
 
 
 def mark_of(line: str) -> Mark | None:
@@ -54,8 +53,8 @@ def mark_of(line: str) -> Mark | None:
 
 
 def _is_known(line: str) -> bool:
-    """Whether the catalogue of causes knows its words, whatever its level is."""
-    return _is_telling(_NUMBER.sub("0", _LEVEL_WORD.sub("", line)))
+    """Whether the catalogue of causes knows its words."""
+    return _is_telling(_NUMBER.sub("0", line))
 
 
 @lru_cache(maxsize=4096)
