@@ -228,7 +228,7 @@ class TikvServer:
         self._log.info("start raft store thread", store_id=identity.store_id)
         background(engine.tick_forever(), "ticks")
         await self._put_store(pd, identity.store_id)
-        background(heartbeats.report_store_forever(), "store heartbeats")
+        background(self._report_store(heartbeats, engine), "store heartbeats")
         background(heartbeats.report_regions_forever(), "region heartbeats")
         background(splitting.watch_forever(), "measuring")
         if version is ApiVersion.V2:
@@ -248,6 +248,10 @@ class TikvServer:
             background(sweep.run_forever(), "sweeping what expired")
         self._log.info("TiKV is ready to serve")
         await self._member.until_stopped()
+
+    async def _report_store(self, heartbeats: Heartbeats, engine: Engine) -> None:
+        """Begins when PD has taken the store. `strict.py` overrides it."""
+        await heartbeats.report_store_forever()
 
     def _online(self, engine: Engine, heartbeats: Heartbeats, waits: LockWaits) -> OnlineConfig:
         """The configuration, and what a change of it does to the parts of this store."""
@@ -439,7 +443,7 @@ def version_text() -> str:
     return f"TiKV\nRelease Version:   {EMULATED_VERSION}\nEdition:           Emulated\nGit Commit Hash:   {GIT_HASH}\n"
 
 
-def main(arguments: list[str] | None = None) -> int:
+def main(arguments: list[str] | None = None, server: type[TikvServer] = TikvServer) -> int:
     arguments = sys.argv[1:] if arguments is None else arguments
     try:
         given = flags.parse_flags(FLAGS, arguments)
@@ -459,7 +463,7 @@ def main(arguments: list[str] | None = None) -> int:
     log_start(log, configuration)
 
     async def serve(member: ServerProcess) -> None:
-        await TikvServer(member, configuration).run()
+        await server(member, configuration).run()
 
     return run(serve, log)
 
