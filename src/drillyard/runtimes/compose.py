@@ -33,7 +33,7 @@ from drillyard.runtimes import (
     plans,
 )
 from drillyard.runtimes.compose_checks import Notify
-from drillyard.runtimes.compose_down import STOP_S, take_down
+from drillyard.runtimes.compose_down import STOP_S, stop_s, take_down
 from drillyard.runtimes.compose_exits import ContainerWatcher, JournalSummary, RecentEnd
 from drillyard.runtimes.compose_plans import ComposePlan, Images, project_of, refuse_strangers
 from drillyard.runtimes.compose_records import by_member, deployment_of
@@ -156,6 +156,7 @@ class ComposeRuntime:
     ) -> dict[str, str]:
         """Everything that may refuse the start before anything is made. Returns each member's kind of server."""
         compose_checks.check_compose(plan, version)
+        compose_checks.check_open_files(plan)
         kinds = await compose_checks.have_images(self._docker, plan, str(server.get("Arch", "")), notify)
         await compose_checks.check_ports(self._docker, plan)
         notify(compose_plans.memory_limits(plan))
@@ -345,7 +346,7 @@ class ComposeRuntime:
         if operation is Operation.KILL and container.is_running:
             await self._docker.run("kill", container.id)
         else:
-            await self._docker.run("stop", container.id, timeout_s=STOP_S)
+            await self._docker.run("stop", container.id, timeout_s=stop_s(plan))
 
         async def look() -> Container | None:
             found = await self._container(plan, member)

@@ -1,14 +1,15 @@
-"""What may refuse a start in containers before anything is made: Compose's version, images, ports."""
+"""What may refuse a start in containers before anything is made: Compose's version, limits, images, ports."""
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
 
-from drillyard.errors import PortTaken
+from drillyard.errors import PortTaken, StartRefused
 from drillyard.runtimes import compose_file, ports
 from drillyard.runtimes.compose_plans import ComposePlan
 from drillyard.runtimes.docker import Docker, DockerRefused, kind_of
+from drillyard.runtimes.store_settings import KV_FILES, RAFT_FILES
 from drillyard.topology import LOOPBACK
 
 CONFIGS_SINCE = (2, 23, 1)  # of Compose: settings written into the file
@@ -23,6 +24,14 @@ def check_compose(plan: ComposePlan, version: tuple[int, ...]) -> None:
         told, least = (".".join(str(part) for part in one) for one in (version, CONFIGS_SINCE))
         fix = f"install {least} or newer"
         raise DockerRefused(f"`docker compose` {told} cannot write settings into a container", fix)
+
+
+def check_open_files(plan: ComposePlan) -> None:
+    variable = compose_file.TIKV_OPEN_FILES
+    limit, needed = plan.environment[variable], compose_file.open_files_needed(plan.topology)
+    if limit.isdecimal() and int(limit) < needed:
+        fix = f"set {variable} to {needed} or more, or lower {KV_FILES} and {RAFT_FILES}"
+        raise StartRefused(f"a TiKV needs {needed} open files, and {variable} is {limit}", fix)
 
 
 async def have_images(docker: Docker, plan: ComposePlan, host_arch: str, notify: Notify) -> dict[str, str]:

@@ -13,7 +13,7 @@ from dataclasses import replace
 from pathlib import Path
 
 from drillyard.errors import PlanUnreadable
-from drillyard.runtimes import compose_exits, compose_file, compose_plans, journal, ports
+from drillyard.runtimes import compose_exits, compose_file, compose_plans, journal, ports, store_settings
 from drillyard.runtimes.compose_checks import owner_of
 from drillyard.runtimes.compose_plans import ComposePlan, project_of, refuse_strangers
 from drillyard.runtimes.contract import StopReport
@@ -23,6 +23,11 @@ from drillyard.runtimes.reach import RELAY_LABEL
 from drillyard.topology import LOOPBACK, Role
 
 STOP_S = 20.0 + sum(compose_file.GRACE_S.values())
+
+
+def stop_s(plan: ComposePlan | None) -> float:
+    """How long `docker stop` may take."""
+    return STOP_S + (store_settings.longest_leader_wait_s(plan.topology) if plan else 0)
 
 
 async def take_down(docker: Docker, directory: Path, *, delete_data: bool) -> StopReport:
@@ -70,15 +75,15 @@ async def _stop_containers(
     alive = [one for one in before if one.is_running or one.status == "restarting"]
     stores = [one for one in alive if (m := by_service.get(one.service)) is not None and m.role is Role.TIKV]
     for chosen in (stores, [one for one in alive if one not in stores]):
-        stops = (_stop_one(docker, one) for one in chosen)
+        stops = (_stop_one(docker, one, stop_s(plan)) for one in chosen)
         refusals = [one for one in await asyncio.gather(*stops, return_exceptions=True) if one is not None]
         if refusals:
             raise refusals[0]
 
 
-async def _stop_one(docker: Docker, container: Container) -> None:
+async def _stop_one(docker: Docker, container: Container, timeout_s: float) -> None:
     try:
-        await docker.run("stop", container.id, timeout_s=STOP_S)
+        await docker.run("stop", container.id, timeout_s=timeout_s)
     except DockerRefused as refused:
         if not refused.is_gone:  # somebody else was quicker
             raise

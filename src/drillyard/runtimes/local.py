@@ -31,7 +31,7 @@ from drillyard.errors import (
 )
 from drillyard.member import EndedBy
 from drillyard.resize import has_same_members, with_kept_memberships
-from drillyard.runtimes import journal, keeper_link, logs, plans, ports
+from drillyard.runtimes import file_limits, journal, keeper_link, logs, plans, ports
 from drillyard.runtimes.contract import (
     DEFAULT_NAME,
     DeployedMember,
@@ -156,6 +156,7 @@ class LocalRuntime:
             plans.save(plan)
         socket = keeper_link.socket_path(plan.directory)
         plan.write_files(socket, GUARD)
+        file_limits.check(plan, plan.topology.members)
         hold = self._holds.pop(plan.name, None) or ports.Hold()
         for member in plan.topology.members:
             for port in member.ports.values():
@@ -280,7 +281,7 @@ class LocalRuntime:
 
     async def _stop_keeper(self, directory: Path, state: journal.State) -> dict[str, Any]:
         socket = keeper_link.socket_path(directory)
-        patience = sum(plans.GRACE_S.values()) + STOP_MARGIN_S
+        patience = plans.longest_stop_s(directory) + STOP_MARGIN_S
         try:
             answer = await keeper_link.ask(socket, "stop-all", timeout_s=patience)
         except KeeperGone:  # lost on the way; or it lives, and somebody removed its socket
@@ -354,7 +355,9 @@ class LocalRuntime:
         return await self._ask(plan, do, member)
 
     async def _ask(self, plan: Plan, do: str, member: str) -> dict[str, Any]:
-        patience = plans.GRACE_S[plan.topology.member(member).role] + MEMBER_MARGIN_S
+        if do in ("start", "restart") and plan.is_real_store(store := plan.topology.member(member)):
+            file_limits.check(plan, [store], (await self.deployment(plan.name)).keeper_pid)
+        patience = plan.grace_s(plan.topology.member(member)) + MEMBER_MARGIN_S
         socket = keeper_link.socket_path(plan.directory)
         try:
             answer = await keeper_link.ask(socket, do, member, timeout_s=patience)

@@ -18,8 +18,9 @@ from typing import Any, TypeVar
 
 from drillyard.errors import ExecutableUnusable, PlanDiffers, PlanUnreadable
 from drillyard.resize import size_to_become
+from drillyard.runtimes import store_settings
 from drillyard.runtimes.contract import name_option, removal_of
-from drillyard.topology import Files, Member, Profile, Purpose, Role, Topology, TopologyError, render_config
+from drillyard.topology import Config, Files, Member, Profile, Purpose, Role, Topology, TopologyError, render_config
 
 T = TypeVar("T")
 
@@ -86,6 +87,18 @@ class Plan:
     def config_path(self, member: str) -> Path:
         return self.directory / "config" / f"{member}.toml"
 
+    def is_real_store(self, member: Member) -> bool:
+        return member.role is Role.TIKV and self.executables.tikv.kind == REAL
+
+    def config_of(self, member: Member) -> Config:
+        """The content of the member's configuration file."""
+        ours = store_settings.SMALL_MACHINE if self.is_real_store(member) else {}
+        return {**ours, **self.topology.config_of(member)}
+
+    def grace_s(self, member: Member) -> float:
+        """The time between SIGTERM and SIGKILL."""
+        return GRACE_S[member.role] + store_settings.leader_wait_s(member.config)
+
     def argv(self, member: Member) -> tuple[str, ...]:
         paths = (self.data_dir(member.name), self.config_path(member.name), self.log_path(member.name))
         files = Files(*(str(path) for path in paths))
@@ -96,14 +109,14 @@ class Plan:
         for part in ("data", "logs", "config", "evidence"):
             (self.directory / part).mkdir(mode=0o700, parents=True, exist_ok=True)
         for member in self.topology.members:
-            write_private(self.config_path(member.name), render_config(self.topology.config_of(member)))
+            write_private(self.config_path(member.name), render_config(self.config_of(member)))
         members = [
             {
                 "name": member.name,
                 "argv": self.argv(member),
                 "out": str(self.out_path(member.name)),
                 "rank": RANK[member.role],
-                "grace_s": GRACE_S[member.role],
+                "grace_s": self.grace_s(member),
             }
             for member in self.topology.members
         ]
@@ -136,6 +149,15 @@ def save(plan: Plan) -> None:
 def load(directory: Path) -> Plan | None:
     """The remembered plan; None when there is none. Raises PlanUnreadable."""
     return read_plan(directory / FILE, PLAN_FORMAT, lambda content: _plan_in(directory, content))
+
+
+def longest_stop_s(directory: Path) -> float:
+    """The grace of the stores and of PD, one after the other; also of a deployment whose plan is damaged."""
+    try:
+        plan = load(directory)
+    except PlanUnreadable:
+        plan = None
+    return sum(GRACE_S.values()) + (store_settings.longest_leader_wait_s(plan.topology) if plan else 0)
 
 
 def _plan_in(directory: Path, content: dict[str, Any]) -> Plan:

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import re
 
-from drillyard.topology import Config
+from drillyard.topology import Config, Topology
 
 KV_FILES, RAFT_FILES = "rocksdb.max-open-files", "raftdb.max-open-files"
 LEADER_WAIT = "server.graceful-shutdown-timeout"
@@ -34,3 +34,7 @@ def leader_wait_s(config: Config) -> float:
     """The time that the settings give a store to hand over its leaders after SIGTERM; 0 when they name none."""
     parts = re.findall(r"(\d+(?:\.\d+)?)\s*(us|ms|[smhd])", str(config.get(LEADER_WAIT, "")))
     return sum(float(number) * _SECONDS[unit] for number, unit in parts)
+
+
+def longest_leader_wait_s(topology: Topology) -> float:
+    return max(leader_wait_s(member.config) for member in topology.members)
