@@ -218,6 +218,9 @@ def _region_quorum_lost(facts: Facts) -> Found | None:
     """Regions without a quorum, because members with their replicas are gone: by the regions' own peers where PD was
     asked for them, otherwise by counting, where that is certain."""
     away = [one.name for one in facts.tikvs if facts.is_gone(one.name)]
+    own = _crashed(facts) or (_killed(facts) if len(facts.tikvs) == 1 else None)
+    if own is not None and set(away) <= set(own.members):
+        return None  # their panics say more, and so does the end of the only store
     if facts.observation.once(Probe.REGIONS) is not None:
         lost = survivability_of(facts.observation).tikv.lost
         return Found(tuple(away), _states(facts, away), 1) if away and lost.count else None

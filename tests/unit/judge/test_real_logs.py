@@ -6,7 +6,7 @@ from dataclasses import replace
 from pathlib import Path
 
 import pytest
-from test_causes import SHORT, Case, line, store
+from test_causes import SHORT, Case, end, gone, line, store
 
 from drillyard.evidence.pages.log_marks import Mark, mark_of
 from drillyard.judge import causes, ends
@@ -107,6 +107,14 @@ def test_the_output_of_an_earlier_run_is_no_evidence(tmp_path: Path) -> None:
     mark_start(str(out))
     assert name_of(ended(*out.read_text().splitlines())) is None
     assert name_of(ended(*PANIC, *out.read_text().splitlines())) == "crashed"
+
+
+def test_panics_come_before_the_quorum_that_they_cost() -> None:
+    names, panic = ("tikv0", "tikv1"), PANIC[0].partition("] ")[2]
+    exits = tuple(gone(name, signal=None, code=1) for name in names)
+    cause = causes.cause_of(Case("", (), exits, ends=tuple(end(name, panic, code=1) for name in names)).facts())
+    assert cause is not None
+    assert (cause.name, cause.members) == ("crashed", names)
 
 
 def of_a_running_store(case: Case, *messages: str) -> str:
