@@ -129,6 +129,34 @@ class RegionReadResponse(_message.Message):
     safe_ts: int
     def __init__(self, index: _Optional[int] = ..., region_error: _Optional[bytes] = ..., safe_ts: _Optional[int] = ...) -> None: ...
 
+class PositionsRequest(_message.Message):
+    __slots__ = ("cluster_id", "at")
+    CLUSTER_ID_FIELD_NUMBER: _ClassVar[int]
+    AT_FIELD_NUMBER: _ClassVar[int]
+    cluster_id: int
+    at: int
+    def __init__(self, cluster_id: _Optional[int] = ..., at: _Optional[int] = ...) -> None: ...
+
+class PeerPosition(_message.Message):
+    __slots__ = ("peer_id", "term", "version", "conf_ver", "leader_commit")
+    PEER_ID_FIELD_NUMBER: _ClassVar[int]
+    TERM_FIELD_NUMBER: _ClassVar[int]
+    VERSION_FIELD_NUMBER: _ClassVar[int]
+    CONF_VER_FIELD_NUMBER: _ClassVar[int]
+    LEADER_COMMIT_FIELD_NUMBER: _ClassVar[int]
+    peer_id: int
+    term: int
+    version: int
+    conf_ver: int
+    leader_commit: int
+    def __init__(self, peer_id: _Optional[int] = ..., term: _Optional[int] = ..., version: _Optional[int] = ..., conf_ver: _Optional[int] = ..., leader_commit: _Optional[int] = ...) -> None: ...
+
+class PositionsResponse(_message.Message):
+    __slots__ = ("positions",)
+    POSITIONS_FIELD_NUMBER: _ClassVar[int]
+    positions: _containers.RepeatedCompositeFieldContainer[PeerPosition]
+    def __init__(self, positions: _Optional[_Iterable[_Union[PeerPosition, _Mapping[str, _Any]]]] = ...) -> None: ...
+
 class PdMember(_message.Message):
     __slots__ = ("id", "name", "peer_urls", "client_urls", "deploy_path", "binary_version", "git_hash", "incarnation")
     ID_FIELD_NUMBER: _ClassVar[int]

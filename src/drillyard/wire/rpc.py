@@ -46,7 +46,7 @@ __all__ = [
     "protocol_factory",
 ]
 
-MAX_MESSAGE = 64 << 20  # bytes of one message, either way
+MAX_MESSAGE = 160 << 20  # bytes of one message, either way: PD's etcd takes requests of 150 MiB
 MERGE_BYTES = 16 << 10
 
 _PREFIX = struct.Struct(">BI")

@@ -11,6 +11,12 @@ from drillyard.wire.method import Kind, Method
 class REGIONREADS:
     """drillpb.RegionReads"""
 
+    Positions: Final = Method(
+        "/drillpb.RegionReads/Positions",
+        drillpb.PositionsRequest,
+        drillpb.PositionsResponse,
+        Kind.UNARY,
+    )
     Index: Final = Method(
         "/drillpb.RegionReads/Index",
         drillpb.RegionReadRequest,

@@ -5,13 +5,16 @@ Rules
   connects (`rpc.Channel`, the HTTP clients) asks `client_context`.
 - Both sides must have a certificate of the cluster's authority. The name in it is not compared with the address, so
   certificates that were made for a cluster elsewhere work here, too.
-- A client reads the files for each connection, so a renewed certificate counts from the next one on.
+- Both sides read the files for each connection, so a renewed certificate or authority counts from the next one on.
+  While the files cannot be used, as in the middle of a renewal, the last ones that could stay in effect.
 """
 
 from __future__ import annotations
 
+import contextlib
 import ssl
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
+from pathlib import Path
 
 from msgspec import Struct
 
@@ -28,6 +31,15 @@ class TlsFiles(Struct, frozen=True):
     key: str
 
 
+class _Contexts(Struct, frozen=True):
+    """All are made at once: the first connection of a kind may come in the middle of a renewal."""
+
+    contents: list[bytes]
+    clients: dict[str, ssl.SSLContext]  # by protocol
+    servers: dict[bool, ssl.SSLContext]  # by whether the client is asked for a certificate
+
+
+_loaded: dict[TlsFiles, _Contexts] = {}
 _files_by_address: dict[str, TlsFiles] = {}
 
 
@@ -46,27 +58,82 @@ def files_of(address: str) -> TlsFiles | None:
 
 
 def client_context(address: str, protocol: str) -> ssl.SSLContext | None:
-    """For a new connection to a member; None when it speaks no TLS. Raises OSError for files that cannot be used."""
+    """For a new connection to a member; None when it speaks no TLS. Raises OSError if the files were never usable."""
     files = files_of(address)
     if files is None:
         return None
+    try:
+        _reload(files)
+    except OSError:
+        if files not in _loaded:
+            raise
+    return _loaded[files].clients[protocol]
+
+
+def server_context(files: TlsFiles, on_unusable: Callable[[str], None], *, asks_client: bool = True) -> ssl.SSLContext:
+    """For a listener. Raises OSError for files that cannot be used now; later problems go to `on_unusable`."""
+    problem = ""
+
+    def on_handshake(connection: ssl.SSLSocket | ssl.SSLObject, name: str | None, first: object) -> None:
+        nonlocal problem
+        try:
+            _reload(files)
+            problem = ""
+        except OSError as error:
+            if problem != str(error):
+                problem = str(error)
+                on_unusable(problem)
+        connection.context = _loaded[files].servers[asks_client]
+
+    _reload(files)
+    context = _server(files, asks_client=asks_client)
+    context.sni_callback = on_handshake  # also called for clients that send no name
+    return context
+
+
+def names_in(files: TlsFiles) -> list[str]:
+    """The hosts and addresses that the certificate is for; none if it cannot be used.
+
+    Python reads a certificate only in a handshake, so this makes one in memory.
+    """
+    up, down = ssl.MemoryBIO(), ssl.MemoryBIO()
+    try:
+        client, server = _client(files, HTTP).wrap_bio(down, up), _server(files).wrap_bio(up, down, server_side=True)
+        for side in (client, server, client, server, client):
+            with contextlib.suppress(ssl.SSLWantReadError):
+                side.do_handshake()
+    except OSError:
+        return []
+    names = (client.getpeercert() or {}).get("subjectAltName", ())
+    return [str(name[1]) for name in names if name[0] in ("DNS", "IP Address")]
+
+
+def _reload(files: TlsFiles) -> None:
+    contents = [Path(path).read_bytes() for path in (files.authority, files.certificate, files.key)]
+    if files not in _loaded or _loaded[files].contents != contents:
+        clients = {protocol: _client(files, protocol) for protocol in (GRPC, HTTP)}
+        servers = {asks: _server(files, asks_client=asks) for asks in (True, False)}
+        _loaded[files] = _Contexts(contents, clients, servers)
+
+
+def _client(files: TlsFiles, protocol: str) -> ssl.SSLContext:
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = False
-    context.load_verify_locations(files.authority)
-    context.load_cert_chain(files.certificate, files.key)
+    _load(context, files)
     context.set_alpn_protocols([protocol])
     return context
 
 
-def server_context(files: TlsFiles, *, asks_client: bool = True) -> ssl.SSLContext:
-    """For a listener. Raises OSError for files that cannot be used.
-
-    HTTP/1.1 comes first, because clients that offer both, such as curl, send no gRPC.
-    """
+def _server(files: TlsFiles, *, asks_client: bool = False) -> ssl.SSLContext:
+    """HTTP/1.1 comes first, because clients that offer both, such as curl, send no gRPC."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-    context.load_cert_chain(files.certificate, files.key)
-    context.load_verify_locations(files.authority)
+    _load(context, files)
     if asks_client:
         context.verify_mode = ssl.CERT_REQUIRED
     context.set_alpn_protocols([HTTP, GRPC])
     return context
+
+
+def _load(context: ssl.SSLContext, files: TlsFiles) -> None:
+    context.load_verify_locations(files.authority)
+    context.load_cert_chain(files.certificate, files.key, password=b"")  # or an encrypted key would ask the terminal

@@ -22,9 +22,9 @@ from drillyard.emulator.host.logs import Logger
 from drillyard.emulator.host.peers import Transport
 from drillyard.emulator.host.storage import Storage, StorageOptions
 from drillyard.emulator.pd import consensus
-from drillyard.emulator.pd.consensus import MAX_COMMAND_BYTES, SNAPSHOT_EVERY, Consensus, MemberConfig
+from drillyard.emulator.pd.consensus import SNAPSHOT_EVERY, Consensus, MemberConfig
 from drillyard.emulator.placement.etcd.store import KeyValue
-from drillyard.emulator.placement.replication import Undetermined
+from drillyard.emulator.placement.replication import SnapshotPolicy, Undetermined
 from drillyard.emulator.raft.types import ProposalDropped, RaftNotLeader, RaftOptions
 from drillyard.wire import drillpb, etcdserverpb
 
@@ -250,12 +250,26 @@ def test_only_the_leader_takes_commands_and_confirms(tmp_path: Path) -> None:
     run(work, tmp_path)
 
 
-def test_a_command_that_could_not_be_carried_to_the_others_is_not_taken(tmp_path: Path) -> None:
+def test_a_log_of_few_large_entries_is_forgotten(tmp_path: Path) -> None:
+    async def work(group: Group) -> None:
+        leader = await group.leader()
+        leader._replication.policy = SnapshotPolicy(SNAPSHOT_EVERY, 200, log_bytes=25_000)
+        for _ in range(10):
+            await leader.submit(drillpb.PdCommand(setting=drillpb.PdSetting(key="k", value="v" * 10_000)))
+            assert leader._raft.log_bytes <= 25_000
+
+    run(work, tmp_path)
+
+
+def test_a_command_that_could_not_be_carried_to_the_others_is_not_taken(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """In the log it would never be agreed on, nor anything after it."""
+    monkeypatch.setattr("drillyard.emulator.pd.consensus.MAX_COMMAND_BYTES", 1 << 20)
 
     async def work(group: Group) -> None:
         leader = await group.leader()
-        large = drillpb.PdCommand(setting=drillpb.PdSetting(key="k", value="v" * MAX_COMMAND_BYTES))
+        large = drillpb.PdCommand(setting=drillpb.PdSetting(key="k", value="v" * (1 << 20)))
         with pytest.raises(ProposalDropped, match="too large"):
             await leader.submit(large)
         assert (await leader.submit(safe_point(7))).value == 7

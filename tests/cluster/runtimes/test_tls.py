@@ -2,49 +2,24 @@
 
 from __future__ import annotations
 
-import datetime
+import socket
 import ssl
 import urllib.request
-from ipaddress import ip_address
 from pathlib import Path
 from urllib.error import URLError
 
 import grpc
 import pytest
-from cryptography import x509
-from cryptography.hazmat.primitives import hashes
-from cryptography.hazmat.primitives.asymmetric import ec
-from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
-from cryptography.x509.oid import NameOID
 
 from drillyard import cluster_sync
+from drillyard.report import Ending
 from drillyard.topology import Role
 from drillyard.topology_file import parse_topology
-from drillyard.wire import kvrpcpb, pdpb, services
+from drillyard.wire import kvrpcpb, pdpb, services, tls
 from drillyard.wire.method import Method
+from tls_files import security, write_certificate
 
 ANSWER_S = 20.0
-
-
-def write_certificate(folder: Path) -> None:
-    """One certificate that is its own authority, for members and clients alike."""
-    key = ec.generate_private_key(ec.SECP256R1())
-    name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, "cluster")])
-    now = datetime.datetime.now(datetime.UTC)
-    certificate = (
-        x509.CertificateBuilder()
-        .subject_name(name)
-        .issuer_name(name)
-        .public_key(key.public_key())
-        .serial_number(x509.random_serial_number())
-        .not_valid_before(now - datetime.timedelta(days=1))
-        .not_valid_after(now + datetime.timedelta(days=1))
-        .add_extension(x509.BasicConstraints(ca=True, path_length=None), critical=True)
-        .add_extension(x509.SubjectAlternativeName([x509.IPAddress(ip_address("127.0.0.1"))]), critical=False)
-        .sign(key, hashes.SHA256())
-    )
-    (folder / "cert.pem").write_bytes(certificate.public_bytes(Encoding.PEM))
-    (folder / "key.pem").write_bytes(key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption()))
 
 
 def call(channel: grpc.Channel, method: Method, request: object) -> object:
@@ -93,3 +68,45 @@ def test_only_clients_with_a_certificate_are_served(tmp_path: Path) -> None:
             read(f"https://{pd}/pd/api/v1/members", context)
         context.load_cert_chain(certificate, key)
         assert b"members" in read(f"https://{pd}/pd/api/v1/members", context)
+
+
+def trusting(folder: Path) -> ssl.SSLContext:
+    context = ssl.create_default_context(cafile=folder / "cert.pem")
+    context.load_cert_chain(folder / "cert.pem", folder / "key.pem")
+    return context
+
+
+def shown_by(address: str, context: ssl.SSLContext) -> str:
+    host, port = address.split(":")
+    with context.wrap_socket(socket.create_connection((host, int(port)), ANSWER_S), server_hostname=host) as connection:
+        return ssl.DER_cert_to_PEM_cert(connection.getpeercert(binary_form=True))
+
+
+def test_renewed_files_count_once_they_are_complete(tmp_path: Path) -> None:
+    renewed = tmp_path / "renewed"
+    renewed.mkdir()
+    write_certificate(tmp_path)
+    write_certificate(renewed)
+    certificate = tmp_path / "cert.pem"
+    old, new, old_client = certificate.read_text(), (renewed / "cert.pem").read_text(), trusting(tmp_path)
+    topology = parse_topology(f"pd = 1\ntikv = 1\n{security(tmp_path)}")
+    with cluster_sync(topology=topology, home=tmp_path / "home") as cluster:
+        addresses = [address for member in cluster.report.members for address in member.addresses.values()]
+        for content in (None, "", new[: len(new) // 2], new):  # the last does not match the old key
+            certificate.unlink(missing_ok=True)
+            if content is not None:
+                certificate.write_text(content)
+            assert {shown_by(address, old_client) for address in addresses} == {old}
+            ours = tls.client_context(cluster.pd_endpoints[0], tls.HTTP)
+            assert b"members" in read(f"https://{cluster.pd_endpoints[0]}/pd/api/v1/members", ours)
+        assert "TLS files were not reloaded" in next(tmp_path.rglob("pd0.log")).read_text()
+
+        (renewed / "key.pem").replace(tmp_path / "key.pem")
+        assert {shown_by(address, trusting(tmp_path)) for address in addresses} == {new}
+        members = f"https://{cluster.pd_endpoints[0]}/pd/api/v1/members"
+        assert b"members" in read(members, trusting(tmp_path))
+        old_client.check_hostname, old_client.verify_mode = False, ssl.CERT_NONE
+        with pytest.raises((URLError, OSError)):  # its authority is not trusted any more
+            read(members, old_client)
+        cluster.restart("pd0")  # the store and this process have to connect again
+        assert cluster.verify(60).ending is Ending.OK

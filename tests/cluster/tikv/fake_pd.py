@@ -15,6 +15,7 @@ from dataclasses import dataclass, field
 from typing import Any, TypeVar
 
 from drillyard.wire import eraftpb, metapb, pdpb, services
+from drillyard.wire.pdpb_late_services import LATEPD
 from drillyard.wire.rpc import Handlers, RpcError, ServerStream, Status, protocol_factory
 
 Value = TypeVar("Value")
@@ -75,6 +76,8 @@ class Mind:
 
 class FakePd:
     def __init__(self, members: int = 1, cluster_id: int = 4711) -> None:
+        self.resolved: dict[int, int] = {}  # by store
+        self.resolved_reports = 0
         self.mind = Mind(cluster_id)
         self.ports: list[int] = []
         self._members = members
@@ -235,6 +238,11 @@ class FakePd:
                 for store_id in [each for each, bound in mind.streams.items() if bound is stream]:
                     del mind.streams[store_id]
 
+        async def report_resolved(request: Any) -> Any:
+            self.resolved[request.store_id] = request.min_resolved_ts
+            self.resolved_reports += 1
+            return LATEPD.ReportMinResolvedTS.response(header=header(request))
+
         async def tso(stream: ServerStream[pdpb.TsoRequest, pdpb.TsoResponse]) -> None:
             stream.send_headers()
             async for request in stream:
@@ -244,6 +252,7 @@ class FakePd:
         pd = services.PD
         return {
             pd.Tso: tso,
+            LATEPD.ReportMinResolvedTS: report_resolved,
             pd.GetMembers: get_members,
             pd.AllocID: alloc_id,
             pd.IsBootstrapped: is_bootstrapped,

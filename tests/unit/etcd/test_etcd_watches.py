@@ -109,3 +109,11 @@ def test_progress_is_reported_when_all_was_sent() -> None:
     assert (answer.watch_id, answer.header.revision) == (-1, 2)
     assert watches.periodic_progress(store) == [], "it has just been sent something"
     assert [each.watch_id for each in watches.periodic_progress(store)] == [0]
+
+
+def test_a_history_of_large_values_comes_in_whole_revisions() -> None:
+    store, watches = EtcdStore(), Watches(1 << 20)
+    watches.create(store, pb.WatchCreateRequest(key=b"a", range_end=b"z"))
+    for keys in ((b"a", b"b"), (b"c",), (b"d",)):
+        write(store, *keys, value=bytes(5 << 20))
+    assert [len(response.events) for response in news(watches, store)] == [2, 1, 1]

@@ -8,6 +8,7 @@ Rules
 - A request that may write must name a host that is an address or our own name, and come from no foreign page: a browser
   can be made to post to loopback.
 - A handler that fails answers 500 and goes to `on_error`; the connection lives on.
+- An answer that is a stream is the last on its connection, and ends when the client closes its side.
 No upgrades, no request bodies as streams.
 """
 
@@ -64,11 +65,15 @@ class HttpRequest(Struct, frozen=True):
         return b""
 
 
+WriteChunk = Callable[[bytes], Awaitable[None]]
+
+
 class HttpResponse(Struct, frozen=True):
     status: int = 200
     body: bytes = b""
     content_type: str = ""  # none is sent for an empty body without one
     headers: Sequence[tuple[str, str]] = ()
+    stream: Callable[[WriteChunk], Awaitable[None]] | None = None  # writes the body, piece by piece
 
 
 HttpHandler = Callable[[HttpRequest], Awaitable[HttpResponse]]
@@ -112,6 +117,9 @@ class Router:
 
     def add(self, method: str, pattern: str, handler: HttpHandler) -> None:
         self._routes.append((method, tuple(pattern.split("/")), handler))
+
+    def max_body(self, target: bytes) -> int:
+        return MAX_BODY
 
     async def answer(self, request: HttpRequest) -> HttpResponse:
         segments = _raw_path(request.target).split("/")
@@ -161,6 +169,7 @@ class HttpProtocol(asyncio.Protocol):
         self._timer: asyncio.TimerHandle | None = None
         self._ended = False
         self._refused = False
+        self._is_streaming = False
         self._writable = asyncio.Event()
         self._writable.set()
 
@@ -190,10 +199,10 @@ class HttpProtocol(asyncio.Protocol):
         self._ended = True
         if self._task is None:
             self._feed(b"")
-        return self._task is not None  # an answer on its way may still be written
+        return self._task is not None and not self._is_streaming  # an answer on its way may still be written
 
     def data_received(self, data: bytes) -> None:
-        if self._refused:
+        if self._refused or self._is_streaming:
             return
         if self._http.their_state is h11.IDLE and not self._http.trailing_data[0]:
             self._expect(HEAD_S)
@@ -222,8 +231,8 @@ class HttpProtocol(asyncio.Protocol):
                     self._send(h11.InformationalResponse(status_code=100, headers=[]))
             elif isinstance(event, h11.Data):
                 self._body += event.data
-                if len(self._body) > MAX_BODY:
-                    self._refuse(error_response(f"413 a request body has at most {MAX_BODY} bytes", 413))
+                if len(self._body) > (most := self._router.max_body(cast(h11.Request, self._request).target)):
+                    self._refuse(error_response(f"413 a request body has at most {most} bytes", 413))
             elif isinstance(event, h11.EndOfMessage):
                 self._expect(None)
                 self.transport.pause_reading()
@@ -236,11 +245,15 @@ class HttpProtocol(asyncio.Protocol):
 
     async def _serve(self, head: h11.Request) -> None:
         request = _request_of(head, bytes(self._body))
+        self._body.clear()
         try:
             response = await self._router.answer(request)
         except Exception as error:
             self._on_error(f"{request.method} {request.path}", error)
             response = error_response(f"{type(error).__name__} in the handler; see the member's log", 500)
+        if response.stream is not None:
+            await self._write_stream(request, response)
+            return
         self._write(response, is_head=request.method == "HEAD")
         self._expect(DRAIN_S)
         await self._writable.wait()
@@ -253,6 +266,28 @@ class HttpProtocol(asyncio.Protocol):
         if not self.transport.is_closing():
             self.transport.resume_reading()
             self._feed(None)  # the next request may have come with this one
+
+    async def _write_stream(self, request: HttpRequest, response: HttpResponse) -> None:
+        async def write(chunk: bytes) -> None:
+            self._send(h11.Data(data=chunk))
+            self._expect(DRAIN_S)
+            await self._writable.wait()
+            self._expect(None)
+
+        assert response.stream is not None
+        own = (("Date", _date()), ("Content-Type", response.content_type), ("Connection", "close"))
+        reason = _REASONS.get(response.status, "")
+        self._send(h11.Response(status_code=response.status, headers=[*response.headers, *own], reason=reason))
+        self._is_streaming = True
+        try:
+            if not self._ended and not self.transport.is_closing():
+                self.transport.resume_reading()  # to notice that the client has gone
+                await response.stream(write)
+            self._send(h11.EndOfMessage())
+        except Exception as error:
+            self._on_error(f"{request.method} {request.path}", error)
+        self._expect(DRAIN_S)
+        self.transport.close()
 
     def _write(self, response: HttpResponse, *, is_head: bool = False) -> None:
         headers = [*response.headers, ("Date", _date()), ("Content-Length", str(len(response.body)))]

@@ -356,10 +356,16 @@ def run(main: Callable[[ServerProcess], Awaitable[None]], log: Logger, signals: 
     return code
 
 
-def secured(files: tls.TlsFiles, *, asks_client: bool = True) -> ssl.SSLContext:
+def secured(files: tls.TlsFiles, log: Logger, *, asks_client: bool = True) -> ssl.SSLContext:
     """The context of this member's listeners. The connections that it makes to its cluster use TLS from now on, too."""
+
+    def on_unusable(problem: str) -> None:
+        log.warn(
+            "TLS files were not reloaded; the last usable ones stay in effect", cert=files.certificate, err=problem
+        )
+
     try:
-        context = tls.server_context(files, asks_client=asks_client)
+        context = tls.server_context(files, on_unusable, asks_client=asks_client)
     except OSError as error:
         paths = ", ".join((files.authority, files.certificate, files.key))
         raise NamedStop(

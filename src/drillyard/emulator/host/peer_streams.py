@@ -63,7 +63,7 @@ class _End(asyncio.Protocol):
                 if length > MAX_MESSAGE:
                     self.end_connection("the other side sends no Raft messages of this version of Drillyard")
                 return
-            payload = bytes(received[_LENGTH.size : end])
+            payload = bytes(memoryview(received)[_LENGTH.size : end])
             del received[:end]
             self._on_frame(payload)
         if not self.transport.is_closing():

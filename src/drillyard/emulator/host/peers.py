@@ -41,7 +41,7 @@ _MIB = 1 << 20
 
 
 class TransportOptions(Struct, frozen=True):
-    queue_bytes: int = 32 * _MIB  # to one member
+    queue_bytes: int = 32 * _MIB  # to one member; the envelope that reaches it is the last
     queue_envelopes: int = 8192
     batch_bytes: int = _MIB  # of one write; the envelope that reaches it is the last
     chunk_bytes: int = _MIB  # of a snapshot
@@ -304,7 +304,7 @@ class _Route:
 
     def put(self, packed: bytes) -> bool:
         options = self._options
-        if self._queued_bytes + len(packed) > options.queue_bytes or len(self._queue) >= options.queue_envelopes:
+        if self._queued_bytes >= options.queue_bytes or len(self._queue) >= options.queue_envelopes:
             if not self._is_overflowing:
                 self._is_overflowing = True
                 # Not from within: Raft is in the middle of its own messages.

@@ -41,14 +41,16 @@ from drillyard.emulator.raft.types import (
     SnapshotMeta,
 )
 from drillyard.wire import drillpb
+from drillyard.wire.rpc import MAX_MESSAGE
 
 GROUP = 0
 SNAPSHOT_EVERY = 1000
 LOG_KEPT = 200
 CHUNK_BYTES = 1 << 19
-MAX_COMMAND_BYTES = 3 << 19  # as etcd: what the way to the others does not take would hold up all that comes after it
+MAX_COMMAND_BYTES = MAX_MESSAGE - (2 << 20)  # an entry that fits into no message would hold up all later ones
 BOOT_CAMPAIGN_EVERY_S = 0.03
 RESIGN_S = 1.0
+RESEND_LARGE_S = 3.0
 
 
 class MemberConfig(Struct, frozen=True):
@@ -81,6 +83,7 @@ class Consensus:
         self._tasks: set[asyncio.Task[None]] = set()
         self._last_contact_at: dict[int, float] = {}
         self._asked_at: dict[int, float] = {}  # when the heartbeat went out that a member has not answered yet
+        self._large_appends: dict[int, tuple[tuple[int, int], float]] = {}  # the last to each member, and its time
         self._closed = False
         self._hand_over_ended = asyncio.Event()
         self._has_had_leader = asyncio.Event()
@@ -318,7 +321,19 @@ class Consensus:
         assert self._transport is not None
         if message.kind is MessageKind.HEARTBEAT:
             self._asked_at.setdefault(message.to, asyncio.get_running_loop().time())
-        self._transport.send(message.to, raft_codec.pack_message(message))
+        if not (message.entries and self._repeats_large_append(message)):
+            self._transport.send(message.to, raft_codec.pack_message(message))
+
+    def _repeats_large_append(self, message: Message) -> bool:
+        """Raft repeats a probe at each heartbeat. Copies of a large one would delay heartbeats until an election."""
+        if len(message.entries[0].data) <= self._config.options.max_append_bytes:
+            return False
+        now, position = asyncio.get_running_loop().time(), (message.term, message.index)
+        last, sent_at = self._large_appends.get(message.to, (None, 0.0))
+        if position == last and now - sent_at < RESEND_LARGE_S:
+            return True
+        self._large_appends[message.to] = (position, now)
+        return False
 
     def send_snapshot(self, message: Message, state: bytes) -> None:
         self._spawn(self._send_snapshot(message, state))

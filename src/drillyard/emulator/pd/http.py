@@ -46,7 +46,7 @@ from drillyard.emulator.pd.routes.safe_points import SafePointRoutes
 from drillyard.emulator.pd.routes.schedulers import SchedulerRoutes
 from drillyard.emulator.pd.routes.stores import StoreRoutes
 from drillyard.emulator.version import ETCD_VERSION
-from drillyard.wire.rpc import Handlers
+from drillyard.wire.rpc import MAX_MESSAGE, Handlers
 
 FORWARD_S = 10.0
 LATE_ANSWER_S = 0.3
@@ -59,6 +59,10 @@ CORS = (
 
 class PdRouter(Router):
     """Adds the headers that PD puts on everything, and answers what a browser asks before it asks."""
+
+    def max_body(self, target: bytes) -> int:
+        """etcd's requests may be as large as over gRPC, in base64."""
+        return MAX_MESSAGE * 4 // 3 if target.startswith((b"/v3/", b"/v3beta/")) else super().max_body(target)
 
     async def answer(self, request: HttpRequest) -> HttpResponse:
         response = HttpResponse() if request.method == "OPTIONS" else await self._answer(request)
@@ -118,7 +122,7 @@ class PdHttp:
     def router(self, hosts: tuple[str, ...], etcd: Callable[[], Handlers] = dict) -> Router:
         """`etcd` gives the handlers of etcd's methods, which are also served as JSON."""
         router = PdRouter(hosts)
-        for depth in range(2, 4):
+        for depth in range(1, 4):
             path = "/".join(f"{{part{place}}}" for place in range(depth))
             for version in ("v3", "v3beta"):
                 router.add("POST", f"/{version}/{path}", partial(_ask_etcd, etcd))

@@ -28,6 +28,7 @@ from drillyard.wire.rpc import Channel, Handlers, RpcError, Status
 from drillyard.wire.services import MEMBERS
 
 LEAST_PATIENCE_S = 5.0  # and twice the time of an election
+BYTES_A_SECOND = 1 << 20  # a large command gets more time
 TRY_S = 1.0  # of a question that can be asked again
 PAUSE_S = 0.02
 KEEPALIVE_S = 2.0
@@ -84,7 +85,7 @@ class Proposals:
         """Its outcome, or `Unsettled`."""
         was_sent = False
         try:
-            async with asyncio.timeout(self._patience_s):
+            async with asyncio.timeout(self._patience_s + command.ByteSize() / BYTES_A_SECOND):
                 while True:
                     leader = await self._leader()
                     was_sent = True

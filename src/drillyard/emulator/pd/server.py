@@ -43,7 +43,7 @@ from drillyard.emulator.pd.raft_lines import PdConnectionLog
 from drillyard.emulator.pd.services import late_services
 from drillyard.emulator.pd.upkeep import Sweeper
 from drillyard.emulator.placement.cluster import ClusterState
-from drillyard.emulator.placement.config import CurrentSettings, PdOptions, section
+from drillyard.emulator.placement.config import MAX_REQUEST_BYTES, CurrentSettings, PdOptions, section
 from drillyard.emulator.placement.sections import DEPRECATED, ITEMS, SettingRefused, mistake_in
 from drillyard.emulator.placement.settings import READERS, SECOND_NS, Placing, changed_placing
 from drillyard.emulator.raft.types import RaftOptions
@@ -90,6 +90,7 @@ KEYS = (
     Key("LeaderPriorityCheckInterval", 60.0, flags.positive(flags.duration)),
     Key("initial-cluster-token", "pd-cluster", flags.text),
     Key("lease", 3, flags.positive(flags.integer)),
+    Key("max-request-bytes", 0, flags.integer),
     Key("tick-interval", 0.5, flags.positive(flags.duration)),
     Key("election-interval", 3.0, flags.positive(flags.duration)),
     Key("heartbeat-interval", 0.0, flags.duration),
@@ -151,6 +152,7 @@ def options_of(arguments: Sequence[str]) -> PdOptions | None:
         join=choose("join"),
         without_effect=file.without_effect,
         shown=_shown(file.others),
+        max_request_bytes=max(0, config["max-request-bytes"]) or MAX_REQUEST_BYTES,
         priority_check_s=config["LeaderPriorityCheckInterval"],
     )
     if options.join and choose("initial-cluster"):
@@ -270,7 +272,7 @@ class PdServer(Struct, frozen=True):
         log.info("PD", release_version=f"v{EMULATED_VERSION}", edition="Emulated", git_hash=GIT_HASH)
         log.info("PD config", name=options.name, initial_cluster=options.initial_cluster, data_dir=options.data_dir)
         if options.client_urls.startswith("https://"):
-            shell.context = secured(TlsFiles(options.cacert_path, options.cert_path, options.key_path))
+            shell.context = secured(TlsFiles(options.cacert_path, options.cert_path, options.key_path), log)
         try:
             storage = Storage.open(options.data_dir, "pd", STORAGE)
         except StorageRefused as refused:

@@ -38,6 +38,7 @@ LEFT_OUT: Mapping[str, tuple[Json, ...]] = {
 }
 LABEL_PROPERTY = "label-property"  # where they are in the replicated state
 TYPES = {"balance-hot-region-scheduler": "hot-region"}  # where PD's configuration has another word
+MAX_REQUEST_BYTES = 150 << 20  # of etcd, as PD sets it
 
 
 class PdOptions(Struct, frozen=True):
@@ -64,6 +65,7 @@ class PdOptions(Struct, frozen=True):
     join: str = ""
     without_effect: tuple[str, ...] = ()  # keys of the file that PD knows and that change nothing here
     priority_check_s: float = 60.0
+    max_request_bytes: int = MAX_REQUEST_BYTES
     keyspaces: tuple[str, ...] = ()  # that are made when the cluster is
     shown: Mapping[str, Json] = {}  # settings of the file without effect here, by full name, as the document has them
 
@@ -402,7 +404,7 @@ def document(settings: CurrentSettings, cluster: ClusterState) -> Json:
         "TickInterval": duration(options.tick_ns),
         "ElectionInterval": duration(options.election_ns),
         "PreVote": True,
-        "max-request-bytes": 157286400,
+        "max-request-bytes": options.max_request_bytes,
         "security": _SECURITY
         | {"cacert-path": options.cacert_path, "cert-path": options.cert_path, "key-path": options.key_path},
         "label-property": label_properties(cluster) or first_label_properties(options),

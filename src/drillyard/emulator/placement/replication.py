@@ -74,6 +74,7 @@ class ReplicationHost(Protocol):
 class SnapshotPolicy(Struct, frozen=True):
     snapshot_every: int  # applied entries
     log_kept: int  # entries kept behind a snapshot, for members that lag a little
+    log_bytes: int = 64 << 20  # the log is in memory: a larger one is forgotten at once
 
 
 class Replication:
@@ -234,11 +235,12 @@ class Replication:
         It is due after a change of members: a removed member would still count for the quorum after a restart, as long
         as only the log tells of its removal.
         """
-        if not is_due and self.raft.applied - self._snapshot.index < self.policy.snapshot_every:
+        is_large = self.raft.log_bytes > self.policy.log_bytes
+        if not (is_due or is_large) and self.raft.applied - self._snapshot.index < self.policy.snapshot_every:
             return
         self._snapshot = self.raft.snapshot_meta()
         self._surroundings.put_snapshot(self._snapshot, self.cluster, is_installed=False)
-        upto = self._snapshot.index - self.policy.log_kept
+        upto = self._snapshot.index - (0 if is_large else self.policy.log_kept)
         if upto >= self.raft.first_index:
             self._surroundings.compact_log(upto)
             self.raft.compact(upto)

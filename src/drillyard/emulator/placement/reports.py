@@ -58,6 +58,7 @@ class Holding(Struct):
 class Reports:
     def __init__(self) -> None:
         self.stores: dict[int, StoreReport] = {}
+        self.min_resolved_ts = 0  # of the cluster: it never goes back under one leader
         self.resolved_ts: dict[int, int] = {}  # of each store that says up to when it knows what was committed
         self.regions: dict[int, RegionHeartbeat] = {}
         self.held: dict[int, Holding] = {}  # by store; kept up with every heartbeat, for placement

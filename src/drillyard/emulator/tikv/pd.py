@@ -111,10 +111,17 @@ class PdLeaderClient:
                 self.suspect(leader)
                 await asyncio.sleep(RETRY_S)
 
-    async def attempt(self, method: Method[Request, Response], request: Request) -> Response | None:
-        """Asks once; None if PD does not answer, or answers with an error: for what comes up again if it fails."""
+    async def attempt(
+        self, method: Method[Request, Response], request: Request, on_error: Callable[[str], None] | None = None
+    ) -> Response | None:
+        """Asks once; None if PD does not answer, or answers with an error: for what comes up again if it fails.
+
+        `on_error` logs a failure in the caller's words.
+        """
         leader = self.leader
         if leader is None:
+            if on_error is not None:
+                on_error("no leader of PD is known")
             return None
         header: pdpb.RequestHeader = getattr(request, "header")  # noqa: B009  # every request to PD has one
         header.cluster_id = self.cluster_id
@@ -126,10 +133,11 @@ class PdLeaderClient:
             reason = error.message if error is not None else ""
         except RpcError as failure:
             reason = str(failure)
-        if reason:
+        if reason and on_error is not None:
+            on_error(reason)
+        elif reason:
             self._log.error("request failed", err_code=GRPC_ERROR, err=f"{method.name}: {reason}")
-            return None
-        return answer
+        return None if reason else answer
 
     async def latest_ts(self) -> int:
         """A timestamp that is later than all that PD gave away before. Asks until PD answers."""

@@ -60,6 +60,7 @@ from drillyard.emulator.tikv.raft_lines import StoreConnectionLog
 from drillyard.emulator.tikv.raft_metrics import RaftMetrics, RegionMetrics
 from drillyard.emulator.tikv.raw import RawKv
 from drillyard.emulator.tikv.records import IDENTITY_KEY, data_range, pack_region
+from drillyard.emulator.tikv.resolved_ts import ResolvedTs
 from drillyard.emulator.tikv.service import RequestHandlers, TikvService
 from drillyard.emulator.tikv.splitting import Splitting
 from drillyard.emulator.tikv.stale_reads import StaleReads
@@ -115,7 +116,7 @@ class TikvServer:
         if configuration.status is not None:
             ensure_free(configuration.status)
         if configuration.tls is not None:
-            self._member.context = secured(configuration.tls)
+            self._member.context = secured(configuration.tls, self._log)
         async with contextlib.AsyncExitStack() as stack:
             storage = self._open_storage()
             stack.callback(storage.close)
@@ -216,6 +217,8 @@ class TikvServer:
         followers = FollowerReads(engine, transport, access, concurrency)
         stack.callback(followers.close)
         stale = StaleReads(engine, access, followers, concurrency, pd.latest_ts)
+        resolved = ResolvedTs(engine, transport, pd, concurrency, self._log)
+        stale.resolved_ts = resolved.of
         version = configuration.api_version
         transactions = TxnKv(waits, concurrency, heartbeats.traffic, txn_metrics, version)
         raw = RawKv(engine, access, heartbeats.traffic, unix_s if version.has_ttl else None, version)
@@ -223,7 +226,7 @@ class TikvServer:
         tools.slow_score = heartbeats.slow_score = disk.slow_score
         service = TikvService(RequestHandlers(raw, transactions, splitting, stale, tools), engine, self._member.metrics)
         peers = {**transport.handlers(engine.receive_snapshot), **deadlocks.handlers()}
-        reads = {**followers.handlers(), **stale.handlers()}
+        reads = {**followers.handlers(), **stale.handlers(), **resolved.handlers()}
         await self._listen(stack, engine, online, {**service.handlers(), **peers, **reads}, transport)
         self._log.info("start raft store thread", store_id=identity.store_id)
         background(engine.tick_forever(), "ticks")
@@ -243,6 +246,7 @@ class TikvServer:
             background(collector.run_forever(), "garbage collection")
         background(pd.watch(), "watching PD")
         background(stale.run_forever(), "safe timestamps")
+        background(resolved.run_forever(lambda: online.values["resolved-ts.advance-ts-interval"]), "resolved timestamp")
         if version.has_ttl:
             sweep = Sweep(engine, version, unix_s, lambda: online.values["storage.ttl-check-poll-interval"], self._log)
             background(sweep.run_forever(), "sweeping what expired")
@@ -424,7 +428,9 @@ class TikvServer:
         self._log.info("listening on addr", addr=written(configuration.address))
         status = StatusServer(engine, member, online, lambda: config_document(shown(self._configuration)))
         if configuration.status is not None:
-            context = secured(configuration.tls, asks_client=False) if configuration.tls is not None else None
+            context = (
+                secured(configuration.tls, self._log, asks_client=False) if configuration.tls is not None else None
+            )
             http = await member.listen(*configuration.status, {}, status.router(), context=context)
             stack.push_async_callback(http.close)
 

@@ -4,7 +4,8 @@ Rules:
 - A region's leader finds the safe timestamp so: it gets a timestamp from PD, registers it as read, waits for the
   prewrites in flight that it meets, confirms its place, and looks at the region's locks. Whatever is committed later
   gets a later timestamp, unless its lock is there already; so the timestamp must not be later than the oldest lock.
-- A follower asks for it every second for the regions that somebody reads so, and for no others.
+- A follower asks for it every second for the regions that somebody reads so, and for no others. Those have the store's
+  resolved timestamp (`resolved_ts`).
 - A read that comes too early is refused (`DataIsNotReady`), and clients go to the leader.
 - RawKV has no timestamps; a follower serves its stale reads as fresh ones.
 """
@@ -16,9 +17,8 @@ import contextlib
 from collections.abc import Awaitable, Callable
 
 from drillyard.emulator.store.errors import DataIsNotReady
-from drillyard.emulator.store.mvcc import LockKind
 from drillyard.emulator.store.reads import locks_slice
-from drillyard.emulator.store.replica import Context
+from drillyard.emulator.store.replica import Context, Replica
 from drillyard.emulator.store.safe_timestamps import SafeTimestamps
 from drillyard.emulator.store.state import Span
 from drillyard.emulator.tikv.access import Access, ReadSet, Rejected
@@ -26,12 +26,12 @@ from drillyard.emulator.tikv.concurrency import ConcurrencyManager
 from drillyard.emulator.tikv.engine import Engine
 from drillyard.emulator.tikv.follower_reads import FollowerReads
 from drillyard.emulator.tikv.records import pack_error
+from drillyard.emulator.tikv.resolved_ts import CHANGES
 from drillyard.wire import drillpb, kvrpcpb, metapb
 from drillyard.wire.rpc import Handlers, RpcError, Status
 from drillyard.wire.services import REGIONREADS
 
 PERIOD_S = 1.0
-CHANGES = frozenset({LockKind.PUT, LockKind.DELETE})
 
 
 class StaleReads:
@@ -43,6 +43,7 @@ class StaleReads:
         concurrency: ConcurrencyManager,
         latest_ts: Callable[[], Awaitable[int]],
     ) -> None:
+        self.resolved_ts: Callable[[Replica], int] = lambda replica: 0
         self._engine = engine
         self._access = access
         self._followers = followers
@@ -68,11 +69,14 @@ class StaleReads:
             return 0  # the replica itself says what is wrong
         if self._known.use(region_id, version, self._loop.time()):
             self._is_wanted.set()
-        applied = replica.raft.applied
-        safe_ts = self._known.get(region_id, version, applied)
+        safe_ts = self._safe_ts_of(replica)
         if reads.at > safe_ts:
             raise Rejected(pack_error(DataIsNotReady(region_id, replica.me.id, safe_ts)))
         return 0
+
+    def _safe_ts_of(self, replica: Replica) -> int:
+        region = replica.region
+        return max(self._known.get(region.id, region.epoch.version, replica.raft.applied), self.resolved_ts(replica))
 
     async def run_forever(self) -> None:
         while True:
@@ -104,17 +108,14 @@ class StaleReads:
             self._known.learn(region_id, version, safe_ts, index)
 
     async def store_safe_ts(self, request: kvrpcpb.StoreSafeTSRequest) -> kvrpcpb.StoreSafeTSResponse:
-        """The earliest of the regions in the range that are read so; 0 without any. Clients ask every other second."""
+        """The earliest of the regions in the range that have one; 0 without any. Clients ask every other second."""
         start, end = request.key_range.start_key, request.key_range.end_key
         found = []
-        for region_id, version in self._known.in_use(self._loop.time()):
-            replica = self._engine.store.replicas.get(region_id)
-            if replica is None:
-                continue
+        for replica in self._engine.store.replicas.values():
             low, high = replica.region.clip(start, end)
             if not high or low < high:
-                found.append(self._known.get(region_id, version, replica.raft.applied))
-        return kvrpcpb.StoreSafeTSResponse(safe_ts=min(found, default=0))
+                found.append(self._safe_ts_of(replica))
+        return kvrpcpb.StoreSafeTSResponse(safe_ts=min(filter(None, found), default=0))
 
     # ---- as a leader ----
 

@@ -57,6 +57,7 @@ class SafePointRoutes(Routes):
     def _get_resolved(self, request: HttpRequest, leadership: PdLeadership) -> HttpResponse:
         known = [self._resolved_of(each, leadership) for each in self._cluster.stores]
         lowest = min((each for each in known if each != UNKNOWN_TS), default=0)
+        lowest = leadership.reports.min_resolved_ts = max(lowest, leadership.reports.min_resolved_ts)
         stores = None
         if scope := request.first("scope"):
             asked = [str(each) for each in sorted(self._cluster.stores)] if scope == "cluster" else scope.split(",")

@@ -16,7 +16,7 @@ from typing import Any, NoReturn
 from drillyard.emulator.pd.consensus import MAX_COMMAND_BYTES
 from drillyard.emulator.pd.member import PdMember
 from drillyard.emulator.pd.proposals import Proposals, Unsettled
-from drillyard.emulator.pd.services.etcd_watch import WatchService
+from drillyard.emulator.pd.services.etcd_watch import WatchService, message_limit
 from drillyard.emulator.pd.services.shared import Keys, checked, fail
 from drillyard.emulator.placement.etcd import requests
 from drillyard.emulator.placement.etcd.errors import EtcdErrorCode
@@ -31,8 +31,8 @@ from drillyard.wire.etcdserverpb_services import AUTH, CLUSTER, KV, LEASE, MAINT
 from drillyard.wire.method import Method
 from drillyard.wire.rpc import Handlers, RpcError, ServerStream, Status
 
-MAX_REQUEST_BYTES = MAX_COMMAND_BYTES - 512  # the rest is for what it is wrapped in
-QUOTA_BYTES = 256 << 20
+LARGEST_REQUEST = MAX_COMMAND_BYTES - 512  # the rest is for what it is wrapped in
+QUOTA_BYTES = 512 << 20  # all keys are in memory
 LONGEST_LEASE_S = 9_000_000_000
 SLICE = 1000  # versions packed at a time
 HAND_OVER_S = 5.0
@@ -99,7 +99,11 @@ class EtcdService:
         return answer
 
     def _check_size(self, data: bytes, *, grows: bool = True) -> bytes:
-        if len(data) > MAX_REQUEST_BYTES:
+        if len(data) > (limit := message_limit(self._member)):
+            raise RpcError(
+                Status.RESOURCE_EXHAUSTED, f"grpc: received message larger than max ({len(data)} vs. {limit})"
+            )
+        if len(data) > min(self._member.options.max_request_bytes, LARGEST_REQUEST):
             fail(EtcdErrorCode.TOO_LARGE)
         if grows and self._store.size + len(data) > QUOTA_BYTES:
             fail(EtcdErrorCode.NO_SPACE)

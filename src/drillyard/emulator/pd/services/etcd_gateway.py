@@ -1,21 +1,30 @@
 """etcd's v3 interface as JSON over HTTP, such as POST /v3/kv/range {"key": "Zm9v"}.
 
 Rules: every member answers, by the same handlers as over gRPC. Bytes are in base64 and large numbers are texts, as
-protobuf maps them to JSON. Methods that need a stream are not served here.
+protobuf maps them to JSON. A method with streams takes its requests one after the other in the body, and
+answers with a line {"result": ...} for each response.
 """
 
 from __future__ import annotations
 
+import asyncio
+import contextlib
 import json
+import re
+from collections.abc import AsyncIterator, Iterator
+from functools import partial
+from http import HTTPStatus
+from itertools import chain, islice
 from typing import Any
 
 from google.protobuf import json_format
+from google.protobuf.message import Message
 
-from drillyard.emulator.host.http import HttpRequest, HttpResponse
+from drillyard.emulator.host.http import HttpRequest, HttpResponse, WriteChunk
 from drillyard.emulator.pd.routes.go import NoJson, json_of
-from drillyard.wire.etcdserverpb_services import AUTH, CLUSTER, KV, LEASE, MAINTENANCE
+from drillyard.wire.etcdserverpb_services import AUTH, CLUSTER, KV, LEASE, MAINTENANCE, WATCH
 from drillyard.wire.method import Method
-from drillyard.wire.rpc import Handlers, RpcError, Status
+from drillyard.wire.rpc import Handler, Handlers, RpcError, Status
 
 METHODS: dict[str, Method[Any, Any]] = {
     "kv/range": KV.Range,
@@ -38,6 +47,7 @@ METHODS: dict[str, Method[Any, Any]] = {
     "maintenance/transfer-leadership": MAINTENANCE.MoveLeader,
     "auth/authenticate": AUTH.Authenticate,
 }
+STREAMS: dict[str, Method[Any, Any]] = {"lease/keepalive": LEASE.LeaseKeepAlive, "watch": WATCH.Watch}
 STATUSES = {
     Status.INVALID_ARGUMENT: 400,
     Status.OUT_OF_RANGE: 400,
@@ -47,10 +57,14 @@ STATUSES = {
     Status.UNAVAILABLE: 503,
     Status.RESOURCE_EXHAUSTED: 429,
 }
+UNREADABLE = (ValueError, RecursionError, json_format.ParseError, AttributeError, TypeError)
+NOT_SPACE = re.compile(r"\S")
 JSON_TYPE = "application/json"
 
 
 async def answer(handlers: Handlers, name: str, request: HttpRequest) -> HttpResponse:
+    if name in STREAMS:
+        return _answer_stream(handlers, STREAMS[name], request)
     method = METHODS.get(name)
     if method is None:
         return HttpResponse(404, b"Not Found\n", "text/plain; charset=utf-8")
@@ -63,8 +77,61 @@ async def answer(handlers: Handlers, name: str, request: HttpRequest) -> HttpRes
         told = await handlers[method](message)
     except RpcError as error:
         return _refusal(error.status, error.message)
-    shown = json_format.MessageToDict(told, preserving_proto_field_name=True)
-    return HttpResponse(200, json.dumps(shown, separators=(",", ":"), ensure_ascii=False).encode(), JSON_TYPE)
+    return HttpResponse(200, _json(told), JSON_TYPE)
+
+
+def _json(message: Message) -> bytes:
+    shown = json_format.MessageToDict(message, preserving_proto_field_name=True)
+    return json.dumps(shown, separators=(",", ":"), ensure_ascii=False).encode()
+
+
+def _answer_stream(handlers: Handlers, method: Method[Any, Any], request: HttpRequest) -> HttpResponse:
+    """Only a first request that cannot be read is refused. A later one ends the requests."""
+    requests = _requests(method, request.body.decode(errors="replace"))
+    try:
+        first = list(islice(requests, 1))
+    except UNREADABLE as error:
+        return _refusal(Status.UNKNOWN, str(error))
+    run = partial(_run_stream, handlers[method], request, chain(first, requests))
+    return HttpResponse(200, content_type=JSON_TYPE, stream=run)
+
+
+def _requests(method: Method[Any, Any], text: str) -> Iterator[Message]:
+    decoder, place = json.JSONDecoder(), 0
+    while start := NOT_SPACE.search(text, place):
+        wanted, place = decoder.raw_decode(text, start.start())
+        yield json_format.ParseDict(wanted, method.request(), ignore_unknown_fields=True)
+
+
+async def _run_stream(handler: Handler, request: HttpRequest, requests: Iterator[Message], write: WriteChunk) -> None:
+    try:
+        await handler(_JsonStream(request, requests, write))
+    except RpcError as error:
+        status = HTTPStatus(STATUSES.get(error.status, 500))
+        codes = {"grpc_code": error.status.value, "http_code": status.value}
+        failure = {"error": {**codes, "message": error.message, "http_status": status.phrase}}
+        await write(json.dumps(failure, separators=(",", ":")).encode() + b"\n")
+
+
+class _JsonStream:
+    """What the handlers use of a `ServerStream`."""
+
+    def __init__(self, request: HttpRequest, requests: Iterator[Message], write: WriteChunk) -> None:
+        self.metadata = {name.removeprefix("grpc-metadata-"): value for name, value in request.headers.items()}
+        self._requests = requests
+        self._write = write
+
+    async def __aiter__(self) -> AsyncIterator[Message]:
+        with contextlib.suppress(*UNREADABLE):
+            for message in self._requests:
+                yield message
+                await asyncio.sleep(0)
+
+    def send_headers(self) -> None:
+        """They are sent already."""
+
+    async def send(self, message: Message) -> None:
+        await self._write(b'{"result":%b}\n' % _json(message))
 
 
 def _refusal(status: Status, message: str) -> HttpResponse:

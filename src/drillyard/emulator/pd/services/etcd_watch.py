@@ -21,8 +21,13 @@ from drillyard.wire import etcdserverpb as pb
 from drillyard.wire.rpc import RpcError, ServerStream, Status
 
 PROGRESS_S = 600.0
-MAX_BYTES = 3 << 19  # of one part of a change that may be split
+GRPC_OVERHEAD = 512 << 10
 WatchStream = ServerStream[pb.WatchRequest, pb.WatchResponse]
+
+
+def message_limit(member: PdMember) -> int:
+    """The bytes of a request that etcd's gRPC server reads, and of one part of a change that may be split."""
+    return member.options.max_request_bytes + GRPC_OVERHEAD
 
 
 class WatchService:
@@ -65,7 +70,7 @@ class WatchService:
 
 async def follow(member: PdMember, request: pb.WatchCreateRequest) -> AsyncIterator[pb.WatchResponse]:
     """The changes that one watch sees, for streams that are not etcd's own. It ends when they cannot be known."""
-    watches, wake = Watches(MAX_BYTES), asyncio.Event()
+    watches, wake = Watches(message_limit(member)), asyncio.Event()
     created = watches.create(member.consensus.cluster.etcd.store, request)
     if created.canceled:
         yield created
@@ -89,7 +94,7 @@ class _Session:
         self._member = member
         self._header = header
         self._stream = stream
-        self._watches = Watches(MAX_BYTES)
+        self._watches = Watches(message_limit(member))
         self._wants_progress = False
         self.wake = asyncio.Event()  # there may be something to send
 

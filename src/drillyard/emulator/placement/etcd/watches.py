@@ -7,6 +7,8 @@ read from the store's history. One that falls behind a compaction ends.
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+
 from msgspec import Struct
 
 from drillyard.emulator.placement.etcd.requests import pack
@@ -15,6 +17,7 @@ from drillyard.wire import etcdserverpb as pb
 from drillyard.wire import mvccpb
 
 NO_WATCH = -1
+BATCH_BYTES = 8 << 20  # of the values in one response
 EMPTY_RANGE = "mvcc: watcher range is empty"
 DUPLICATE_ID = "mvcc: duplicate watch ID provided on the WatchStream"
 _OVERHEAD_BYTES = 32  # of an event in a message
@@ -95,7 +98,7 @@ class Watches:
         return any(watch.next_revision <= store.revision for watch in self._watches.values())
 
     def _changes(self, store: EtcdStore, watch: EtcdWatch) -> list[pb.WatchResponse]:
-        versions = store.changes(watch.next_revision)
+        versions = _first_revisions(store.changes(watch.next_revision))
         watch.next_revision = versions[-1].mod_revision + 1 if versions else store.revision + 1
         events = [_event(store, watch, version) for version in versions if watch.wants(version)]
         if not events:
@@ -140,6 +143,18 @@ def _split(events: list[mvccpb.Event], max_bytes: int) -> list[list[mvccpb.Event
         parts[-1].append(event)
         size += length
     return parts
+
+
+def _first_revisions(versions: Sequence[KeyValue]) -> Sequence[KeyValue]:
+    """Whole revisions, and no further one beyond `BATCH_BYTES`."""
+    size, end = 0, 0
+    for place, version in enumerate(versions):
+        if place and version.mod_revision != versions[place - 1].mod_revision:
+            end = place
+        size += len(version.value)
+        if end and size > BATCH_BYTES:
+            return versions[:end]
+    return versions
 
 
 def _event(store: EtcdStore, watch: EtcdWatch, version: KeyValue) -> mvccpb.Event:

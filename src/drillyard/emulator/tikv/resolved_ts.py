@@ -1,0 +1,126 @@
+"""A store's resolved timestamp: all that will ever be committed by then is in its replicas. It is reported to PD.
+
+Rules: a round costs one request to each other store (`store.resolved`) and one pass over the locks here. The timestamp
+never goes back. It stays behind the oldest lock, and stands still while any region here has no confirmed leader.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections.abc import Callable
+
+from drillyard.emulator.host.logs import Logger
+from drillyard.emulator.host.peers import Transport
+from drillyard.emulator.store.mvcc import Damaged, LockKind, decode_lock
+from drillyard.emulator.store.replica import Replica
+from drillyard.emulator.store.resolved import needed_index, position_of
+from drillyard.emulator.store.state import ColumnFamily, Span
+from drillyard.emulator.tikv.concurrency import ConcurrencyManager
+from drillyard.emulator.tikv.engine import Engine
+from drillyard.emulator.tikv.pd import PdLeaderClient
+from drillyard.emulator.tikv.records import data_range
+from drillyard.wire import drillpb
+from drillyard.wire.rpc import Handlers, RpcError, Status
+from drillyard.wire.services import REGIONREADS
+
+REPORT_S = 5.0  # also the pause after a round that failed
+ROUND_S = 10.0
+ASK_S = 2.0
+POLL_S = 0.1
+SLICE = 256  # locks or replicas in one turn of the loop
+CHANGES = frozenset({LockKind.PUT, LockKind.DELETE})
+
+
+class ResolvedTs:
+    def __init__(
+        self, engine: Engine, transport: Transport, pd: PdLeaderClient, concurrency: ConcurrencyManager, log: Logger
+    ) -> None:
+        self.ts = 0
+        self._engine = engine
+        self._transport = transport
+        self._pd = pd
+        self._concurrency = concurrency
+        self._log = log
+        self._versions: dict[int, int] = {}  # of the replicas that the last round covered, by peer
+
+    def handlers(self) -> Handlers:
+        return {REGIONREADS.Positions: self._positions}
+
+    def of(self, replica: Replica) -> int:
+        """0 for a replica that came, or changed its range, after the last round."""
+        return self.ts if self._versions.get(replica.me.id) == replica.region.epoch.version else 0
+
+    async def run_forever(self, interval_s: Callable[[], float]) -> None:
+        now = asyncio.get_running_loop().time
+        advanced_at = None
+        while True:
+            await asyncio.sleep(min(REPORT_S, interval_s()))
+            if advanced_at is None or now() - advanced_at >= interval_s():
+                began = now()
+                with contextlib.suppress(TimeoutError):
+                    async with asyncio.timeout(ROUND_S):
+                        advanced_at = began if await self._advance() else None
+            if self.ts:
+                await self._report()
+
+    async def _report(self) -> None:
+        from drillyard.wire.pdpb_late_services import LATEPD  # not at the start
+
+        method = LATEPD.ReportMinResolvedTS
+        request = method.request(store_id=self._engine.identity.store_id, min_resolved_ts=self.ts)
+        await self._pd.attempt(method, request, lambda why: self._log.warn("report min resolved_ts failed", err=why))
+
+    async def _advance(self) -> bool:
+        ts = await self._pd.latest_ts()
+        store = self._engine.store
+        replicas = [(replica, replica.region) for replica in store.replicas.values() if replica.region.is_initialized]
+        stores = {peer.store_id for _, region in replicas for peer in region.peers}
+        answers = await asyncio.gather(*(self._ask(store_id, ts) for store_id in stores))
+        positions = {each.peer_id: each for answer in answers for each in answer.positions}
+        for count, (replica, _) in enumerate(replicas, 1):
+            index = needed_index(replica, positions)
+            if index is None:
+                return False
+            while replica.raft.applied < index or replica.is_installing:  # noqa: ASYNC110  # until the next heartbeat
+                await asyncio.sleep(POLL_S)
+            if count % SLICE == 0:
+                await asyncio.sleep(0)
+        ts = await self._engine.storage.past_marks(self._before_locks, ts)
+        # A snapshot, a split or a merge meanwhile replaces the region, and may have hidden a lock.
+        if not replicas or any(replica.is_destroyed or replica.region is not region for replica, region in replicas):
+            return False
+        if ts >= self.ts:
+            self.ts, self._versions = ts, {replica.me.id: region.epoch.version for replica, region in replicas}
+        return True
+
+    async def _before_locks(self, ts: int) -> int:
+        storage = self._engine.storage
+        start, end = data_range(Span(b"", b"", ColumnFamily.LOCK))
+        while pairs := storage.scan(start, end, SLICE, may_stop=not storage.is_almost_full()):  # compacting needs room
+            for _, record in pairs:
+                with contextlib.suppress(Damaged):  # RawKV can write anything into this column family
+                    lock = decode_lock(record)
+                    if lock.kind in CHANGES:
+                        ts = min(ts, lock.start_ts)
+            start = pairs[-1][0] + b"\0"
+            await asyncio.sleep(0)
+        return ts
+
+    async def _ask(self, store_id: int, ts: int) -> drillpb.PositionsResponse:
+        request = drillpb.PositionsRequest(cluster_id=self._engine.identity.cluster_id, at=ts)
+        if store_id == self._engine.identity.store_id:
+            return await self._positions(request)
+        try:
+            with contextlib.closing(await self._transport.connect(store_id)) as channel:
+                return await channel.unary(REGIONREADS.Positions, request, timeout_s=ASK_S)
+        except RpcError as error:
+            self._log.info("check leader failed", to_store=store_id, error=error)
+            return drillpb.PositionsResponse()
+
+    async def _positions(self, request: drillpb.PositionsRequest) -> drillpb.PositionsResponse:
+        if request.cluster_id != self._engine.identity.cluster_id:
+            raise RpcError(Status.FAILED_PRECONDITION, "this store is of another cluster")
+        await self._concurrency.before_scan(b"", b"", request.at)
+        replicas = (replica for replica in self._engine.store.replicas.values() if not replica.is_destroyed)
+        return drillpb.PositionsResponse(positions=map(position_of, replicas))

@@ -1,0 +1,26 @@
+"""Elections without a quorum do not fill the disk with log lines, and hide no election that has a result."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+from drillyard.emulator.host.election_limit import EVENTS_A_TERM, PERIOD_S, REPEATS_A_PERIOD, ElectionLimit
+from drillyard.emulator.host.logs import open_log
+from drillyard.emulator.raft.events import ElectionEvent, ElectionStep
+from drillyard.emulator.raft.types import RaftRole
+
+
+def test_only_repeats_within_a_term_are_left_out(tmp_path: Path) -> None:
+    log, now = open_log(tmp_path / "log"), 0.0
+    limit = ElectionLimit(log, lambda: now)
+
+    def admitted(term: int, step: ElectionStep = ElectionStep.STARTED) -> int:
+        event = ElectionEvent(step, None, 1, RaftRole.FOLLOWER, term, 0, 5, 5, frozenset(), (), 0)
+        return sum(limit.admits(region_id, event) for region_id in range(1000))
+
+    assert [admitted(6) for _ in range(EVENTS_A_TERM + 2)] == [1000] * EVENTS_A_TERM + [REPEATS_A_PERIOD, 0]
+    now += PERIOD_S
+    assert admitted(6) == REPEATS_A_PERIOD
+    assert admitted(6, ElectionStep.QUORUM_LOST) == admitted(7) == 1000
+    log.close()
+    assert f"[count={2000 - REPEATS_A_PERIOD}]" in (tmp_path / "log").read_text()
