@@ -24,6 +24,6 @@ def files() -> dict[Path, str]:
     provisioning = grafana.files("http://prometheus:9090", INTERVAL_S, CLUSTER)
     return {
         FOLDER / "prometheus" / "prometheus.yml": scrape_config(PROJECT, targets, INTERVAL_S, rules="rules.yaml"),
-        FOLDER / "prometheus" / "rules.yaml": alert_rules(INTERVAL_S),
+        FOLDER / "prometheus" / "rules.yaml": alert_rules(INTERVAL_S, needs_adopt=True),
         **{FOLDER / "grafana" / path: text for path, text in provisioning.items()},
     }

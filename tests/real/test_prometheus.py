@@ -13,18 +13,21 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from real_pd import executable
 from shell import Shell
 
 from drillyard.faces import exits
 from drillyard.monitoring.panels import ANNOTATIONS, CLUSTER, WATCHER
+from drillyard.monitoring.queries import without_leader
 from ports import free_port
+from tls_files import security, write_certificate
 
 pytestmark = pytest.mark.timeout(300)
 
 SCRIPT = Path(__file__).parents[2] / "scripts" / "prometheus"
-PATIENCE_S = 50
+PATIENCE_S = 90
 QUERIES = {  # what the servers' own dashboards and alert rules read
-    'pd_cluster_status{type="store_up_count"}': "3",
+    'sum(pd_cluster_status{type=~"store_(up|slow)_count"})': "3",
     'sum(up{job="tikv"})': "3",
     'count(process_start_time_seconds{tidb_cluster="default"})': "6",
 }
@@ -32,14 +35,35 @@ OF_DASHBOARD = [query for panel in (*CLUSTER, *WATCHER) for query in panel.queri
 FIRING = 'count(ALERTS{alertname="MemberDown", alertstate="firing", member="tikv1"})'
 
 
+def options_of(kind: str, directory: Path, topology: Path, request: pytest.FixtureRequest) -> list[str]:
+    options = [f"--topology={topology}"]
+    if kind == "real":
+        options += [
+            f"--tikv-binary={request.getfixturevalue('real_tikv')}",
+            f"--pd-binary={executable('pd-server-81')}",
+        ]
+    else:
+        write_certificate(directory, "*.elsewhere.test")  # not for the address that Prometheus asks
+        topology.write_text(security(directory) + topology.read_text())
+    return options
+
+
+@pytest.fixture(scope="module", params=["emulated-with-tls", "real"])
+def kind(request: pytest.FixtureRequest) -> str:
+    return str(request.param)
+
+
 @pytest.fixture(scope="module")
-def prometheus(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Shell, str]]:
+def prometheus(
+    kind: str, request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory
+) -> Iterator[tuple[Shell, str]]:
     directory = tmp_path_factory.mktemp("prometheus")
     program = subprocess.run([SCRIPT], capture_output=True, text=True, check=True).stdout.strip()
     yard = Shell(directory / "home")
     address, watched = f"127.0.0.1:{free_port()}", str(free_port())
     try:
-        assert yard("up", "--topology", str(yard.topology())).code == exits.OK
+        up = yard("up", "--timeout", "100", *options_of(kind, directory, yard.topology(), request))
+        assert up.code == exits.OK, up.out + up.err
         config = directory / "prometheus.yaml"
         options = ("--interval", "1", "--metrics", watched, "--rules", str(directory / "rules.yaml"))
         config.write_text(yard("render", "prometheus", *options).out)
@@ -87,7 +111,7 @@ def test_prometheus_has_the_figures_of_every_member(prometheus: tuple[Shell, str
 def test_a_killed_store_fires_an_alert_and_every_panel_has_data(prometheus: tuple[Shell, str]) -> None:
     yard, address = prometheus
     assert yard("load", "a", "--duration", "1", "--keys", "10").code == exits.OK
-    assert yard("fault", "add", "latency", "tikv0", "--delay-ms", "1").code == exits.OK
+    assert yard("fault", "add", "evict-leaders", "tikv0").code == exits.OK
     assert yard("kill", "tikv1").code == exits.OK
     wait_for(address, 'up{member="tikv1"}', "0")
     wait_for(address, FIRING, "1")
@@ -100,3 +124,22 @@ def test_a_killed_store_fires_an_alert_and_every_panel_has_data(prometheus: tupl
         assert all(one["value"][1] != "NaN" for one in found), asked
     assert yard("start", "tikv1").code == exits.OK
     wait_for(address, 'up{member="tikv1"}', "1")
+
+
+def test_lost_quorums_are_alerts_and_one_lost_store_is_none(prometheus: tuple[Shell, str], kind: str) -> None:
+    yard, address = prometheus
+    regions = 'count(ALERTS{alertname="RegionsWithoutLeader"%s}) or vector(0)'
+    assert yard("fault", "heal", "--all").code == exits.OK
+    assert yard("verify", "--wait").code == exits.OK
+    assert yard("kill", "tikv2").code == exits.OK
+    wait_for(address, FIRING.replace("tikv1", "tikv2"), "1")
+    wait_for(address, without_leader(), "0")
+    wait_for(address, regions % "", "0")
+    assert yard("kill", "tikv1").code == exits.OK
+    wait_for(address, f"{without_leader()} > bool 0", "1")
+    wait_for(address, regions % (', alertstate="firing"' if kind == "real" else ""), "1")  # pending saves half a minute
+    wait_for(address, "sum(tikv_raftstore_leader_missing)", "0")
+    assert yard("start", "tikv1").code == exits.OK
+    wait_for(address, regions % "", "0")
+    assert yard("down").code == exits.OK
+    wait_for(address, 'count(ALERTS{alertname="PdWithoutLeader", alertstate="firing"})', "1")

@@ -350,14 +350,21 @@ class Cluster:
     async def scrape_config(self, interval_s: int = 5, watch_port: int | None = None, rules: str = "") -> str:
         """A configuration with which Prometheus scrapes every member, and `drillyard watch --metrics` if its port is
         given. `rules` is the path of a rule file for it."""
-        from drillyard.monitoring.scraping import PURPOSE, scrape_config
+        from drillyard.monitoring.scraping import PURPOSE, ScrapeTls, scrape_config, server_name
+        from drillyard.wire import tls
 
         members = (await inspect.standing(self._scope, self.name)).members
         targets = {
             role: {one.name: one.addresses[purpose.value] for one in members if one.role == role.value}
             for role, purpose in PURPOSE.items()
         }
-        return scrape_config(self.name, targets, interval_s, watch_port, rules)
+        secured = {
+            address: ScrapeTls(files.authority, files.certificate, files.key, server_name(address, tls.names_in(files)))
+            for addresses in targets.values()
+            for address in addresses.values()
+            if (files := tls.files_of(address)) is not None
+        }
+        return scrape_config(self.name, targets, interval_s, watch_port, rules, secured)
 
     async def start(self, member: str) -> MemberRow:
         """Start a member that does not run; it is not waited for until it serves. Raises `WrongState` when it runs, as

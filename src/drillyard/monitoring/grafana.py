@@ -116,8 +116,9 @@ def _states(panel: Panel) -> Json:
     names = {str(value): {"text": name, "color": color} for value, (name, color) in panel.states.items()}
     return {
         "type": "state-timeline",
-        "fieldConfig": {"defaults": {"mappings": [{"type": "value", "options": names}]}},
-        "options": {"showValue": "never", "legend": {"showLegend": True, "displayMode": "list", "placement": "bottom"}},
+        # With the default, a continuous scale of colors, Grafana draws no legend.
+        "fieldConfig": {"defaults": {"color": {"mode": "fixed"}, "mappings": [{"type": "value", "options": names}]}},
+        "options": {"showValue": "auto", "legend": {"showLegend": True, "displayMode": "list", "placement": "bottom"}},
     }
 
 

@@ -9,6 +9,10 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 
+from drillyard.monitoring.queries import without_leader
+
+CHOSEN = 'tidb_cluster=~"$cluster", '
+OF_CLIENTS = f'{{{CHOSEN}type!="check_leader"}}'  # real stores send that one to each other
 GREEN, ORANGE, RED, BLUE, GREY = "green", "orange", "red", "blue", "#808080"
 State = tuple[str, str]  # its name and its color
 
@@ -51,16 +55,20 @@ CLUSTER = (
         "Stores by state",
         "Stores as PD counts them.",
         {
-            "{{state}}": 'label_replace(max by (type) (pd_cluster_status{tidb_cluster=~"$cluster", '
-            'type=~"store_(up|disconnected|unhealth|down|offline)_count"}), "state", "$1", "type", "store_(.*)_count")'
+            "{{state}}": "label_replace(sum by (type) (max by (tidb_cluster, type) ("
+            'sum by (tidb_cluster, type, instance) (pd_cluster_status{tidb_cluster=~"$cluster", '
+            'type=~"store_(up|slow|disconnected|unhealth|down|offline)_count"}'
+            '))), "state", "$1", "type", "store_(.*)_count")'
         },
     ),
     Panel(
         "Requests",
         "Requests of clients by type.",
         {
-            "{{type}}": "sum by (type) (rate("
-            'tikv_grpc_msg_duration_seconds_count{tidb_cluster=~"$cluster"}[$__rate_interval])) > 0'
+            # A real store counts gets that it serves together under a type of their own.
+            "{{request}}": "sum by (request) (label_replace(label_replace("
+            f"rate(tikv_grpc_msg_duration_seconds_count{OF_CLIENTS}[$__rate_interval]), "
+            '"request", "$1", "type", "(.*)"), "request", "$1$2", "type", "(kv|raw)_batch(_get)_command")) > 0'
         },
         unit="reqps",
     ),
@@ -69,7 +77,7 @@ CLUSTER = (
         "Half of the requests, and 99 % of them, are answered within this time.",
         {
             f"p{share}": f"histogram_quantile(0.{share}, sum by (le) (rate("
-            'tikv_grpc_msg_duration_seconds_bucket{tidb_cluster=~"$cluster"}[$__rate_interval])))'
+            f"tikv_grpc_msg_duration_seconds_bucket{OF_CLIENTS}[$__rate_interval])))"
             for share in (50, 99)
         },
         unit="s",
@@ -92,12 +100,18 @@ CLUSTER = (
     ),
     Panel(
         "Regions in trouble",
-        "Replicas that know no leader, and regions that lack a replica or have one that is down or behind.",
+        "Regions that no store leads, lack a replica, or have one that is down or behind. Real servers count every "
+        "10 s, so a leader that moves can be missing for that long.",
         {
-            "without a leader": 'sum(tikv_raftstore_leader_missing{tidb_cluster=~"$cluster"})',
-            "{{type}}": 'max by (type) (pd_regions_status{tidb_cluster=~"$cluster", '
-            'type=~"(miss|down|pending)-peer-region-count"})',
+            "without a leader": f"sum(clamp_min({without_leader(CHOSEN)}, 0))",
+            "{{type}}": 'sum by (type) (max by (tidb_cluster, type) (pd_regions_status{tidb_cluster=~"$cluster", '
+            'type=~"(miss|down|pending)-peer-region-count"}))',
         },
+    ),
+    Panel(
+        "Slow score",
+        "How slow each store finds its disk, from 1 to 100. At 100 PD moves its leaders away.",
+        {"{{member}}": f'max by (tidb_cluster, member) (tikv_raftstore_slow_score{{{CHOSEN}type!="network"}})'},
     ),
 )
 WATCHER = (

@@ -11,7 +11,7 @@ from drillyard.monitoring.panels import ANNOTATIONS, CLUSTER, WATCHER, Panel
 def test_each_query_of_a_panel_keeps_to_the_chosen_clusters() -> None:
     queries = [query for panel in (*CLUSTER, *WATCHER) for query in panel.queries.values()]
     queries += [annotation.query for annotation in ANNOTATIONS]
-    assert [query for query in queries if query.count('tidb_cluster=~"$cluster"') != 1] == []
+    assert [query for query in queries if not 0 < query.count('{tidb_cluster=~"$cluster"') == query.count("{")] == []
 
 
 def test_a_panel_becomes_lines_or_states() -> None:
@@ -23,6 +23,7 @@ def test_a_panel_becomes_lines_or_states() -> None:
         ("B", "{{member}}", "y"),
     ]
     assert (first["type"], first["fieldConfig"]["defaults"]["unit"]) == ("timeseries", "bytes")
+    assert second["fieldConfig"]["defaults"]["color"] == {"mode": "fixed"}, "or there is no legend"
     (mapping,) = second["fieldConfig"]["defaults"]["mappings"]
     assert (second["type"], mapping["options"]) == ("state-timeline", {"1": {"text": "up", "color": "green"}})
 

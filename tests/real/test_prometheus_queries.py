@@ -1,0 +1,94 @@
+"""Rules and panels on the series of both releases, evaluated by Prometheus' own `promtool`."""
+
+from __future__ import annotations
+
+import json
+import subprocess
+from pathlib import Path
+
+import pytest
+
+from drillyard.monitoring.panels import CLUSTER
+from drillyard.monitoring.rules import alert_rules
+
+SCRIPT = Path(__file__).parents[2] / "scripts" / "prometheus"
+PANELS = {panel.title: next(iter(panel.queries.values())) for panel in CLUSTER}
+LOST = {"MemberDown", "RegionsWithoutLeader"}
+CASES = {  # the leaders of 6 regions on each store that is scraped (None: no answer), and the alerts
+    "healthy": ((2, 2, 2), set()),
+    "one store lost": ((3, 3, None), {"MemberDown"}),
+    "two stores lost": ((0, None, None), LOST),
+    "two stores lost, and the leaders sleep": ((6, None, None), LOST),
+    "all stores lost": ((None, None, None), LOST),
+    "stores cut from each other": ((1, 0, 0), {"RegionsWithoutLeader"}),
+    "a store that is not scraped": ((2, 2), {"StoreNotScraped"}),
+}
+Series = dict[str, object]
+
+
+def series_of(release: str, leaders: tuple[int | None, ...]) -> Series:
+    series: Series = {'up{job="pd"}': 1, 'etcd_server_is_leader{job="pd"}': 1}
+    for kind, each in {"store_up_count": 1, "store_serving_count": 1, "leader_count": 2, "region_count": 6}.items():
+        for pd in ("pd0", "pd1"):  # the leader has just changed
+            labels = f'instance="{pd}", type="{kind}"'
+            if release == "8.1":
+                series[f"pd_cluster_status{{{labels}}}"] = 3 * each
+            else:
+                series |= {f'pd_cluster_status{{{labels}, engine="tikv", store="{n}"}}': each for n in range(3)}
+    for number, led in enumerate(leaders):
+        labels = f'job="tikv", member="tikv{number}"'
+        series[f"up{{{labels}}}"] = int(led is not None)
+        if led is not None:
+            for kind, count in (("leader", led), ("region", 6)):
+                series[f'tikv_raftstore_region_count{{{labels}, type="{kind}"}}'] = count
+    return series
+
+
+def scenario(name: str, series: Series, wanted: dict[str, dict[str, int]]) -> dict[str, object]:
+    """`wanted`: for each query, the value of each set of labels after a minute."""
+    return {
+        "name": name,
+        "interval": "5s",
+        "input_series": [
+            {"series": one.replace("{", '{tidb_cluster="c", '), "values": f"{value}x20"}
+            for one, value in series.items()
+        ],
+        "promql_expr_test": [
+            {
+                "expr": query.replace("$cluster", "c").replace("$__rate_interval", "20s"),
+                "eval_time": "1m",
+                "exp_samples": [{"labels": labels, "value": value} for labels, value in samples.items()],
+            }
+            for query, samples in wanted.items()
+        ],
+    }
+
+
+def firing(names: set[str]) -> dict[str, dict[str, int]]:
+    return {'group by (alertname) (ALERTS{alertstate="firing"})': {f'{{alertname="{name}"}}': 1 for name in names}}
+
+
+@pytest.mark.parametrize("release", ["8.1", "8.5.5"])
+def test_rules_and_panels_mean_the_same(release: str, tmp_path: Path) -> None:
+    tests = [scenario(name, series_of(release, leaders), firing(alerts)) for name, (leaders, alerts) in CASES.items()]
+    tests.append(scenario("no PD answers", {'up{job="pd"}': 0}, firing({"MemberDown", "PdWithoutLeader"})))
+    series = series_of(release, (1, 0, 0))
+    for kind in ("kv_get", "kv_batch_get_command", "kv_batch_get", "check_leader"):
+        series[f'tikv_grpc_msg_duration_seconds_count{{type="{kind}"}}'] = "0+5"
+    scores = {"": 7} if release == "8.1" else {', type="raft"': 7, ', type="kvdb"': 1, ', type="network"': 50}
+    series |= {f'tikv_raftstore_slow_score{{member="tikv0"{kind}}}': score for kind, score in scores.items()}
+    panels = {
+        PANELS["Stores by state"]: {'{state="up", type="store_up_count"}': 3},
+        PANELS["Regions in trouble"]: {"{}": 5},
+        f"round({PANELS['Requests']})": {'{request="kv_get"}': 2, '{request="kv_batch_get"}': 1},
+        PANELS["Slow score"]: {'{member="tikv0", tidb_cluster="c"}': 7},
+    }
+    tests.append(scenario("panels", series, panels))
+    (tmp_path / "rules.yaml").write_text(alert_rules(5))
+    (tmp_path / "test.yaml").write_text(
+        json.dumps({"rule_files": ["rules.yaml"], "evaluation_interval": "5s", "tests": tests})
+    )
+    prometheus = Path(subprocess.run([SCRIPT], capture_output=True, text=True, check=True).stdout.strip())
+    command = [prometheus.with_name("promtool"), "test", "rules", "test.yaml"]
+    done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False)
+    assert done.returncode == 0, done.stdout + done.stderr
