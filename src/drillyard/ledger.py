@@ -8,14 +8,17 @@ Rules: a step is durable before it is taken. What is open (not undone) is found 
 file `faults.open` is there while anything is open, so that other commands need not even import this module to know that
 nothing is. Only the user can read the ledger: it holds the truth that operators under test have to find.
 
+Only SQLite may open the file. Its locks are POSIX locks: a process loses all of them when it closes any descriptor of
+the file, and another process then deletes the write-ahead log while it is in use.
+
 Not here: what a kind of fault is, and doing or undoing anything.
 """
 
 from __future__ import annotations
 
 import json
-import os
 import sqlite3
+import threading
 import time
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import closing, contextmanager, suppress
@@ -30,6 +33,9 @@ FILE = "ledger.sqlite3"
 OPEN_FILE = "faults.open"
 FORMAT = 1
 BUSY_S = 20.0  # how long a step waits for another process's
+RETRY_S = 0.01
+
+_creating = threading.Lock()  # no thread connects while another has the new file open
 
 _TABLES = """
 CREATE TABLE faults (
@@ -158,10 +164,11 @@ class Ledger:
         self._open_file = home / OPEN_FILE
         with self._named_errors():
             home.mkdir(mode=0o700, parents=True, exist_ok=True)
-            os.close(os.open(self.path, os.O_RDWR | os.O_CREAT, 0o600))  # SQLite's other files get its mode
+            with _creating, suppress(FileExistsError):
+                self.path.touch(mode=0o600, exist_ok=False)  # SQLite's other files get its mode
             self._database = sqlite3.connect(self.path, timeout=BUSY_S, isolation_level=None)
             try:
-                self._database.execute("PRAGMA journal_mode = WAL")
+                self._use_write_ahead_log()
                 self._database.execute("PRAGMA synchronous = FULL")
                 self._have_tables()
             except BaseException:
@@ -316,6 +323,18 @@ class Ledger:
     def _add_step(self, number: int, state: FaultState, by: str, note: str) -> None:
         values = (number, time.time(), state, by, note)
         self._database.execute("INSERT INTO steps (fault, at, state, by, note) VALUES (?, ?, ?, ?, ?)", values)
+
+    def _use_write_ahead_log(self) -> None:
+        """SQLite does not wait here when two connections set up a new file at once."""
+        over = time.monotonic() + BUSY_S
+        while True:
+            try:
+                self._database.execute("PRAGMA journal_mode = WAL")
+                return
+            except sqlite3.OperationalError as error:
+                if not error.sqlite_errorname.startswith("SQLITE_BUSY") or time.monotonic() > over:
+                    raise
+            time.sleep(RETRY_S)
 
     def _format(self) -> int:
         return int(self._database.execute("PRAGMA user_version").fetchone()[0])

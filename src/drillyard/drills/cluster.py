@@ -39,6 +39,7 @@ from drillyard.watch.watcher import Health, Watcher, watching
 
 MOST_LATE = 64  # operations that may be under way at once
 MOVING_S = 30.0
+FILLING_S = 300.0
 LEDGER_S = 1.0  # between two looks for changes of PD
 
 
@@ -70,7 +71,7 @@ class ClusterParts:
                     with hiding_faults(scope.runtime.home, name):
                         yield
             finally:
-                if scope.runtime.remembered(name) is not None:
+                if scope.runtime.home.is_owned(name) and scope.runtime.remembered(name) is not None:
                     await to_its_end(operate.down(scope, name, delete_data=True))
 
     async def _lead(self, member: str) -> None:
@@ -93,7 +94,10 @@ class ClusterParts:
     async def load(self, drill: Drill) -> AsyncIterator[ClusterLoad]:
         plan = LoadPlan(drill.workload, rate=drill.rate, keys=drill.keys, threads=MOST_LATE, history=str(self._history))
         async with loading(self._scope, self.name, plan) as load:
-            await load.ready()
+            try:
+                await asyncio.wait_for(load.ready(), FILLING_S)
+            except TimeoutError:
+                raise TrialBroken(f"the load did not begin within {FILLING_S:.0f} s") from None
             yield ClusterLoad(load)
 
     @asynccontextmanager

@@ -97,16 +97,20 @@ def tapes_of(home: Path) -> Path:
 
 def new_folder(home: Path) -> Path:
     """For the tapes of several trials."""
-    return tapes_of(home) / f"trials-{_now()}"
+    return _new(tapes_of(home), "trials", "", lambda path: path.mkdir(mode=0o700))
 
 
 def _new_tape(folder: Path, drill: str) -> Path:
     """Only its user can read it: it begins with the truth."""
+    return _new(folder, drill, ".jsonl", lambda path: path.touch(mode=0o600, exist_ok=False))
+
+
+def _new(folder: Path, prefix: str, suffix: str, create: Callable[[Path], None]) -> Path:
     folder.mkdir(mode=0o700, parents=True, exist_ok=True)
     for more in chain([""], (f"-{number}" for number in count(2))):
-        with suppress(FileExistsError):  # another trial began in the same second
-            path = folder / f"{drill}-{_now()}{more}.jsonl"
-            path.touch(mode=0o600, exist_ok=False)
+        with suppress(FileExistsError):  # another one began in the same second
+            path = folder / f"{prefix}-{_now()}{more}{suffix}"
+            create(path)
             return path
     raise AssertionError("numbers have no end")
 

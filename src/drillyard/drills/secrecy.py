@@ -7,14 +7,12 @@ cluster and is removed with it.
 
 from __future__ import annotations
 
-import fcntl
-import os
 from collections.abc import Iterator
 from contextlib import contextmanager
 
 from drillyard.ledger import FaultEntry, Ledger
 from drillyard.runtimes.home import Home
-from drillyard.runtimes.locks import is_held
+from drillyard.runtimes.locks import holding, is_held
 
 FILE = "trial.lock"
 
@@ -22,12 +20,8 @@ FILE = "trial.lock"
 @contextmanager
 def hiding_faults(home: Home, name: str) -> Iterator[None]:
     """Of a cluster that exists, for the block."""
-    handle = os.open(home.directory(name) / FILE, os.O_RDWR | os.O_CREAT, 0o600)
-    try:
-        fcntl.flock(handle, fcntl.LOCK_EX)
+    with holding(home.directory(name) / FILE):
         yield
-    finally:
-        os.close(handle)
 
 
 def shown_faults(home: Home, ledger: Ledger, name: str, since: float) -> tuple[FaultEntry, ...]:

@@ -32,6 +32,7 @@ from drillyard.topology import Topology
 
 TICK_S = 0.2
 SERVED_S = 2.0  # before clients believe that it is over
+ENDING_S = 60.0  # for an operator that was cancelled: a restart that it has begun is finished
 TICKET = "ticket"  # the key of the incident that clients report
 
 
@@ -169,7 +170,7 @@ class _Trial:
             finally:
                 for task in tasks:
                     task.cancel()
-                await asyncio.gather(*tasks, return_exceptions=True)
+                await asyncio.wait([asyncio.gather(*tasks, return_exceptions=True)], timeout=ENDING_S)
                 left = _changed(before, await self._parts.state())
                 for removed in await self._parts.heal():
                     self._note(Kind.FAULT, state="undone", fault=removed, by="operator")

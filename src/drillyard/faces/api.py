@@ -240,7 +240,7 @@ class Yard:
 
         seed = fresh_seed() if seed is None else seed
         if isinstance(operator, str):
-            operator = operator_of(operator, seed, self.home, print)
+            operator = operator_of(operator, seed, self.home, print, name)
         elif not isinstance(operator, Operator):
             operator = Operator(getattr(operator, "__name__", "function"), operator)
         return await run_drill(self._scope, TrialOrder(drill, operator, seed, name, runtime, tapes), hear)
@@ -290,7 +290,7 @@ class Yard:
 
     def own(self, name: str) -> AbstractContextManager[None]:
         """A deployment that is made under this name in the block ends with this process."""
-        return self._scope.runtime.own(name)
+        return self._scope.runtime.own(name, may_exist=True)
 
     async def list(self) -> Listing:
         """Every deployment, with the state of its members."""
@@ -561,7 +561,7 @@ async def cluster(
     existed = yard.exists(chosen)
     was_up = existed and (await inspect.standing(yard._scope, chosen)).is_up
     is_saved = True
-    with nullcontext() if keep or existed else yard.own(chosen):
+    with nullcontext() if keep or existed else yard._scope.runtime.own(chosen):
         try:
             report = await yard.up(Wanted(**wanted), chosen)
             if report.ending is not Ending.OK:

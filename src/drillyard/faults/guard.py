@@ -14,7 +14,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import fcntl
 import os
 import signal
 import sys
@@ -25,10 +24,11 @@ from pathlib import Path
 from drillyard.clients.calls import CallFailed
 from drillyard.errors import NoSuchDeployment, NoSuchMember, RuntimeRefusal
 from drillyard.faults.fault import Fault, FaultKind, injected_of
-from drillyard.faults.guard_link import LOCK_FILE, is_alive
+from drillyard.faults.guard_link import LOCK_FILE, LOG_FILE, is_alive
 from drillyard.faults.kinds import KINDS
 from drillyard.faults.site import visit
 from drillyard.ledger import By, FaultEntry, FaultState, Ledger, LedgerUnusable
+from drillyard.runtimes import locks
 from drillyard.runtimes.choice import Runtimes
 from drillyard.runtimes.processes import IS_LINUX
 
@@ -38,6 +38,7 @@ CONTAINERS_S = 1.0  # between two looks at containers, each of which runs severa
 RETRY_S = 0.3
 LATE_S = 1.0  # by then the requests of an injection that was cut short are carried out
 LOCK_S = 0.5  # those who look whether there is a guard hold its lock for a moment
+LEFT_S = 1.0  # between two tries of a fault whose cluster is down, while other faults keep the guard running
 IS_DOWN = "the cluster is down, and has it in its data"
 
 Troubles = (CallFailed, RuntimeRefusal, OSError)
@@ -47,14 +48,16 @@ class FaultGuard:
     def __init__(self, home: Path) -> None:
         self._runtimes = Runtimes(home)
         self._ledger = Ledger(home)
-        self._left: set[int] = set()  # faults that cannot be undone now, because their cluster is down
+        self._left: dict[int, float] = {}  # faults that cannot be undone now -> when they are tried again
 
     async def run(self) -> None:
         """Until nothing is open, or nothing that can be undone now."""
         tasks: dict[int, asyncio.Task[None]] = {}
         while True:
-            for entry in self._ledger.open_faults():
-                if entry.id not in tasks and entry.id not in self._left:
+            entries = self._ledger.open_faults()
+            is_needed = any(entry.id not in self._left for entry in entries)
+            for entry in entries if is_needed else ():
+                if entry.id not in tasks and self._left.get(entry.id, 0.0) <= time.monotonic():
                     tasks[entry.id] = asyncio.create_task(self._tend(entry))
             for number in [number for number, task in tasks.items() if task.done()]:
                 tasks.pop(number).result()
@@ -168,6 +171,7 @@ class FaultGuard:
         while True:
             try:
                 self._ledger.undone(number)
+                self._left.pop(number, None)
                 return
             except LedgerUnusable:  # a full disk: it must be written down some day, or it is undone again
                 await asyncio.sleep(RETRY_S)
@@ -193,7 +197,7 @@ class FaultGuard:
             self._ledger.note(number, trouble)
 
     def _leave(self, number: int, trouble: str) -> None:
-        self._left.add(number)
+        self._left[number] = time.monotonic() + LEFT_S
         self._note(number, trouble)
 
 
@@ -210,15 +214,11 @@ def _ending(work: asyncio.Task[None]) -> tuple[By, str]:
 def take_lock(home: Path) -> bool:
     """For the life of this process and its children. False: there is a guard."""
     lock = os.open(home / LOCK_FILE, os.O_RDWR | os.O_CREAT, 0o600)
-    over = time.monotonic() + LOCK_S
-    while True:
-        try:
-            fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
-            return True
-        except BlockingIOError:
-            if time.monotonic() > over:
-                return False
-        time.sleep(0.01)
+    if not locks.take(lock, LOCK_S):
+        return False
+    with contextlib.suppress(OSError):
+        os.truncate(home / LOG_FILE, 0)  # only now: it may be the log of a guard that runs
+    return True
 
 
 def main(home: Path) -> None:

@@ -27,7 +27,7 @@ def is_guarded(home: Path) -> bool:
 
 def launch(home: Path) -> None:
     """Start a guard, unless one is there already. Returns once it holds its lock. Blocks."""
-    log = os.open(home / LOG_FILE, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_APPEND, 0o600)
+    log = os.open(home / LOG_FILE, os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600)
     argv = [sys.executable, "-P", "-m", "drillyard.faults.guard", str(home)]
     try:
         starter = subprocess.Popen(argv, stdin=subprocess.DEVNULL, stdout=log, stderr=log, start_new_session=True)

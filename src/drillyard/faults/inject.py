@@ -41,6 +41,7 @@ from drillyard.waiting import to_its_end
 
 POLL_S = 0.02
 LOOK_S = 1.0  # between two looks whether there is a guard
+INJECT_S = 60.0  # how long an injection is waited for, beside the time for its effect
 UNDO_S = 30.0  # how long an undo is waited for; the guard goes on trying
 MOST_GUARDS = 3  # that may be lost while one fault is waited for
 
@@ -64,8 +65,10 @@ async def add(yard: Runtimes, name: str, fault: Fault, *, is_kept: bool = False,
             intent = await _checked(ledger, site, kind, fault, force=force)
         with _taken():
             number = ledger.intend(intent)
+        patience_s = INJECT_S + kind.effect_within_s
         try:
-            entry = await _wait(yard, ledger, number, lambda entry: entry.state is not FaultState.INTENDED)
+            async with asyncio.timeout(patience_s):
+                entry = await _wait(yard, ledger, number, lambda entry: entry.state is not FaultState.INTENDED)
             if entry.state is FaultState.IN_EFFECT:
                 if is_kept:
                     ledger.disown(number)
@@ -73,6 +76,11 @@ async def add(yard: Runtimes, name: str, fault: Fault, *, is_kept: bool = False,
             entry = await _wait_undone(yard, ledger, number)
             if entry.since is not None:  # it was in effect, and somebody was quick to handle it
                 return injected_of(entry)
+        except TimeoutError:
+            late = f"the guard of faults did not add it within {patience_s:g} s"
+            ledger.undo(number, By.FAILED, late)
+            fix = f"the guard undoes what it has begun; see `drillyard fault list` and {yard.home.root / LOG_FILE}"
+            raise FaultFailed(f"{fault.kind} on {fault.target}: {late}", fix) from None
         except BaseException:  # interrupted, mostly: nothing must be left that nobody knows of
             ledger.undo(number, By.HEAL)
             await to_its_end(_wait_undone(yard, ledger, number))
@@ -221,7 +229,7 @@ async def _wait_undone(yard: Runtimes, ledger: Ledger, number: int, patience_s: 
             return await _wait(yard, ledger, number, lambda entry: entry.state is FaultState.UNDONE)
     except TimeoutError:
         entry = ledger.fault(number)
-        why = entry.note if entry else ""
+        why = (entry.note if entry else "") or "the guard of faults does not answer"
         wrong = f"fault {number} is not undone after {patience_s:g} s: {why}"
         raise FaultFailed(wrong, "the guard goes on trying; see `drillyard fault list`") from None
 
@@ -230,11 +238,12 @@ async def _wait(yard: Runtimes, ledger: Ledger, number: int, is_reached: Callabl
     """The fault, once its guard has brought it there. A guard that was lost is replaced."""
     home, guards = yard.home.root, 0
     while True:
+        has_guard = is_guarded(home)  # asked first: a guard ends right after its last step
         entry = ledger.fault(number)
         assert entry is not None, "nothing is ever deleted from the ledger"
         if is_reached(entry):
             return entry
-        if not is_guarded(home):
+        if not has_guard:
             if guards and entry.note:  # it left on purpose
                 raise FaultFailed(
                     f"fault {number} cannot be undone now: {entry.note}", "it will be once that has changed"

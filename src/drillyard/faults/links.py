@@ -101,8 +101,8 @@ class _Rig:
 
     def __init__(self) -> None:
         self.locks: dict[str, asyncio.Lock] = defaultdict(asyncio.Lock)
-        self.sent: dict[str, _Sent] = {}  # by a process's identity
-        self.silent_since: dict[str, float] = {}
+        self.sent: dict[tuple[int | None, str], _Sent] = {}  # by pid and identity
+        self.silent_since: dict[tuple[int | None, str], float] = {}
 
 
 _rig = _Rig()
@@ -121,7 +121,7 @@ async def _apply(site: Site, *, is_all: bool = False) -> bool:
 
 
 def _is_due(member: DeployedMember, wanted: Mapping[str, Rules]) -> bool:
-    sent, rules = _rig.sent.get(member.identity), wanted.get(member.name, [])
+    sent, rules = _rig.sent.get((member.pid, member.identity)), wanted.get(member.name, [])
     if sent is None or sent.rules != rules:
         return bool(rules or sent)
     return bool(rules) and time.monotonic() - sent.at >= RENEW_S
@@ -134,9 +134,9 @@ async def _send(site: Site, member: DeployedMember, rules: Rules) -> bool:
     try:
         as_json(await site.ask(member, "PUT", PATH, orders))
     except CallFailed:
-        return now - _rig.silent_since.setdefault(member.identity, now) > TTL_S + ANSWER_S
-    _rig.silent_since.pop(member.identity, None)
-    _rig.sent[member.identity] = _Sent(rules, now)
+        return now - _rig.silent_since.setdefault((member.pid, member.identity), now) > TTL_S + ANSWER_S
+    _rig.silent_since.pop((member.pid, member.identity), None)
+    _rig.sent[member.pid, member.identity] = _Sent(rules, now)
     return True
 
 

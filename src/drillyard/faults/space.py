@@ -17,7 +17,7 @@ PATH = "/drillyard/space"
 TTL_S = 6.0
 MIB = 1 << 20
 
-_silent_since: dict[str, float] = {}  # by a process's identity
+_silent_since: dict[tuple[int | None, str], float] = {}  # by pid and identity
 
 
 async def _plan(site: Site, fault: Fault) -> Undo:
@@ -70,7 +70,7 @@ async def _is_undone(site: Site, undo: Undo) -> bool:
         await _limit(site, member.name, None)
     except CallFailed:
         now = time.monotonic()
-        return now - _silent_since.setdefault(member.identity, now) > TTL_S + ANSWER_S
+        return now - _silent_since.setdefault((member.pid, member.identity), now) > TTL_S + ANSWER_S
     return True
 
 

@@ -9,13 +9,13 @@ because it can be a mount. Nothing outside the marks is changed.
 from __future__ import annotations
 
 import asyncio
-import fcntl
 from collections.abc import Mapping
 from pathlib import Path
 
 from drillyard.errors import Misuse, NotSupported, RuntimeRefusal, WrongState
 from drillyard.flows import inspect
 from drillyard.report import name_option
+from drillyard.runtimes import locks
 from drillyard.scope import Scope
 
 BEGIN, END = "# drillyard: begin of the members in", "# drillyard: end"
@@ -97,8 +97,7 @@ def _change(path: Path, block: str, directory: Path | None = None) -> None:
         with path.open(encoding="utf-8", errors="surrogateescape", newline="") as file:
             if _changed(before := file.read(), block, directory) == before:
                 return  # this needs no right to write
-        with path.open("r+", encoding="utf-8", errors="surrogateescape", newline="") as file:
-            fcntl.flock(file, fcntl.LOCK_EX)
+        with locks.holding(path), path.open("r+", encoding="utf-8", errors="surrogateescape", newline="") as file:
             text = _changed(file.read(), block, directory)
             file.seek(0)
             file.write(text)

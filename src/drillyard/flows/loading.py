@@ -5,10 +5,11 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import time
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager
 from dataclasses import replace
 from pathlib import Path
+from typing import BinaryIO
 
 from drillyard.errors import RuntimeRefusal, WrongState
 from drillyard.flows.up import Scope
@@ -16,8 +17,11 @@ from drillyard.load import feed
 from drillyard.load.control import Running, running
 from drillyard.load.plan import LoadPlan
 from drillyard.report import name_option
+from drillyard.runtimes import locks
 from drillyard.runtimes.contract import Deployment, EventKind, Reach
 from drillyard.watch.observer import recorded_cluster_id
+
+LOCK_S = 3.0  # other loads hold a lock for a moment when they look for unused files
 
 
 @asynccontextmanager
@@ -29,11 +33,8 @@ async def loading(scope: Scope, name: str, plan: LoadPlan) -> AsyncIterator[Runn
     deployment = await scope.runtime.deployment(name)
     if not deployment.is_up:
         raise WrongState(f"deployment {name!r} is not running", f"start it with `drillyard up{name_option(name)}`")
-    folder = folder_of(scope)
-    if plan.history is None:
-        prefix = f"{name}-{time.strftime('%Y%m%d-%H%M%S')}-"
-        plan = replace(plan, history=str(feed.new_file(folder, prefix, ".history")))
-    with feed.new_file(folder, feed.prefix_of(name), feed.SUFFIX).open("wb", buffering=0) as copy:
+    with _files(folder_of(scope), name, plan.history) as (history, copy):
+        plan = replace(plan, history=history)
         async with scope.runtime.reach(deployment) as reach:
             cluster_id = recorded_cluster_id(deployment) or 0
             dials, endpoints = _dials(reach, deployment), deployment.pd_endpoints
@@ -44,6 +45,19 @@ async def loading(scope: Scope, name: str, plan: LoadPlan) -> AsyncIterator[Runn
                 finally:
                     redialling.cancel()
                     await asyncio.gather(redialling, return_exceptions=True)
+
+
+@contextlib.contextmanager
+def _files(folder: Path, name: str, history: str | None) -> Iterator[tuple[str, BinaryIO]]:
+    """A load's history and the file for its lines. No other load removes or overwrites them during the block."""
+    if history is None:
+        history = str(feed.new_file(folder, f"{name}-{time.strftime('%Y%m%d-%H%M%S')}-", ".history"))
+    with contextlib.ExitStack() as held:
+        with contextlib.suppress(OSError):  # the load reports a history that cannot be written
+            held.enter_context(locks.holding(Path(history), LOCK_S))
+        lines = feed.new_file(folder, feed.prefix_of(name), feed.SUFFIX)
+        with locks.holding(lines), lines.open("wb", buffering=0) as copy:
+            yield history, copy
 
 
 async def _redial(scope: Scope, deployment: Deployment, reach: Reach, load: Running) -> None:

@@ -18,6 +18,7 @@ import contextlib
 import json
 import signal
 import sys
+import time
 from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, fields
@@ -35,6 +36,7 @@ from drillyard.wire import tls
 Line = Mapping[str, Any]
 
 LINE_BYTES = 16 << 20
+VERDICT_S = 180.0  # after a stop; a load gets as much longer as it ran, because its history is judged
 
 
 class LoadFailed(DrillyardError):
@@ -73,6 +75,7 @@ class Running:
         self.lines: list[Line] = []
         self._process = process
         self._copy = copy
+        self._began = time.monotonic()
         self._news = asyncio.Event()
         self._is_ending = False  # by itself: a signal would come too late
         self._is_over = False
@@ -120,10 +123,16 @@ class Running:
 
     async def stop(self) -> LoadEnd:
         """End the load now, and take its verdict."""
-        async for _ in self.follow():  # a process that has not said anything yet would not understand the signal
-            break
-        self.interrupt()
-        return await self.end()
+        patience_s = VERDICT_S + time.monotonic() - self._began
+        try:
+            async with asyncio.timeout(patience_s):
+                async for _ in self.follow():  # a process that has said nothing yet would not understand the signal
+                    break
+                self.interrupt()
+                return await self.end()
+        except TimeoutError:
+            await self.kill()
+            raise LoadFailed(f"the load gave no verdict within {patience_s:.0f} s, and was killed") from None
 
     def interrupt(self) -> None:
         """Have the load end; called again, do not wait for data that cannot be read."""

@@ -10,23 +10,35 @@ import os
 import tempfile
 import time
 from collections.abc import Iterable, Mapping
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
 from drillyard.judge.cost import LoadSecond
+from drillyard.runtimes.locks import is_held
 
-KEPT = 10  # files of a kind
+KEPT = 10  # files of a kind, beside those in use
 SUFFIX = ".lines"
 
 
 def new_file(folder: Path, prefix: str, suffix: str) -> Path:
-    """An empty file that only the user can read; the oldest of its kind are removed."""
+    """An empty file that only the user can read; the oldest of its kind are removed. Hold its lock while it is in use."""
     folder.mkdir(mode=0o700, parents=True, exist_ok=True)
-    for old in sorted(folder.glob(f"*{suffix}"), key=lambda path: path.stat().st_mtime)[: -KEPT + 1]:
+    for old in _unused(folder, suffix)[: -KEPT + 1]:
         old.unlink(missing_ok=True)
     number, path = tempfile.mkstemp(suffix, prefix, folder)
     os.close(number)
     return Path(path)
+
+
+def _unused(folder: Path, suffix: str) -> list[Path]:
+    """The files of loads that have ended, oldest first."""
+    found = []
+    for path in folder.glob(f"*{suffix}"):
+        with suppress(FileNotFoundError, PermissionError):  # another load has removed it, or the user protects it
+            if not is_held(path):
+                found.append((path.stat().st_mtime, path))
+    return [path for _, path in sorted(found)]
 
 
 def prefix_of(deployment: str) -> str:

@@ -1,6 +1,7 @@
 """A person as the operator: hears the pager in the terminal, uses any tool, and answers with `drillyard drill answer`.
 
-The desk's address is in a file of the home that only its user can read, as long as the trial lasts.
+The desk's address is in a file of the home that only its user can read, as long as the trial lasts. Each trial has a
+file of its own.
 """
 
 from __future__ import annotations
@@ -17,14 +18,13 @@ from drillyard.operators.desk import Desk
 from drillyard.operators.endpoint import serving
 from drillyard.runtimes.processes import identity
 
-FILE = "desk.json"
 ANSWER_S = 5.0
 
 
-def operator(home: Path) -> Callable[[Desk], Awaitable[None]]:
+def operator(home: Path, deployment: str) -> Callable[[Desk], Awaitable[None]]:
     async def operate(desk: Desk) -> None:
         async with serving(desk) as address:
-            path = _write(home, address)
+            path = _write(home, deployment, address)
             try:
                 await desk.is_claimed.wait()
             finally:
@@ -33,9 +33,9 @@ def operator(home: Path) -> Callable[[Desk], Awaitable[None]]:
     return operate
 
 
-async def answer(home: Path, cause: str | None, members: Sequence[str]) -> None:
+async def answer(home: Path, cause: str | None, members: Sequence[str], deployment: str | None = None) -> None:
     """Tells the running trial what its operator has found; without a cause, that the incident is over."""
-    address = address_of(home)
+    address = address_of(home, deployment)
     if not address:
         raise Misuse("no drill with a human operator runs now", "start one: `drillyard drill run … --operator human`")
     url = urlsplit(address)
@@ -49,8 +49,8 @@ async def answer(home: Path, cause: str | None, members: Sequence[str]) -> None:
         raise Misuse(str(response.json()["error"]), "answer again with one of these names")
 
 
-def _write(home: Path, address: str) -> Path:
-    path = home / FILE
+def _write(home: Path, deployment: str, address: str) -> Path:
+    path = home / f"desk-{deployment}.json"
     path.unlink(missing_ok=True)
     path.touch(mode=0o600)
     desk = {"address": address, "pid": os.getpid(), "identity": identity(os.getpid())}
@@ -58,11 +58,19 @@ def _write(home: Path, address: str) -> Path:
     return path
 
 
-def address_of(home: Path) -> str:
-    """Where the desk of the running trial is; empty if none runs. The port of a trial that was killed may be another
-    program's by now, so its process is looked for."""
+def address_of(home: Path, deployment: str | None = None) -> str:
+    """Where the desk of the trial on this cluster is, or of the only trial; empty if none runs."""
+    desks = {path.stem.removeprefix("desk-"): _address_in(path) for path in sorted(home.glob("desk*.json"))}
+    names = [name for name, address in desks.items() if address and deployment in (None, name)]
+    if len(names) > 1:
+        raise Misuse(f"drills with a human operator run on {', '.join(names)}", "choose one with --name")
+    return desks[names[0]] if names else ""
+
+
+def _address_in(path: Path) -> str:
+    """The port of a trial that was killed may be another program's by now, so its process is looked for."""
     try:
-        desk = json.loads((home / FILE).read_text(encoding="utf-8"))
+        desk = json.loads(path.read_text(encoding="utf-8"))
         return str(desk["address"]) if identity(desk["pid"]) == desk["identity"] else ""
     except (OSError, ValueError, KeyError, TypeError):
         return ""

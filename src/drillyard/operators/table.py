@@ -32,7 +32,7 @@ class Operator:
     is_told: bool = False
 
 
-def operator_of(name: str, seed: int, home: Path, notify: Callable[[str], None]) -> Operator:
+def operator_of(name: str, seed: int, home: Path, notify: Callable[[str], None], deployment: str = "drill") -> Operator:
     """`notify` is for what the user has to know, such as where to connect."""
     if name.startswith(PROGRAM):
         try:
@@ -48,7 +48,8 @@ def operator_of(name: str, seed: int, home: Path, notify: Callable[[str], None])
         case "random":
             return Operator(name, random_actions.operator(seed))
         case "human":
-            return Operator(name, person.operator(home), "none: a person who can use any tool", is_told=True)
+            operate = person.operator(home, deployment)
+            return Operator(name, operate, "none: a person who can use any tool", is_told=True)
         case "mcp":
             return Operator(name, _over_mcp(notify), "typed tools only; the client runs where it likes", is_told=True)
     raise Misuse(f"there is no operator {name!r}", f"use one of: {', '.join(NAMES)}")

@@ -87,8 +87,8 @@ class Runtimes:
     def names(self) -> tuple[str, ...]:
         return self.home.names()
 
-    def own(self, name: str) -> AbstractContextManager[None]:
-        return self.home.own(name)
+    def own(self, name: str, *, may_exist: bool = False) -> AbstractContextManager[None]:
+        return self.home.own(name, may_exist=may_exist)
 
     def orphans(self) -> tuple[Orphan, ...]:
         return self.home.orphans()
@@ -126,6 +126,7 @@ class Runtimes:
 
     async def start(self, plan: Plan | ComposePlan, notify: Callable[[str], None] = lambda _: None) -> Deployment:
         """Start what can be started at once; `notify` hears what takes long or should be known."""
+        self.home.keep(plan.name)
         if isinstance(plan, ComposePlan):
             return await self._compose.start(plan, notify)
         return await self._local.start(plan)

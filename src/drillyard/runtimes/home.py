@@ -8,7 +8,6 @@ deployment is down; ports are planned under one lock for all.
 from __future__ import annotations
 
 import contextlib
-import fcntl
 import os
 import re
 import shutil
@@ -17,8 +16,8 @@ from contextlib import contextmanager
 from dataclasses import replace
 from pathlib import Path
 
-from drillyard.errors import Misuse, PlanUnreadable
-from drillyard.runtimes import compose_plans, owners, plans, ports
+from drillyard.errors import Busy, Misuse, PlanUnreadable
+from drillyard.runtimes import compose_plans, locks, owners, plans, ports
 from drillyard.runtimes.contract import StopReport
 from drillyard.runtimes.owners import Orphan, Ownership
 
@@ -75,29 +74,38 @@ class Home:
     @contextmanager
     def planning(self) -> Iterator[None]:
         self.root.mkdir(mode=0o700, parents=True, exist_ok=True)
-        handle = os.open(self.root / "ports.lock", os.O_RDWR | os.O_CREAT, 0o600)
-        try:
-            fcntl.flock(handle, fcntl.LOCK_EX)
+        with locks.holding(self.root / "ports.lock"):
             yield
-        finally:
-            os.close(handle)
 
     @contextmanager
-    def own(self, name: str) -> Iterator[None]:
+    def own(self, name: str, *, may_exist: bool = False) -> Iterator[None]:
         """A deployment that is to be, or its members and data, live no longer than this process; what is still there
         at the end of the block stays."""
         directory = self.directory(name)
         with self.planning():
+            if not may_exist and name in self.names():
+                raise Busy(f"deployment {name!r} is another program's", "use another name")
             ownership = self._owned[name] = Ownership(directory)
         try:
             yield
         finally:
-            del self._owned[name]
+            if self._owned.get(name) is ownership:
+                del self._owned[name]
             ownership.release()
 
     def is_owned(self, name: str) -> bool:
         """Whether the deployment is this process's own, and is removed with it."""
-        return name in self._owned
+        return name in self._owned and self._owned[name].is_valid
+
+    def keep(self, name: str) -> None:
+        """A deployment whose owner is gone is used again, so it must not be removed as an orphan."""
+        directory = self.directory(name)
+        if name not in self._owned and (directory / owners.FILE).exists():
+            with self.planning():
+                orphan = owners.orphan_in(directory)
+            if orphan is not None:
+                with contextlib.closing(orphan):
+                    orphan.forget()
 
     def lifeline(self, name: str) -> int | None:
         """The open file that comes to its end when the deployment's owner does; None when we own it not."""
@@ -116,15 +124,17 @@ def remove_data(directory: Path, report: StopReport) -> StopReport:
     """Remove everything but evidence that was gathered; the plan and whose it was last, so that a break on the way can
     be taken up."""
     evidence = directory / "evidence"
-    kept = (evidence,) if evidence.is_dir() and any(evidence.iterdir()) else ()
-    parts = sorted(path for path in directory.iterdir() if path not in kept)
+    with contextlib.suppress(OSError):  # it is not empty
+        evidence.rmdir()
+    kept = (evidence,) if evidence.is_dir() else ()
+    parts = sorted(path for path in directory.iterdir() if path != evidence)
     last = (*PLAN_FILES, "command.lock", owners.FILE)
     for path in sorted(parts, key=lambda path: last.index(path.name) if path.name in last else -1):
         if path.is_dir():
             shutil.rmtree(path, ignore_errors=True)
         else:
             path.unlink(missing_ok=True)
-    left = tuple(path for path in parts if path.exists())
-    if not kept and not left:
+    left = tuple(path for path in parts if path.name not in last and path.exists())
+    with contextlib.suppress(OSError):  # something stays, or another command uses the name already
         directory.rmdir()
     return replace(report, data_deleted=not left, left_paths=left, kept=kept)

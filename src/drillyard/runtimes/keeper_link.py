@@ -7,7 +7,6 @@ finds it gone without a farewell takes the lock, ends what it left (pid and star
 from __future__ import annotations
 
 import asyncio
-import fcntl
 import hashlib
 import json
 import os
@@ -25,7 +24,7 @@ from typing import Any
 from drillyard.errors import Busy, KeeperFailed, StartRefused, WrongState
 from drillyard.member import EndedBy
 from drillyard.runtimes import journal
-from drillyard.runtimes.locks import is_held
+from drillyard.runtimes.locks import is_at, is_held, take
 from drillyard.runtimes.plans import SOCKET_PATH_LIMIT
 from drillyard.runtimes.processes import identity, signal_if_same
 
@@ -63,17 +62,17 @@ def command_lock(directory: Path, command: str, file: str = "command.lock") -> I
     file."""
     directory.mkdir(mode=0o700, parents=True, exist_ok=True)
     path = directory / file
-    handle = os.open(path, os.O_RDWR | os.O_CREAT, 0o600)
+    removed = Busy(f"deployment {directory.name!r} was just removed by another command", "try again")
     try:
-        try:
-            fcntl.flock(handle, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        except BlockingIOError:
+        handle = os.open(path, os.O_RDWR | os.O_CREAT, 0o600)
+    except FileNotFoundError:
+        raise removed from None
+    try:
+        if not take(handle):
             owner = os.pread(handle, 200, 0).decode(errors="replace").strip() or "another command"
-            raise Busy(
-                f"deployment {directory.name!r} is being worked on by {owner}", "wait until it is done"
-            ) from None
-        if not path.exists() or path.stat().st_ino != os.fstat(handle).st_ino:
-            raise Busy(f"deployment {directory.name!r} was just removed by another command", "try again")
+            raise Busy(f"deployment {directory.name!r} is being worked on by {owner}", "wait until it is done")
+        if not is_at(handle, path):
+            raise removed
         os.ftruncate(handle, 0)
         os.pwrite(handle, f"{command} (pid {os.getpid()})\n".encode(), 0)
         yield handle
@@ -119,9 +118,7 @@ def sweep(directory: Path) -> bool:
         return not is_alive(directory)
     handle = os.open(directory / "keeper.lock", os.O_RDWR | os.O_CREAT, 0o600)
     try:
-        try:
-            fcntl.flock(handle, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        except BlockingIOError:
+        if not take(handle):
             return False
         state = journal.fold(journal.read(directory / "journal.jsonl"))
         if state.keeper is not None:

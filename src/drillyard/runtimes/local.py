@@ -13,6 +13,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import ipaddress
+import json
 import signal
 import sys
 from collections.abc import AsyncGenerator, AsyncIterator, Iterator
@@ -22,6 +23,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from drillyard.errors import (
+    Busy,
     KeeperFailed,
     Misuse,
     NoSuchDeployment,
@@ -109,10 +111,15 @@ class LocalRuntime:
             if not _is_loopback(member.host):
                 wrong = f"{member.name}: host {member.host!r} is not on this machine's loopback"
                 raise Misuse(wrong, "use 127.0.0.1: a local deployment is reachable from this machine only")
-        with self.home.planning():
+        with self.home.planning(), contextlib.ExitStack() as held:
             before = self.remembered(name)
             kept = {}
             if before is not None:
+                if (before.asked, before.executables) == (asked, executables):  # another command was quicker
+                    return before
+                held.enter_context(keeper_link.command_lock(before.directory, "start"))
+                if keeper_link.is_alive(before.directory):
+                    raise plans.refusal_while_up(name, before.topology, asked)
                 if not has_same_members(before.topology, asked) and any(before.directory.glob("data/*")):
                     raise plans.refusal_of_members(name, before.topology, asked)
                 kept = {(m.name, purpose): port for m in before.topology.members for purpose, port in m.ports.items()}
@@ -133,6 +140,8 @@ class LocalRuntime:
         all of them did: one that ended alone is somebody's to look at.
         """
         with keeper_link.command_lock(plan.directory, "start") as lock:
+            if _content(self.remembered(plan.name) or plan) != _content(plan):
+                raise Busy(f"another command has just changed the plan of {plan.name!r}", "try again")
             await to_its_end(self._start(plan, lock))
         return await self.deployment(plan.name)
 
@@ -365,6 +374,11 @@ class LocalRuntime:
             raise KeeperFailed(f"the keeper of {plan.name!r} was lost on the way", "see `drillyard status`") from None
         record: dict[str, Any] = answer["record"]
         return record
+
+
+def _content(plan: Plan) -> tuple[str, Executables]:
+    """Equal for a plan and for what is read back from its file."""
+    return json.dumps(plans.topology_out(plan.topology), sort_keys=True), plan.executables
 
 
 def _diagnostics(plan: Plan) -> dict[str, bytes]:

@@ -12,11 +12,11 @@ forked and that runs no other program holds both on: then the deployment lives a
 from __future__ import annotations
 
 import contextlib
-import fcntl
 import os
 from pathlib import Path
 
 from drillyard.errors import Busy
+from drillyard.runtimes import locks
 
 FILE = "owner.lock"
 
@@ -27,17 +27,23 @@ class Ownership:
     def __init__(self, directory: Path) -> None:
         directory.mkdir(mode=0o700, parents=True, exist_ok=True)
         self.directory = directory
-        self._lock = os.open(directory / FILE, os.O_RDWR | os.O_CREAT, 0o600)
-        if not _is_taken(self._lock):
+        try:
+            self._lock = os.open(directory / FILE, os.O_RDWR | os.O_CREAT, 0o600)
+        except FileNotFoundError:
+            raise Busy(f"deployment {directory.name!r} was just removed by another command", "try again") from None
+        if not (locks.take(self._lock) and self.is_valid):
             os.close(self._lock)
             raise Busy(f"deployment {directory.name!r} is another program's", "use another name")
         self.lifeline, self._writer = os.pipe()  # the reading end is the keeper's
 
+    @property
+    def is_valid(self) -> bool:
+        """False once the deployment was removed: another program may have its name by now."""
+        return locks.is_at(self._lock, self.directory / FILE)
+
     def release(self) -> None:
         """Own it no longer: what is still there stays."""
-        (self.directory / FILE).unlink(missing_ok=True)
-        with contextlib.suppress(OSError):  # there is more in it, or it is gone
-            self.directory.rmdir()
+        _remove_lock(self.directory, self._lock)
         for handle in (self._lock, self.lifeline, self._writer):
             os.close(handle)
 
@@ -54,10 +60,8 @@ class Orphan:
         os.close(self._lock)
 
     def forget(self) -> None:
-        """It never came to be, or all but this is removed already."""
-        (self._directory / FILE).unlink(missing_ok=True)
-        with contextlib.suppress(OSError):
-            self._directory.rmdir()
+        """It is no orphan any more: it never came to be, is removed already, or has a new user."""
+        _remove_lock(self._directory, self._lock)
 
 
 def orphan_in(directory: Path) -> Orphan | None:
@@ -66,15 +70,14 @@ def orphan_in(directory: Path) -> Orphan | None:
         lock = os.open(directory / FILE, os.O_RDWR)
     except FileNotFoundError:
         return None
-    if not _is_taken(lock):
+    if not (locks.take(lock) and locks.is_at(lock, directory / FILE)):  # its owner may just have released it
         os.close(lock)
         return None
     return Orphan(directory, lock)
 
 
-def _is_taken(lock: int) -> bool:
-    try:
-        fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
-    except BlockingIOError:
-        return False
-    return True
+def _remove_lock(directory: Path, lock: int) -> None:
+    if locks.is_at(lock, directory / FILE):
+        (directory / FILE).unlink(missing_ok=True)
+        with contextlib.suppress(OSError):  # there is more in it, or it is gone
+            directory.rmdir()

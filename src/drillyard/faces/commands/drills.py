@@ -101,7 +101,7 @@ def run(name: str | None, is_all: bool, **wanted: Any) -> int:
         folder = None if is_one else new_folder(yard.home)
         done: list[GradedTrial] = []
         for number, (one, seed) in enumerate(planned, 1):
-            operator = operator_of(wanted["operator"], seed, yard.home, console.complain)
+            operator = operator_of(wanted["operator"], seed, yard.home, console.complain, wanted["deployment"])
             if not is_one and not as_json:
                 console.say(f"trial {number} of {len(planned)}: {one}, seed {seed}")
             if operator.name == "human":
@@ -188,7 +188,8 @@ def report(tapes: tuple[str, ...], output: str | None) -> int:
 @option("--cause", help="Name what is wrong; `drill causes` lists the names.", metavar="CAUSE")
 @click.argument("members", metavar="[MEMBER ...]", nargs=-1)
 @option("--done", "is_done", help="Say that the incident is over.")
-def answer(cause: str | None, members: tuple[str, ...], is_done: bool) -> int:
+@option("--name", "-n", "deployment", help="The drill's cluster, when several drills run.", metavar="NAME")
+def answer(cause: str | None, members: tuple[str, ...], is_done: bool, deployment: str | None) -> int:
     """Answer as the operator of the drill that runs now."""
     if (cause is None) == (not is_done):
         raise click.UsageError("give --cause CAUSE with its members, or --done")
@@ -198,7 +199,7 @@ def answer(cause: str | None, members: tuple[str, ...], is_done: bool) -> int:
     command, yard = begin("drill answer", as_json=False)
 
     async def work() -> int:
-        await answer_desk(yard.home, cause, members)
+        await answer_desk(yard.home, cause, members, deployment)
         told = "the incident is over" if is_done else f"{cause}, {', '.join(members) or 'no member'}"
         return command.end(exits.OK, lambda: console.say(f"recorded: {told}"))
 
