@@ -1,4 +1,4 @@
-"""PD's HTTP requests for a change of a cluster's members.
+"""PD's HTTP requests for a change or a restart of a cluster's members.
 
 Rules: each request may be repeated, so it is sent again while PD has no leader or does not answer, to the next member
 each time. What PD refuses is raised with its words.
@@ -7,9 +7,11 @@ each time. What PD refuses is raised with its words.
 from __future__ import annotations
 
 from collections.abc import Iterable
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any
 
+from drillyard.clients import pd_elections
 from drillyard.clients.calls import CallFailed, Dial
 from drillyard.clients.http import HttpAnswer, HttpClient
 from drillyard.errors import RuntimeRefusal
@@ -18,6 +20,7 @@ from drillyard.waiting import Clock, Deadline, until
 PD = "/pd/api/v1"
 CALL_S = 5.0
 PATIENCE_S = 30.0  # for an election, on a busy machine
+SCHEDULERS_S = 330.0  # a new leader loads its schedulers after five minutes at the latest
 RETRY_S = 0.2
 OFFLINE, TOMBSTONE = "Offline", "Tombstone"
 
@@ -36,6 +39,12 @@ class ListedStore:
     @property
     def is_tombstone(self) -> bool:
         return self.state == TOMBSTONE
+
+
+def by_address(stores: Iterable[ListedStore]) -> dict[str, ListedStore]:
+    """The present store at each address. After `replace`, PD lists the old one there too, in any order."""
+    ordered = sorted(stores, key=lambda store: (not store.is_tombstone, not store.is_leaving, store.id))
+    return {store.address: store for store in ordered}
 
 
 class PdChanges:
@@ -67,6 +76,47 @@ class PdChanges:
 
     async def remove_tombstones(self) -> None:
         await self._ask("DELETE", "/stores/remove-tombstone")
+
+    async def leader_count(self, store_id: int) -> int:
+        return int((await self._json(f"/store/{store_id}"))["status"].get("leader_count", 0))
+
+    async def is_evicted(self, store_id: int) -> bool:
+        """Whether leaders are kept away from the store. Waits until PD has loaded its schedulers."""
+        try:
+            found = await pd_elections.with_leader(
+                lambda: pd_elections.evicted_stores(self._json), self._clock, SCHEDULERS_S
+            )
+        except CallFailed as failed:
+            raise RuntimeRefusal(failed.text, "see `drillyard verify`") from failed
+        return store_id in found
+
+    async def evict(self, store_id: int) -> None:
+        await self._ask("POST", "/schedulers", {"name": pd_elections.EVICTION, "store_id": store_id})
+
+    async def stop_evicting(self, store_id: int) -> None:
+        """The answer to the removal proves nothing, because a new leader answers 404 at first."""
+        scheduler = f"{pd_elections.EVICTION}-{store_id}"
+
+        async def is_gone() -> bool | None:
+            if not await self.is_evicted(store_id):
+                return True
+            with suppress(CallFailed):
+                await self._send("DELETE", f"/schedulers/{scheduler}")
+            return None
+
+        with suppress(RuntimeRefusal):
+            if await until(is_gone, Deadline.after(self._clock, SCHEDULERS_S)):
+                return
+        raise RuntimeRefusal(f"PD does not remove {scheduler}", "remove it later, with the action remove-scheduler")
+
+    async def leader(self) -> str:
+        """Empty while there is none."""
+        return str(((await self._json("/members")).get("leader") or {}).get("name", ""))
+
+    async def resign(self) -> None:
+        """Sent once, because a repetition would reach the next leader."""
+        with suppress(CallFailed):
+            await self._send("POST", "/leader/resign")
 
     async def max_replicas(self) -> int:
         return int((await self._json("/config/replicate"))["max-replicas"])

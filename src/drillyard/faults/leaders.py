@@ -8,22 +8,19 @@ from __future__ import annotations
 
 from drillyard.clients import calls
 from drillyard.clients.calls import CallFailed
+from drillyard.clients.pd_elections import EVICTION, evicted_stores, with_leader
 from drillyard.faults.fault import Fault, FaultKind, FaultRefused, Undo
 from drillyard.faults.site import Site, as_json
 from drillyard.topology import Role
-
-SCHEDULER = "evict-leader-scheduler"
+from drillyard.waiting import Clock
 
 
 async def _is_evicted(site: Site, store_id: int) -> bool:
-    answer = await site.ask_pd("GET", f"/scheduler-config/{SCHEDULER}/list")
-    if answer.status == 404:
-        return False
-    return str(store_id) in as_json(answer).get("store-id-ranges", {})
+    return store_id in await evicted_stores(site.get_from_pd)
 
 
 async def _cluster_id(site: Site) -> int:
-    return int(as_json(await site.ask_pd("GET", "/cluster"))["id"])
+    return int((await site.get_from_pd("/cluster"))["id"])
 
 
 async def _plan(site: Site, fault: Fault) -> Undo:
@@ -32,7 +29,7 @@ async def _plan(site: Site, fault: Fault) -> Undo:
         raise FaultRefused(f"{member.name} is a PD", "regions are led by stores: name a TiKV member")
     store = await site.store_of(member.name)
     if await _is_evicted(site, store.store_id):
-        raise FaultRefused(f"PD evicts the leaders of {member.name} already", f"remove {SCHEDULER}-{store.store_id}")
+        raise FaultRefused(f"PD evicts the leaders of {member.name} already", f"remove {EVICTION}-{store.store_id}")
     return {
         "member": member.name,
         "store_id": store.store_id,
@@ -42,7 +39,8 @@ async def _plan(site: Site, fault: Fault) -> Undo:
 
 
 async def _inject(site: Site, fault: Fault, undo: Undo) -> None:
-    as_json(await site.ask_pd("POST", "/schedulers", {"name": SCHEDULER, "store_id": undo["store_id"]}))
+    if not await _is_evicted(site, undo["store_id"]):
+        as_json(await site.ask_pd("POST", "/schedulers", {"name": EVICTION, "store_id": undo["store_id"]}))
 
 
 async def _effect(site: Site, fault: Fault, undo: Undo) -> str:
@@ -53,7 +51,7 @@ async def _effect(site: Site, fault: Fault, undo: Undo) -> str:
 async def _undo(site: Site, undo: Undo) -> None:
     if await _cluster_id(site) != undo["cluster_id"] or not await _is_evicted(site, undo["store_id"]):
         return
-    answer = await site.ask_pd("DELETE", f"/schedulers/{SCHEDULER}-{undo['store_id']}")
+    answer = await site.ask_pd("DELETE", f"/schedulers/{EVICTION}-{undo['store_id']}")
     if answer.status not in (200, 404):
         raise CallFailed(calls.STATUS, f"PD answered HTTP {answer.status}: {answer.text}")
 
@@ -69,8 +67,8 @@ KINDS = (
         target="a TiKV member",
         seen="The store is healthy, but leads nothing: the others do its work.",
         undone_by="The scheduler is removed, by the undo or by whoever finds it, and leaders come back.",
-        plan=_plan,
-        inject=_inject,
+        plan=lambda site, fault: with_leader(lambda: _plan(site, fault), Clock()),
+        inject=lambda site, fault, undo: with_leader(lambda: _inject(site, fault, undo), Clock()),
         effect=_effect,
         undo=_undo,
         is_undone=_is_undone,

@@ -15,6 +15,7 @@ from typing import Any
 from drillyard.clients import calls
 from drillyard.clients.calls import CallFailed, Dial
 from drillyard.clients.http import HttpAnswer, HttpClient
+from drillyard.clients.pd_elections import lacks_leader
 from drillyard.faults.fault import Fault, injected_of
 from drillyard.ledger import FaultState, Ledger
 from drillyard.observation import (
@@ -24,6 +25,7 @@ from drillyard.observation import (
     Started,
     StoreSeen,
     StoresSeen,
+    store_at,
 )
 from drillyard.runtimes.choice import Runtimes
 from drillyard.runtimes.compose_plans import ComposePlan
@@ -78,12 +80,15 @@ class Site:
                 try:
                     answer = await self.ask(member, method, f"{PD_API}{path}", body)
                 except CallFailed as failure:
-                    failed = failure
+                    failed = CallFailed(calls.NO_LEADER, failure.text)  # during an election PD may hold a request
                     continue
-                if answer.status != 503:
+                if not lacks_leader(answer):
                     return answer
-                failed = CallFailed(calls.NO_LEADER, f"{member.name} answered HTTP 503: {answer.text}")
+                failed = CallFailed(calls.NO_LEADER, f"{member.name} answered HTTP {answer.status}: {answer.text}")
         raise failed
+
+    async def get_from_pd(self, path: str) -> Any:
+        return as_json(await self.ask_pd("GET", path))
 
     async def store_of(self, member: str) -> StoreSeen:
         """PD's entry of a TiKV member's store. Raises CallFailed when there is none, or PD does not say."""
@@ -91,10 +96,10 @@ class Site:
         listed = (await self.look()).answer_once(Probe.STORES, StoresSeen)
         if listed is None:
             raise CallFailed(calls.NO_LEADER, "PD does not list its stores now")
-        for store in listed.stores:
-            if store.address == address:
-                return store
-        raise CallFailed(calls.STATUS, f"PD knows no store at {address}")
+        store = store_at(listed.stores, address)
+        if store is None:
+            raise CallFailed(calls.STATUS, f"PD knows no store at {address}")
+        return store
 
     async def look(self, silent: Collection[str] = ()) -> Observation:
         """PD's view of its members, stores and regions. Members in `silent` are taken for paused."""

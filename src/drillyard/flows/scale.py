@@ -12,10 +12,13 @@ import asyncio
 from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
+from functools import partial
 from typing import TYPE_CHECKING
 
+from drillyard.clients.pd_changes import by_address
 from drillyard.errors import RuntimeRefusal, WrongState
 from drillyard.flows.pd_access import pd_changes
+from drillyard.flows.pd_joining import join
 from drillyard.flows.up import verify
 from drillyard.report import Ending, Entry, Report, Silence, Trouble, name_option
 from drillyard.resize import Size, leaving, replicas_of
@@ -25,7 +28,7 @@ from drillyard.topology import Purpose, Role, quorum
 from drillyard.waiting import Deadline, until
 
 if TYPE_CHECKING:
-    from drillyard.clients.pd_changes import ListedStore, PdChanges
+    from drillyard.clients.pd_changes import PdChanges
     from drillyard.runtimes.contract import Resizing
     from drillyard.topology import Member, Topology
 
@@ -97,8 +100,7 @@ class _Scaling:
         report = None
         while (there := len((await self._topology()).of_role(Role.PD))) < (self.size.pd or 0):
             self._log(f"adding PD {there + 1} of {self.size.pd}")
-            await self.resizing.add(Role.PD, there + 1)
-            report = await self._verify(self.timeout_s)
+            report = await join(self.scope, self.name, partial(self.resizing.add, Role.PD, there + 1), self.timeout_s)
             if not report.is_ready:
                 break
         return report
@@ -143,7 +145,7 @@ class _Scaling:
             return None
         addresses = {member.address(Purpose.CLIENT): member.name for member in going}
         for store in await self.pd.stores():
-            if store.address in addresses and not store.is_tombstone:
+            if store.address in addresses and not store.is_tombstone and not store.is_leaving:
                 await self.pd.remove_store(store.id)
         self._log(f"PD moves the regions of {', '.join(addresses.values())} to the other stores")
         await self._until_empty(addresses)
@@ -158,8 +160,10 @@ class _Scaling:
         left: Mapping[str, int] | None = None
 
         async def has_moved() -> Mapping[str, int] | None:
-            stores = [store for store in await self.pd.stores() if store.address in addresses]
-            now = {addresses[store.address]: store.regions for store in stores if not store.is_tombstone}
+            now: dict[str, int] = {}
+            for store in await self.pd.stores():  # a member that was replaced has two
+                if (member := addresses.get(store.address)) and not store.is_tombstone:
+                    now[member] = now.get(member, 0) + store.regions
             return now if now != left else None
 
         while left != {}:
@@ -190,14 +194,12 @@ class _Scaling:
     async def _take_up(self) -> bool:
         """Forget members that PD has removed, take back stores that were leaving, and start members that never ran;
         whether there was any of that."""
-        topology, stores = await self._topology(), await self.pd.stores()
-        by_address: dict[str, ListedStore] = {store.address: store for store in stores if store.is_tombstone}
-        by_address |= {store.address: store for store in stores if not store.is_tombstone}
+        topology, stores = await self._topology(), by_address(await self.pd.stores())
         deployment = await self.scope.runtime.deployment(self.name)
         held_back = {member.name for member in deployment.members if member.is_held_back}
         is_resumed = False
         for member in topology.members:
-            store = by_address.get(member.address(Purpose.CLIENT))
+            store = stores.get(member.address(Purpose.CLIENT))
             if member.role is Role.PD:
                 is_gone = member.name not in held_back and await self._is_removed(member)
             else:

@@ -216,6 +216,9 @@ async def _transfer_pd_leader(hands: Hands, arguments: Arguments) -> Any:
 
 async def _store_of(hands: Hands, member: str) -> int:
     found = (await hands.view()).member(member)
+    if found is not None and not found.store_id:
+        await hands.pd("GET", "/stores")  # waits for the end of an election
+        found = (await hands.view()).member(member)
     if found is None or not found.store_id:
         raise Failed(f"PD knows no store of {member}")
     return found.store_id

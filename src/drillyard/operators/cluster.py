@@ -9,15 +9,17 @@ import math
 from collections import Counter
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
+from functools import partial
 from typing import Any
 
-from drillyard.clients.calls import REFUSED, CallFailed
+from drillyard.clients.calls import NO_LEADER, REFUSED, STATUS, CallFailed
 from drillyard.clients.http import HttpClient
+from drillyard.clients.pd_elections import lacks_leader, schedulers, with_leader
 from drillyard.errors import Misuse, RuntimeRefusal
 from drillyard.flows import inspect, operate
 from drillyard.flows.up import Scope
 from drillyard.judge.survivability import Margin, survivability_of
-from drillyard.observation import Observation, Probe, StoresSeen
+from drillyard.observation import Observation, Probe, StoresSeen, store_at
 from drillyard.operators.actions import Failed, MemberView, View
 from drillyard.report import member_row
 from drillyard.runtimes.contract import Operation, Reach
@@ -45,9 +47,8 @@ class ClusterHands:
         deployment = await self._scope.runtime.deployment(self._name)
         seen = await quick_look(self._scope.clock, deployment)
         found = survivability_of(seen)
-        stores = _store_ids(seen)
         members = tuple(
-            MemberView(row.name, row.role, row.state, stores.get(member.addresses["client"], 0))
+            MemberView(row.name, row.role, row.state, _store_id(seen, member.address))
             for member, row in ((member, member_row(member)) for member in deployment.members)
         )
         critical = frozenset(loss.member for margin in (found.pd, found.tikv) for loss in margin.critical)
@@ -69,19 +70,34 @@ class ClusterHands:
         return began <= at <= ended
 
     async def pd(self, method: str, path: str, body: object = None) -> Any:
+        """Waits for the end of an election, and for the schedulers of a new leader where the request is about them."""
+
+        async def attempt() -> Any:
+            if path.startswith("/scheduler"):
+                names = await schedulers(partial(self._ask_pd, "GET"))
+                if (method, path) == ("GET", "/schedulers"):
+                    return names
+            return await self._ask_pd(method, path, body)
+
+        try:
+            return await with_leader(attempt, self._scope.clock)
+        except CallFailed as failed:
+            raise Failed(failed.text) from failed
+
+    async def _ask_pd(self, method: str, path: str, body: object = None) -> Any:
+        """Raises CallFailed: NO_LEADER when PD has none, and enough members run to elect one."""
         deployment = await self._scope.runtime.deployment(self._name)
         self._reach.renew(deployment)
-        problem = "no PD runs"
-        for member in deployment.of_role(Role.PD):
-            if not member.running or member.paused:
-                continue
+        running = [member for member in deployment.of_role(Role.PD) if member.running and not member.paused]
+        problem, is_electing = "no PD runs", False
+        for member in running:
             client = HttpClient(member.addresses["client"], self._reach.dial)
             try:
                 answer = await client.send(method, f"/pd/api/v1{path}", body, timeout_s=PATIENCE_S)
             except CallFailed as failed:
                 problem = failed.text
                 if method != "GET" and failed.kind != REFUSED:
-                    break  # it may have been carried out
+                    raise  # it may have been carried out
                 continue
             finally:
                 client.close()
@@ -89,8 +105,11 @@ class ClusterHands:
                 return answer.json()
             problem = f"PD answers HTTP {answer.status}: {answer.text}"
             if answer.status < 500:
-                break
-        raise Failed(problem)
+                raise CallFailed(STATUS, problem)
+            is_electing = is_electing or lacks_leader(answer)
+        raise CallFailed(
+            NO_LEADER if is_electing and len(running) >= deployment.topology.pd_quorum else STATUS, problem
+        )
 
     async def logs(self, member: str, lines: int) -> list[str]:
         return [line.text for line in await inspect.logs(self._scope, self._name, member, lines)][-lines:]
@@ -129,9 +148,10 @@ class ClusterHands:
         return [{"transaction": start, "keys": count, "first": first[start]} for start, count in counts.items()]
 
 
-def _store_ids(seen: Observation) -> dict[str, int]:
-    stores = seen.answer_once(Probe.STORES, StoresSeen)
-    return {store.address: store.store_id for store in stores.stores} if stores is not None else {}
+def _store_id(seen: Observation, address: str) -> int:
+    listed = seen.answer_once(Probe.STORES, StoresSeen)
+    store = store_at(listed.stores, address) if listed is not None else None
+    return store.store_id if store is not None else 0
 
 
 def _spare(margin: Margin) -> int | None:

@@ -26,6 +26,7 @@ async def replace_member(scope: Scope, name: str, member: str) -> Report:
     """The report on the cluster afterwards. Raises Misuse before anything is done, when it cannot be done now."""
     from drillyard.flows.operate import Operation, operate
     from drillyard.flows.pd_access import pd_changes
+    from drillyard.flows.pd_joining import join
     from drillyard.flows.up import verify
     from drillyard.report import Entry, Silence
     from drillyard.runtimes.local_resizing import LocalResizing
@@ -50,6 +51,8 @@ async def replace_member(scope: Scope, name: str, member: str) -> Report:
             aside = one.data_dir.with_name(f"{member}.replaced-{time.strftime('%Y%m%d-%H%M%S')}")
             one.data_dir.rename(aside)
             scope.listener.hear(Entry(scope.clock.now(), f"the old data of {member} is in {aside}", member))
+        if one.role is Role.PD:
+            return await join(scope, name, lambda: operate(quiet, name, Operation.START, member), BACK_S)
         await operate(quiet, name, Operation.START, member)
     return await verify(scope, name, BACK_S)
 
@@ -58,6 +61,7 @@ async def _check(scope: Scope, deployment: Deployment, member: str) -> None:
     from drillyard.errors import Misuse, NotSupported
     from drillyard.judge.survivability import survivability_of
     from drillyard.report import name_option
+    from drillyard.runtimes.plans import REAL
     from drillyard.topology import Role
     from drillyard.watch.observer import quick_look
 
@@ -69,12 +73,15 @@ async def _check(scope: Scope, deployment: Deployment, member: str) -> None:
         option = name_option(deployment.name)
         fix = f"start without any data: `drillyard down --delete-data{option}`, then `drillyard up{option}`"
         raise Misuse(wrong, fix)
+    fix = f"bring the other members back first (`drillyard verify{name_option(deployment.name)}` says which)"
+    away = [pd.name for pd in deployment.of_role(Role.PD) if pd.name != member and (pd.paused or not pd.running)]
+    if one.role is Role.PD and one.kind == REAL and away:
+        raise Misuse(f"{member} cannot be replaced now: a real PD adds no member while {away[0]} is away", fix)
     margins = survivability_of(await quick_look(scope.clock, deployment))
     margin = margins.pd if one.role is Role.PD else margins.tikv
     if margin.may_fail is None or margin.lost.count or any(loss.member == member for loss in margin.critical):
         what = "PD" if one.role is Role.PD else "a region"
         wrong = f"{member} cannot be replaced now: {what} might lose its quorum, and with it its data"
-        fix = f"bring the other members back first (`drillyard verify{name_option(deployment.name)}` says which)"
         raise Misuse(wrong, fix)
 
 
