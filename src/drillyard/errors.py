@@ -53,6 +53,10 @@ class WrongState(Misuse):
     """The member or deployment is not in a state in which this can be done (start of a running member, …)."""
 
 
+class OtherRelease(Misuse):
+    """Processes of another release of drillyard still run, and this one cannot work with them."""
+
+
 class NotSupported(Misuse):
     """The deployment's runtime cannot do this."""
 

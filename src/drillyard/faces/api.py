@@ -42,6 +42,7 @@ from drillyard.flows.reset import reset
 from drillyard.flows.up import TIMEOUT_S, Scope, UpRequest
 from drillyard.judge.survivability import Survivability
 from drillyard.report import Diagnosis, DownReport, Ending, Listener, MemberRow, ProofReport, Report, ResetReport
+from drillyard.runtimes.changes import check_start
 from drillyard.runtimes.choice import COMPOSE
 from drillyard.runtimes.compose_plans import Images
 from drillyard.runtimes.contract import DEFAULT_NAME
@@ -409,6 +410,8 @@ class Cluster:
         deployment = await self._scope.runtime.deployment(self.name)
         for name in names:
             deployment.member(name)
+        if action in (Operation.START, Operation.RESTART):
+            check_start(deployment, *names)
         for name in names:
             yield await self.act(action, name)
 

@@ -106,6 +106,7 @@ class FaultKind:
     options: tuple[FaultOption, ...] = ()
     effect_within_s: float = 5.0  # how long to wait for it
     is_in_data: bool = False  # it outlives a stop of the cluster
+    is_undone_by_start: bool = False  # of its target
     is_local: bool = False  # containers cannot have it
 
 

@@ -24,7 +24,7 @@ from pathlib import Path
 from drillyard.clients.calls import CallFailed
 from drillyard.errors import NoSuchDeployment, NoSuchMember, RuntimeRefusal
 from drillyard.faults.fault import Fault, FaultKind, injected_of
-from drillyard.faults.guard_link import LOCK_FILE, LOG_FILE, is_alive
+from drillyard.faults.guard_link import LOCK_FILE, LOG_FILE, announce, is_alive
 from drillyard.faults.kinds import KINDS
 from drillyard.faults.site import visit
 from drillyard.ledger import By, FaultEntry, FaultState, Ledger, LedgerUnusable
@@ -211,21 +211,23 @@ def _ending(work: asyncio.Task[None]) -> tuple[By, str]:
     return By.FAILED, str(error) or type(error).__name__
 
 
-def take_lock(home: Path) -> bool:
-    """For the life of this process and its children. False: there is a guard."""
+def take_lock(home: Path) -> int | None:
+    """For the life of this process and its children. None: there is a guard."""
     lock = os.open(home / LOCK_FILE, os.O_RDWR | os.O_CREAT, 0o600)
     if not locks.take(lock, LOCK_S):
-        return False
+        return None
     with contextlib.suppress(OSError):
         os.truncate(home / LOG_FILE, 0)  # only now: it may be the log of a guard that runs
-    return True
+    return lock
 
 
-def main(home: Path) -> None:
+def main(home: Path, lock: int) -> None:
+    with contextlib.suppress(OSError):  # a full disk must not keep a fault alive
+        announce(lock)
     os.umask(0o077)
     signal.signal(signal.SIGHUP, signal.SIG_IGN)
     asyncio.run(FaultGuard(home).run())
 
 
-if __name__ == "__main__" and take_lock(Path(sys.argv[1])) and os.fork() == 0:
-    main(Path(sys.argv[1]))  # nobody's child: it outlives who started it
+if __name__ == "__main__" and (taken := take_lock(Path(sys.argv[1]))) is not None and os.fork() == 0:
+    main(Path(sys.argv[1]), taken)  # nobody's child: it outlives who started it

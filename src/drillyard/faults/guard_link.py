@@ -7,6 +7,7 @@ import subprocess
 import sys
 from pathlib import Path
 
+from drillyard import release
 from drillyard.faults.fault import FaultFailed
 from drillyard.ledger import Owner
 from drillyard.runtimes.locks import is_held
@@ -23,6 +24,22 @@ def is_alive(owner: Owner) -> bool:
 def is_guarded(home: Path) -> bool:
     """Whether a guard holds its lock."""
     return is_held(home / LOCK_FILE)
+
+
+def announce(lock: int) -> None:
+    """For a guard: write its process and its release into its lock file."""
+    os.ftruncate(lock, 0)
+    os.pwrite(lock, f"{os.getpid()} {identity(os.getpid())} {release.of_guard()}".encode(), 0)
+
+
+def is_of_other_release(home: Path) -> bool:
+    """Whether a guard runs that has not announced this release. The first guards announced nothing."""
+    if not is_guarded(home):
+        return False
+    match (home / LOCK_FILE).read_text(errors="replace").split():
+        case [pid, known, announced] if pid.isdecimal():
+            return not is_alive(Owner(int(pid), known)) or announced != release.of_guard()
+    return True
 
 
 def launch(home: Path) -> None:

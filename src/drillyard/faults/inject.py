@@ -17,7 +17,7 @@ from dataclasses import replace
 
 from drillyard import ledger as ledgers
 from drillyard.clients.calls import CallFailed
-from drillyard.errors import Misuse, NoSuchDeployment, RuntimeRefusal
+from drillyard.errors import Misuse, NoSuchDeployment, OtherRelease, RuntimeRefusal
 from drillyard.faults.fault import (
     Fault,
     FaultFailed,
@@ -29,20 +29,22 @@ from drillyard.faults.fault import (
     injected_of,
     options_of,
 )
-from drillyard.faults.guard_link import LOG_FILE, is_alive, is_guarded, last_words, launch
+from drillyard.faults.guard_link import LOG_FILE, is_alive, is_guarded, is_of_other_release, last_words, launch
 from drillyard.faults.kinds import KINDS, kind_of
 from drillyard.faults.quorum import check_quorum
 from drillyard.faults.site import Site, visit
 from drillyard.ledger import By, FaultEntry, FaultState, Intent, Ledger, Owner, Taken
+from drillyard.runtimes.changes import check_release, check_start
 from drillyard.runtimes.choice import Runtimes
 from drillyard.runtimes.contract import name_option
 from drillyard.runtimes.processes import identity
-from drillyard.waiting import to_its_end
+from drillyard.waiting import Clock, Deadline, to_its_end, until
 
 POLL_S = 0.02
 LOOK_S = 1.0  # between two looks whether there is a guard
 INJECT_S = 60.0  # how long an injection is waited for, beside the time for its effect
 UNDO_S = 30.0  # how long an undo is waited for; the guard goes on trying
+ANNOUNCE_S = 10.0  # for a new guard to announce its release, or an old one to end
 MOST_GUARDS = 3  # that may be lost while one fault is waited for
 
 
@@ -124,16 +126,23 @@ async def heal(yard: Runtimes, name: str, number: int) -> Injected:
         if entry is None or entry.intent.deployment != name:
             known = ", ".join(str(one.id) for one in ledger.open_faults(name)) or "none"
             raise NoSuchFault(f"deployment {name!r} has no fault {number}", f"there are: {known}")
+        await _check_undo(yard, entry)
         ledger.undo(number, By.HEAL)
         return injected_of(await _wait_undone(yard, ledger, number))
 
 
-async def heal_all(yard: Runtimes, name: str, patience_s: float = UNDO_S) -> tuple[Injected, ...]:
-    """Undo every fault of a deployment. Raises FaultFailed when it takes too long."""
+async def heal_all(
+    yard: Runtimes, name: str, patience_s: float = UNDO_S, *, force: bool = False
+) -> tuple[Injected, ...]:
+    """Undo every fault of a deployment. Raises FaultFailed when it takes too long. `force` also requests an undo that
+    can only end when the deployment is down."""
     if not ledgers.exists(yard.home.root):
         return ()
     with ledgers.opened(yard.home.root) as ledger:
-        numbers = [entry.id for entry in ledger.open_faults(name)]
+        entries = ledger.open_faults(name)
+        for entry in () if force else entries:
+            await _check_undo(yard, entry)
+        numbers = [entry.id for entry in entries]
         for number in numbers:
             ledger.undo(number, By.HEAL)
         return tuple([injected_of(await _wait_undone(yard, ledger, number, patience_s)) for number in numbers])
@@ -194,6 +203,8 @@ async def _checked(ledger: Ledger, site: Site, kind: FaultKind, fault: Fault, *,
             f"deployment {site.name!r} is down", f"bring it up first (`drillyard up{name_option(site.name)}`)"
         )
     check_runtime(kind, site.deployment.runtime)
+    check_release(site.deployment)
+    await _check_guard(site.runtimes, ledger)
     try:
         things = kind.things(site, fault)
         with _taken():
@@ -206,6 +217,30 @@ async def _checked(ledger: Ledger, site: Site, kind: FaultKind, fault: Fault, *,
     pid = os.getpid()
     owner = Owner(pid, identity(pid) or "")
     return Intent(site.name, kind.name, fault.target, fault.options, fault.for_s, things, undo, owner)
+
+
+async def _check_guard(yard: Runtimes, ledger: Ledger) -> None:
+    """A guard of another release gets no new faults. It ends with the last of its own. Raises OtherRelease."""
+
+    async def is_usable() -> bool | None:
+        return not is_of_other_release(yard.home.root) or None
+
+    if not await until(is_usable, Deadline.after(Clock(), ANNOUNCE_S), poll_s=0.2):
+        options = dict.fromkeys(name_option(entry.intent.deployment) for entry in ledger.open_faults())
+        steps = "; ".join(f"`drillyard down{option}`, then `drillyard up{option}`" for option in options)
+        fix = f"heal its faults, or run {steps}" if steps else "try again"
+        raise OtherRelease("another release of drillyard started the guard of faults", fix)
+
+
+async def _check_undo(yard: Runtimes, entry: FaultEntry) -> None:
+    """Raises OtherRelease when the undo would start a member beside those of another release."""
+    kind = KINDS.get(entry.intent.kind)
+    if entry.is_open and kind is not None and kind.is_undone_by_start:
+        try:
+            deployment = await yard.deployment(entry.intent.deployment)
+        except RuntimeRefusal:  # the guard tries until it can be reached
+            return
+        check_start(deployment, entry.intent.target)
 
 
 @contextmanager

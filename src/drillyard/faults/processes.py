@@ -168,6 +168,7 @@ KINDS = (
         things=_things,
         hold=_kill_again,
         hold_every_s=0.2,
+        is_undone_by_start=True,
         silences=_target,
         options=(FaultOption("every_s", 0.0, "Kill it again whenever it has run this long; 0: only once."),),
     ),

@@ -16,4 +16,4 @@ async def heal_faults(scope: Scope, name: str) -> None:
         from drillyard.faults.inject import heal_all
 
         with contextlib.suppress(RuntimeRefusal):
-            await heal_all(scope.runtime, name, HEAL_S)
+            await heal_all(scope.runtime, name, HEAL_S, force=True)

@@ -25,6 +25,7 @@ from drillyard.flows import up
 from drillyard.flows.healing import heal_faults
 from drillyard.flows.up import TIMEOUT_S, UpRequest
 from drillyard.report import Ending, Report, ResetReport, Trouble, name_option
+from drillyard.runtimes.changes import check_release
 from drillyard.runtimes.contract import DeployedMember, Deployment, Operation
 from drillyard.scope import Scope
 from drillyard.waiting import Deadline, to_its_end, until
@@ -40,6 +41,9 @@ POLL_S = 0.01  # from a deletion to the scan that proves it
 async def reset(scope: Scope, name: str, timeout_s: float = TIMEOUT_S) -> ResetReport:
     """Reset the deployment. If it does not come back in time, the report says so and names the evidence."""
     deadline = Deadline.after(scope.clock, timeout_s)
+    deployment = await scope.runtime.deployment(name)
+    if deployment.is_up:
+        check_release(deployment)
     await heal_faults(scope, name)
     done = await _come_back(scope, name, deadline)
     if done.ending is Ending.MEMBER_EXITED and done.report.may_be_removed:

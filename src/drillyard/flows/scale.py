@@ -22,6 +22,7 @@ from drillyard.flows.pd_joining import join
 from drillyard.flows.up import verify
 from drillyard.report import Ending, Entry, Report, Silence, Trouble, name_option
 from drillyard.resize import Size, leaving, replicas_of
+from drillyard.runtimes.changes import check_release
 from drillyard.runtimes.contract import Operation
 from drillyard.scope import Scope
 from drillyard.topology import Purpose, Role, quorum
@@ -46,6 +47,7 @@ async def scale(scope: Scope, name: str, size: Size, timeout_s: float = TIMEOUT_
         raise WrongState(
             f"{name} is down, and only a running cluster can be scaled", f"`drillyard up{name_option(name)}`"
         )
+    check_release(deployment)
     with resizing.alone():
         async with pd_changes(scope, deployment) as pd:
             try:

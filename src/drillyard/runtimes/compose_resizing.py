@@ -16,8 +16,10 @@ from typing import TYPE_CHECKING
 from drillyard import resize
 from drillyard.errors import WrongState
 from drillyard.runtimes import compose_exits, compose_plans, journal, keeper_link
+from drillyard.runtimes.changes import other_release
 from drillyard.runtimes.compose_file import in_containers
-from drillyard.runtimes.contract import Operation
+from drillyard.runtimes.contract import Deployment, Operation
+from drillyard.runtimes.plans import EMULATED
 from drillyard.topology import Role
 from drillyard.waiting import to_its_end
 
@@ -46,8 +48,17 @@ class ComposeResizing:
             deployment = await self._runtime.deployment(self._name)
             if not deployment.is_up:  # all of it would be started
                 raise WrongState(f"{self._name} was taken down meanwhile", "see `drillyard status`")
+            await self._check_images(deployment)
             kind = deployment.of_role(role)[-1].kind
             await to_its_end(self._add(role, wanted, kind))
+
+    async def _check_images(self, deployment: Deployment) -> None:
+        """Raises OtherRelease when the name of the emulated members' image stands for another image by now."""
+        emulated = [one.container for one in deployment.members if one.kind == EMULATED and one.container is not None]
+        for image, container in {one.image: one.id for one in emulated}.items():
+            used = [found["Image"] for found in await self._docker.inspect("container", container)]
+            if used != [found["Id"] for found in await self._docker.inspect("image", image)]:
+                raise other_release(self._name)
 
     async def _add(self, role: Role, wanted: int, kind: str) -> None:
         await asyncio.to_thread(self._change, lambda plan: grown(plan, role, wanted), kind)

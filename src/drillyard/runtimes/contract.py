@@ -92,6 +92,7 @@ class Deployment:
     started_at: float | None
     is_stopping: bool = False  # a stop is on its way, whether or not its command still waits for it
     network: Network | None = None  # None: the members listen on this machine itself
+    release: str | None = None  # of its keeper; empty when that does not say, None without a keeper
 
     @property
     def is_up(self) -> bool:

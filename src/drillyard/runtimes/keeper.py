@@ -26,6 +26,7 @@ import time
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from drillyard import release
 from drillyard.runtimes import fork_server, journal
 from drillyard.runtimes.connections import Client
 from drillyard.runtimes.processes import NOT_STARTED, Guard, identity, mark_start, spawn
@@ -324,7 +325,8 @@ def main(directory: Path, command: int, ready: int, *lifelines: int) -> None:
     listener = socket.socket(socket.AF_UNIX)
     listener.bind(launch["socket"])
     listener.listen(64)
-    keeper.record(journal.KEEPER_STARTED, keeper=os.getpid(), identity=identity(os.getpid()))
+    os.environ[release.VARIABLE] = ours = release.of_members()
+    keeper.record(journal.KEEPER_STARTED, keeper=os.getpid(), identity=identity(os.getpid()), release=ours)
     keeper.start(*keeper.specs)
     fcntl.flock(command, fcntl.LOCK_UN)  # a member that was forked and is not executed yet has a copy of the file
     os.close(command)

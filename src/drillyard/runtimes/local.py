@@ -22,6 +22,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
+from drillyard import release
 from drillyard.errors import (
     Busy,
     KeeperFailed,
@@ -33,7 +34,7 @@ from drillyard.errors import (
 )
 from drillyard.member import EndedBy
 from drillyard.resize import has_same_members, with_kept_memberships
-from drillyard.runtimes import file_limits, journal, keeper_link, logs, plans, ports
+from drillyard.runtimes import changes, file_limits, journal, keeper_link, logs, plans, ports
 from drillyard.runtimes.contract import (
     DEFAULT_NAME,
     DeployedMember,
@@ -100,6 +101,8 @@ class LocalRuntime:
             return before
         if before is not None and topology == before.asked and executables in (None, before.executables):
             return before
+        if before is not None and topology is not None:
+            changes.check_tls(before, topology)
         if before is not None and await self._is_up(before):
             raise plans.refusal_while_up(name, before.topology, topology)
         asked = topology or (before.asked if before else Topology.of())
@@ -147,11 +150,14 @@ class LocalRuntime:
 
     async def _start(self, plan: Plan, lock: int) -> None:
         state = await self._state(plan.directory)
-        if state.is_closing:  # somebody's stop that is still on its way; join it, then start afresh
+        is_idle = all(run["pid"] is None for run in state.runs.values())
+        if state.keeper is not None and is_idle and state.keeper.get("release") != release.of_members():
+            state.is_closing = True  # a keeper of this release takes its place
+        if state.is_closing:  # mostly somebody's stop that is still on its way; join it, then start afresh
             await self._stop_keeper(plan.directory, state)
         if state.keeper is None or state.is_closing:
             await asyncio.to_thread(self._launch, plan, lock)
-        elif all(run["pid"] is None for run in state.runs.values()):
+        elif is_idle:
             for member in plan.topology.members:
                 await self._ask(plan, "start", member.name)
 
@@ -196,7 +202,10 @@ class LocalRuntime:
         """Have the keeper do it. A start is refused while somebody else has one of the member's ports: the member would
         only end, and not say who."""
         plan = self.existing(name)
-        run = (await self._state(plan.directory)).runs.get(member)
+        state = await self._state(plan.directory)
+        run = state.runs.get(member)
+        if operation in (Operation.START, Operation.RESTART):
+            changes.check_start(_deployment(plan, state), member)
         if operation in (Operation.START, Operation.RESTART) and run is not None and run["pid"] is None:
             await asyncio.to_thread(ports.check_free, [plan.topology.member(member)], {})
         await self._ask_member(name, operation.value, member)
@@ -409,6 +418,7 @@ def _deployment(plan: Plan, state: journal.State) -> Deployment:
         keeper_pid=keeper,
         started_at=state.started_at,
         is_stopping=state.is_closing,
+        release=state.keeper.get("release", "") if state.keeper else None,
     )
 
 

@@ -61,11 +61,13 @@ async def _check(scope: Scope, deployment: Deployment, member: str) -> None:
     from drillyard.errors import Misuse, NotSupported
     from drillyard.judge.survivability import survivability_of
     from drillyard.report import name_option
+    from drillyard.runtimes.changes import check_release
     from drillyard.runtimes.plans import REAL
     from drillyard.topology import Role
     from drillyard.watch.observer import quick_look
 
     one = deployment.member(member)
+    check_release(deployment)
     if one.files is None:
         raise NotSupported(f"{member} is a container, and its volume is not touched", "remove its volume yourself")
     if len(deployment.of_role(one.role)) == 1:

@@ -28,9 +28,11 @@ MOVE_S = 30.0  # for its leaders to move away; a store that cannot be relieved i
 async def restart_all(scope: Scope, name: str, member: str = "") -> Report:
     """The report on the cluster afterwards; with a trouble, if a member did not come back. Raises WrongState before
     anything is done, when the cluster cannot lose a member now."""
+    from drillyard.runtimes.changes import check_start
     from drillyard.runtimes.keeper_link import command_lock
 
     deployment = await scope.runtime.deployment(name)
+    check_start(deployment, *(one.name for one in deployment.members))
     with command_lock(deployment.directory, "restart --rolling", "scale.lock"):
         return await _restart_each(scope, name)
 
