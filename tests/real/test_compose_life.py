@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from compose_subject import EMULATED, docker, inspect, objects_of, remove_project
+from compose_subject import EMULATED, MIXED, docker, inspect, objects_of, remove_project
 from shell import Shell
 
 import drillyard
@@ -205,6 +205,30 @@ def test_a_cluster_grows_and_shrinks_with_its_compose_file_and_keeps_its_data(ya
     assert yard("get", "cart").out == "3 bolts\n"
     assert yard("down", "--delete-data", "--json").document["down"]["is_clean"]
     assert objects_of("drillyard-default") == []
+
+
+@pytest.mark.timeout(300)
+def test_several_real_pds_join_and_leave_at_once(yard: Shell) -> None:
+    yard.env["PD_IMAGE"] = MIXED.pd or ""
+    assert yard("up", *QUICK, "--pd", "1", "--tikv", "1").code == exits.OK
+    for pds in (["pd0", "pd1", "pd2"], ["pd0"]):
+        scaled = yard("scale", "--pd", str(len(pds)))
+        assert scaled.code == exits.OK, scaled
+        assert members_by_hand(yard) == [*pds, "tikv0"]
+
+
+def test_no_emulated_member_is_added_from_a_rebuilt_image(yard: Shell) -> None:
+    image = yard.env["TIKV_IMAGE"] = f"drillyard/rebuilt:{os.urandom(4).hex()}"
+    docker("tag", EMULATED.tikv or "", image)
+    try:
+        assert yard("up", *QUICK, "--pd", "1", "--tikv", "1").code == exits.OK
+        docker("tag", EMULATED.pd or "", image)
+        refused = yard("scale", "--tikv", "2")
+        assert refused.code == exits.BAD_INPUT
+        assert "another release" in refused.err
+        assert members_by_hand(yard) == ["pd0", "tikv0"]
+    finally:
+        docker("rmi", image)
 
 
 def test_containers_that_were_stopped_by_hand_come_up_again(yard: Shell) -> None:

@@ -22,7 +22,7 @@ SUFFIX = ".lines"
 
 
 def new_file(folder: Path, prefix: str, suffix: str) -> Path:
-    """An empty file that only the user can read; the oldest of its kind are removed. Hold its lock while it is in use."""
+    """An empty file that only the user can read; the oldest of its kind are removed. Lock it while it is in use."""
     folder.mkdir(mode=0o700, parents=True, exist_ok=True)
     for old in _unused(folder, suffix)[: -KEPT + 1]:
         old.unlink(missing_ok=True)

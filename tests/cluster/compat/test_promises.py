@@ -1,6 +1,6 @@
 """What a release promised to programs, scripts and data of its users, a later one keeps.
 
-`release_0_1_0/` has programs and scripts as they were written for that release, and data that it wrote. They are not
+Each `release_*/` has programs and scripts as they were written for that release, and data that it wrote. They are not
 changed: when one fails, this version has broken a promise.
 """
 
@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import json
 import os
+import shutil
 import subprocess
 import sys
 import tarfile
@@ -18,6 +19,7 @@ import pytest
 from ports import free_ports
 
 RELEASE = Path(__file__).parent / "release_0_1_0"
+SECOND = Path(__file__).parent / "release_ba2a10a"
 COMMAND = Path(sys.executable).with_name("drillyard")
 RUN_S = 600.0  # the programs themselves wait up to 180 s for a busy machine
 
@@ -63,11 +65,25 @@ def test_data_of_0_1_0(tmp_path: Path) -> None:
         run(COMMAND, "down", "--all", "--delete-data", DRILLYARD_HOME=str(tmp_path))
 
 
-def move(plan: Path) -> None:
+def test_commands_and_names_of_ba2a10a() -> None:
+    run(sys.executable, SECOND / "surface.py")
+
+
+def test_home_tapes_and_operators_of_ba2a10a(tmp_path: Path) -> None:
+    release, home = shutil.copytree(SECOND, tmp_path / "release"), tmp_path / "home"
+    with tarfile.open(release / "home.tar.xz") as archive:
+        archive.extractall(home, filter="data")
+    move(home / "deployments" / "kept" / "plan.json", roles=("tikv",))  # the program names PD's port
+    with tarfile.open(release / "home.tar.xz", "w:xz", preset=0) as archive:
+        archive.add(home, ".")
+    run(sys.executable, release / "programs.py")
+
+
+def move(plan: Path, roles: tuple[str, ...] = ("pd", "tikv")) -> None:
     """Other ports, because a program of this machine may have those of the recorded deployment. PD's peer
     ports stay: its members are known by them."""
     content = json.loads(plan.read_text())
-    members = content["topology"]["members"]
+    members = [member for member in content["topology"]["members"] if member["role"] in roles]
     for member in members:
         movable = [purpose for purpose in member["ports"] if purpose != "peer"]
         member["ports"] |= dict(zip(movable, free_ports(len(movable)), strict=True))

@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import stat
+import subprocess
+import sys
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
 
-from drillyard.ledger import FILE, OPEN_FILE, By, FaultState, Intent, Ledger, LedgerUnusable, Owner, Taken
+from drillyard.ledger import FILE, OPEN_FILE, By, FaultState, Intent, Ledger, LedgerUnusable, Owner, Taken, opened
 
 INTENT = Intent("a", "pause", "tikv1", {"x": 1.5}, 60.0, ("the process of tikv1",), {"pid": 7}, Owner(1, "one"))
 
@@ -82,3 +85,29 @@ def test_a_damaged_file_is_refused_by_name(tmp_path: Path) -> None:
     (tmp_path / FILE).write_bytes(b"no database" * 1000)
     with pytest.raises(LedgerUnusable, match=FILE):
         Ledger(tmp_path)
+
+
+def test_a_second_connection_does_not_drop_the_locks_of_the_first(ledger: Ledger) -> None:
+    def faults_seen_by_another_process() -> int:
+        program = (
+            "import pathlib, sys; from drillyard.ledger import opened\n"
+            "with opened(pathlib.Path(sys.argv[1])) as ledger: print(len(ledger.open_faults()))"
+        )
+        return int(subprocess.check_output([sys.executable, "-c", program, ledger.path.parent], timeout=60))
+
+    Ledger(ledger.path.parent).close()
+    assert faults_seen_by_another_process() == 0
+    ledger.intend(INTENT)
+    assert faults_seen_by_another_process() == 1
+
+
+def test_many_connections_make_a_new_ledger_at_once(tmp_path: Path) -> None:
+    def write(home: Path) -> None:
+        with opened(home) as ledger:
+            ledger.add_action("a", "start", {}, "")
+
+    with ThreadPoolExecutor(16) as pool:
+        for home in (tmp_path / str(number) for number in range(5)):
+            list(pool.map(write, [home] * 16))
+            with opened(home) as ledger:
+                assert len(ledger.actions("a")) == 16

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import json
+import os
 import time
 from pathlib import Path
 from typing import Any
 
 from drillyard.judge.cost import LoadSecond
 from drillyard.load import feed
+from drillyard.runtimes import locks
 
 
 def line(at: float, **fields: Any) -> str:
@@ -41,3 +43,14 @@ def test_only_the_last_files_are_kept(tmp_path: Path) -> None:
     for _ in range(feed.KEPT + 3):
         feed.new_file(tmp_path, "a.", feed.SUFFIX)
     assert len(list(tmp_path.iterdir())) == feed.KEPT
+
+
+def test_a_file_in_use_is_kept_however_old(tmp_path: Path) -> None:
+    used = feed.new_file(tmp_path, "a.", feed.SUFFIX)
+    os.utime(used, (0, 0))
+    with locks.holding(used):
+        for _ in range(feed.KEPT + 3):
+            feed.new_file(tmp_path, "a.", feed.SUFFIX)
+        assert used.exists()
+    feed.new_file(tmp_path, "a.", feed.SUFFIX)
+    assert not used.exists()

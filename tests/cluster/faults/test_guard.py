@@ -1,0 +1,61 @@
+"""One guard serves all clusters of a home, and nobody waits for it without a deadline."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterator
+
+import pytest
+from shell import Shell
+from tikv_members import wait_until
+
+from drillyard.errors import OtherRelease
+from drillyard.faults import guard_link, inject
+from drillyard.faults.fault import Fault, FaultFailed
+from drillyard.ledger import By, FaultState, Intent, opened
+from drillyard.runtimes import locks
+from drillyard.runtimes.choice import Runtimes
+
+PAUSE = Fault("pause", "tikv0")
+
+
+@pytest.fixture(scope="module")
+def yard(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Shell]:
+    shell = Shell(tmp_path_factory.mktemp("guard") / "home")
+    try:
+        for name in "ab":
+            assert shell("up", "--topology", str(shell.topology(1, 1)), "-n", name).code == 0
+        yield shell
+    finally:
+        shell.clear()
+
+
+def test_a_guard_that_announces_no_release_gets_no_fault(yard: Shell, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(inject, "ANNOUNCE_S", 0.1)
+    with locks.holding(yard.home / guard_link.LOCK_FILE), pytest.raises(OtherRelease):
+        asyncio.run(inject.add(Runtimes(yard.home), "a", PAUSE, force=True))
+    assert asyncio.run(inject.active(Runtimes(yard.home))) == ()
+
+
+def test_a_guard_that_does_nothing_is_not_waited_for(yard: Shell, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(inject, "INJECT_S", 0.0)
+    runtimes, path = Runtimes(yard.home), yard.home / guard_link.LOCK_FILE
+    with locks.holding(path), path.open("w") as lock:
+        guard_link.announce(lock.fileno())
+        with pytest.raises(FaultFailed, match="did not add it within"):
+            asyncio.run(inject.add(runtimes, "a", PAUSE, force=True))
+        lock.truncate(0)
+    assert [(one.state, one.by) for one in asyncio.run(inject.recover(runtimes))] == [(FaultState.UNDONE, By.FAILED)]
+
+
+def test_a_fault_is_undone_when_its_cluster_is_back_while_another_has_faults(yard: Shell) -> None:
+    runtimes = Runtimes(yard.home)
+    asyncio.run(inject.add(runtimes, "a", PAUSE, force=True))
+    assert yard("down", "-n", "b").code == 0
+    with opened(yard.home) as ledger:
+        number = ledger.intend(Intent("b", "evict-leaders", "tikv0", {}, None, (), {"cluster_id": 1, "store_id": 1}))
+        ledger.undo(number, By.HEAL)
+        wait_until("the guard finds the cluster down", lambda: "is down" in ledger.steps(number)[-1][-1])
+    assert yard("up", "-n", "b").code == 0
+    assert asyncio.run(inject.heal(runtimes, "b", number)).state is FaultState.UNDONE
+    asyncio.run(inject.heal_all(runtimes, "a"))

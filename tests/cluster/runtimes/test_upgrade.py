@@ -1,0 +1,83 @@
+"""A cluster that another release left running is never joined by a member of this one. TLS is not switched."""
+
+from __future__ import annotations
+
+import asyncio
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+from shell import Shell
+from shell import drillyard as drillyard
+from tikv_members import wait_until
+
+from drillyard import release
+from drillyard.errors import PlanDiffers
+from drillyard.faces import exits
+from drillyard.faces.api import Wanted, Yard
+from drillyard.runtimes import keeper_link
+from drillyard.runtimes.local import LocalRuntime
+from drillyard.topology_file import parse_topology
+
+REFUSED = (
+    "start tikv2",
+    "restart pd0",
+    "restart --rolling",
+    "replace tikv2",
+    "scale --tikv 4",
+    "fault add latency tikv0",
+    "fault heal --all",
+    "act start member=tikv2",
+)
+TLS = """
+    pd-config.security = { cacert-path = "/ca.pem", cert-path = "/cert.pem", key-path = "/key.pem" }
+    tikv-config.security = { ca-path = "/ca.pem", cert-path = "/cert.pem", key-path = "/key.pem" }
+"""
+
+
+@pytest.mark.timeout(300)
+def test_after_an_upgrade_commands_work_or_name_down_and_up(drillyard: Shell, tmp_path: Path) -> None:
+    installed = shutil.copytree(release.ROOT, tmp_path / "installed" / "drillyard")
+    drillyard.env["PYTHONPATH"] = str(installed.parent)
+    directory = drillyard.home / "deployments" / "default"
+    assert drillyard("up", "--topology", str(drillyard.topology(pd=1))).code == exits.OK
+    assert drillyard("fault", "add", "kill", "tikv2", "--force").code == exits.OK
+    (installed / "emulator" / "more.py").write_text("IS_NEW = True\n")
+
+    assert drillyard("put", "cart", "3 bolts").code == exits.OK
+    before = {name: (directory / name).read_text() for name in ("journal.jsonl", "plan.json", "launch.json")}
+    for command in REFUSED:
+        ran = drillyard(*command.split())
+        assert ran.code != exits.OK, command
+        assert "`drillyard down`, then `drillyard up`" in " ".join((ran.out + ran.err).split()), ran
+    assert {name: (directory / name).read_text() for name in before} == before
+
+    asyncio.run(keeper_link.ask(keeper_link.socket_path(directory), "start", "tikv2"))  # as an old program does
+    wait_until("tikv2 refuses to run", lambda: "another release" in (directory / "logs" / "tikv2.out").read_text())
+
+    for command in ("down", "up", "restart tikv1"):
+        assert drillyard(*command.split()).code == exits.OK, command
+    assert drillyard("get", "cart").out == "3 bolts\n"
+
+
+@pytest.mark.parametrize("role", ["pd", "tikv"])
+def test_a_member_exits_under_a_keeper_that_names_no_release(role: str) -> None:
+    member = [sys.executable, "-m", f"drillyard.emulator.{role}.server", "--version"]
+    keeper = [sys.executable, "-c", f"import subprocess; exit(subprocess.call({member}))", release.KEEPER]
+    ran = subprocess.run(keeper, capture_output=True, text=True, timeout=60, check=False)
+    assert ran.returncode == 1
+    assert "another release" in ran.stderr
+
+
+@pytest.mark.parametrize("tikv", [3, 4])
+@pytest.mark.parametrize(("had", "wanted", "word"), [("", TLS, "on"), (TLS, "", "off")], ids=["on", "off"])
+def test_tls_is_switched_only_without_data(runtime: LocalRuntime, had: str, wanted: str, word: str, tikv: int) -> None:
+    asked = parse_topology(f"pd = 1\ntikv = {tikv}\n{wanted}")
+    asyncio.run(runtime.plan(asked))
+    plan = asyncio.run(runtime.plan(parse_topology(f"pd = 1\ntikv = 3\n{had}")))
+    (plan.data_dir("pd0") / "member").mkdir(parents=True)
+    with pytest.raises(PlanDiffers, match=f"TLS cannot be switched {word}"):
+        asyncio.run(Yard(runtime.home.root).up(Wanted(topology=asked)))
+    assert runtime.remembered() == plan

@@ -1,0 +1,69 @@
+"""Two programs in one home, in the orders in which one could damage what the other uses."""
+
+from __future__ import annotations
+
+import asyncio
+from pathlib import Path
+
+import pytest
+
+from drillyard.drills.run import new_folder
+from drillyard.errors import Busy, Misuse
+from drillyard.operators import person
+from drillyard.runtimes import locks, owners
+from drillyard.runtimes.contract import StopReport
+from drillyard.runtimes.home import Home, remove_data
+from drillyard.runtimes.local import LocalRuntime
+from drillyard.topology import Topology
+
+
+def test_the_wait_for_a_lock_has_a_deadline(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(locks, "PATIENCE_S", 0.05)
+    with Home(tmp_path).planning(), pytest.raises(Busy, match=r"ports\.lock"):
+        asyncio.run(LocalRuntime(tmp_path).plan())
+
+
+def test_a_deployment_of_another_program_is_not_taken_over(tmp_path: Path) -> None:
+    asyncio.run(LocalRuntime(tmp_path).plan(name="a"))
+    with pytest.raises(Busy), Home(tmp_path).own("a"):
+        pass
+
+
+def test_an_owner_leaves_the_next_owner_of_its_name_alone(tmp_path: Path) -> None:
+    home = Home(tmp_path)
+    with home.own("a"):
+        remove_data(home.directory("a"), StopReport("a", (), ()))
+        second = owners.Ownership(home.directory("a"))
+        assert not home.is_owned("a")
+    assert second.is_valid
+    second.release()
+
+
+def test_an_orphan_that_is_used_again_is_no_orphan(tmp_path: Path) -> None:
+    home = Home(tmp_path)
+    plan = asyncio.run(LocalRuntime(home).plan(name="a"))
+    (plan.directory / owners.FILE).touch()
+    home.keep("a")
+    assert home.orphans() == ()
+    assert home.names() == ("a",)
+
+
+def test_a_plan_that_another_command_has_changed_is_not_started(tmp_path: Path) -> None:
+    runtime = LocalRuntime(tmp_path)
+    first = asyncio.run(runtime.plan(Topology.of(1, 1)))
+    asyncio.run(LocalRuntime(tmp_path).plan(Topology.of(1, 3)))
+    with pytest.raises(Busy, match="changed the plan"):
+        asyncio.run(runtime.start(first))
+
+
+def test_trials_that_begin_together_get_folders_of_their_own(tmp_path: Path) -> None:
+    assert len({new_folder(tmp_path) for _ in range(3)}) == 3
+
+
+def test_an_answer_goes_to_the_drill_that_is_named(tmp_path: Path) -> None:
+    first, _ = (person._write(tmp_path, name, f"desk of {name}") for name in "ab")
+    assert person.address_of(tmp_path, "a") == "desk of a"
+    with pytest.raises(Misuse, match="--name"):
+        person.address_of(tmp_path)
+    first.unlink()
+    assert person.address_of(tmp_path) == "desk of b"
