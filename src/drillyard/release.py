@@ -40,7 +40,7 @@ def exit_under_other_keeper() -> None:
     """For an emulated member. Commands refuse such a start, but a program of the old release may still request it."""
     started = os.environ.get(VARIABLE)
     if started != of_members() if started else _is_child_of_keeper():
-        sys.exit("another release of drillyard started this cluster; run `drillyard down`, then `drillyard up`")
+        sys.exit("another release of drillyard started this cluster; restart all of it with `down`, then `up`")
 
 
 def _is_child_of_keeper() -> bool:

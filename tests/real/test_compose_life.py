@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from compose_subject import EMULATED, MIXED, docker, inspect, objects_of, remove_project
+from compose_subject import EMULATED, REAL_PD, docker, inspect, objects_of, remove_project
 from shell import Shell
 
 import drillyard
@@ -209,7 +209,7 @@ def test_a_cluster_grows_and_shrinks_with_its_compose_file_and_keeps_its_data(ya
 
 @pytest.mark.timeout(300)
 def test_several_real_pds_join_and_leave_at_once(yard: Shell) -> None:
-    yard.env["PD_IMAGE"] = MIXED.pd or ""
+    yard.env["PD_IMAGE"] = REAL_PD.pd or ""
     assert yard("up", *QUICK, "--pd", "1", "--tikv", "1").code == exits.OK
     for pds in (["pd0", "pd1", "pd2"], ["pd0"]):
         scaled = yard("scale", "--pd", str(len(pds)))

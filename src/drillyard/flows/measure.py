@@ -30,6 +30,7 @@ from drillyard.judge import outage
 from drillyard.judge.outage import Outage, Strike, WatchedChanges
 from drillyard.observation import AttemptResult, PdChange, PdChangeKind
 from drillyard.report import Ending, Entry, MemberRow, Trouble, member_rows, name_option
+from drillyard.runtimes.changes import check_start
 from drillyard.runtimes.contract import Deployment
 from drillyard.scope import Scope
 from drillyard.topology import Role
@@ -122,6 +123,8 @@ async def measure(scope: Scope, order: Order) -> OutageReport:
     deployment.member(order.member)
     if not deployment.is_up:
         raise WrongState(f"{order.deployment} is down", f"`drillyard up{name_option(order.deployment)}`")
+    if order.operation is Operation.RESTART:
+        check_start(deployment, order.member)
     async with AsyncExitStack() as opened:
         measurement = await _ruler(scope, order, deployment, opened)
         try:
