@@ -37,7 +37,7 @@ from drillyard.report import (
     report_of,
 )
 from drillyard.resize import Size, size_to_grow
-from drillyard.runtimes.changes import check_tls
+from drillyard.runtimes.changes import check_urls
 from drillyard.runtimes.choice import TIMEOUT_S as TIMEOUT_S
 from drillyard.runtimes.choice import Runtimes
 from drillyard.runtimes.choice import UpRequest as UpRequest
@@ -82,7 +82,7 @@ async def _size_to_grow(scope: Scope, request: UpRequest) -> Size | None:
     if size is None:
         return None
     if isinstance(before, Plan) and request.topology is not None:
-        check_tls(before, request.topology)
+        check_urls(before, request.topology)
     scope.runtime.resizing(request.name)  # refuses what cannot grow, before anything is started
     can_grow = await scope.runtime.has_data(request.name) and not (await scope.runtime.deployment(request.name)).is_up
     return size if can_grow else None

@@ -1,4 +1,4 @@
-"""Changes that a deployment cannot take: members of another release, and a switch of TLS once it has data."""
+"""Changes that a deployment cannot take: members of another release, and other URLs for a PD that has data."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from drillyard import release
 from drillyard.errors import OtherRelease, PlanDiffers
 from drillyard.runtimes.contract import Deployment, name_option, removal_of
 from drillyard.runtimes.plans import EMULATED, Plan
-from drillyard.topology import Role, Topology
+from drillyard.topology import Purpose, Role, Topology
 
 
 def check_release(deployment: Deployment) -> None:
@@ -29,12 +29,19 @@ def other_release(name: str) -> OtherRelease:
     )
 
 
-def check_tls(before: Plan, asked: Topology) -> None:
-    """Raises PlanDiffers when TLS would be switched on or off for a cluster that has data."""
-    had, wanted = (any(member.tls_paths for member in one.members) for one in (before.topology, asked))
-    if had != wanted and any(any(before.data_dir(pd.name).glob("*")) for pd in before.topology.of_role(Role.PD)):
+def check_urls(before: Plan, asked: Topology) -> None:
+    """Raises PlanDiffers when a PD that has data would get another peer URL, by which the others know it."""
+    pds = {pd.name: pd for pd in before.topology.of_role(Role.PD) if any(before.data_dir(pd.name).glob("*"))}
+    may_move = len(pds) == 1 and before.executables.pd.kind != EMULATED  # nobody connects to a single one
+    for old, new in ((pds[pd.name], pd) for pd in asked.of_role(Role.PD) if pd.name in pds):
+        port = old.ports[Purpose.PEER]
+        if bool(old.tls_paths) != bool(new.tls_paths):
+            change = f"TLS cannot be switched {'on' if new.tls_paths else 'off'}"
+        elif (new.host, new.ports.get(Purpose.PEER, port)) != (old.host, port) and not may_move:
+            change = "the peer address of a PD cannot be changed"
+        else:
+            continue
         raise PlanDiffers(
-            f"TLS cannot be switched {'on' if wanted else 'off'} for deployment {before.name!r}: "
-            f"PD's data names its members by {'https' if had else 'http'} URLs",
+            f"{change} for deployment {before.name!r}: its data names {old.name} as {old.url(Purpose.PEER)}",
             f"use another name, or take it down with its data first ({removal_of(before.name)})",
         )

@@ -101,9 +101,9 @@ class LocalRuntime:
             return before
         if before is not None and topology == before.asked and executables in (None, before.executables):
             return before
-        if before is not None and topology is not None:
-            changes.check_tls(before, topology)
         if before is not None and await self._is_up(before):
+            if topology is not None and has_same_members(before.topology, topology):
+                changes.check_urls(before, topology)  # `down` would not help
             raise plans.refusal_while_up(name, before.topology, topology)
         asked = topology or (before.asked if before else Topology.of())
         chosen = executables or (before.executables if before else Executables())
@@ -125,6 +125,7 @@ class LocalRuntime:
                     raise plans.refusal_while_up(name, before.topology, asked)
                 if not has_same_members(before.topology, asked) and any(before.directory.glob("data/*")):
                     raise plans.refusal_of_members(name, before.topology, asked)
+                changes.check_urls(before, asked)
                 kept = {(m.name, purpose): port for m in before.topology.members for purpose, port in m.ports.items()}
             self._holds.pop(name, None)
             hold = ports.Hold()

@@ -1,4 +1,4 @@
-"""A cluster that another release left running is never joined by a member of this one. TLS is not switched."""
+"""A cluster that another release left running is never joined by a member of this one. PD keeps its URLs."""
 
 from __future__ import annotations
 
@@ -81,3 +81,10 @@ def test_tls_is_switched_only_without_data(runtime: LocalRuntime, had: str, want
     with pytest.raises(PlanDiffers, match=f"TLS cannot be switched {word}"):
         asyncio.run(Yard(runtime.home.root).up(Wanted(topology=asked)))
     assert runtime.remembered() == plan
+
+
+def test_a_pd_with_data_keeps_its_peer_port(runtime: LocalRuntime) -> None:
+    plan = asyncio.run(runtime.plan(parse_topology("pd = 1\ntikv = 1")))
+    (plan.data_dir("pd0") / "member").mkdir(parents=True)
+    with pytest.raises(PlanDiffers, match="peer address"):
+        asyncio.run(runtime.plan(parse_topology("[[pd]]\npeer-port = 3999\n[[tikv]]")))
