@@ -179,9 +179,9 @@ def test_logs_are_followed_through_a_restart(yard: Shell) -> None:
         following.communicate()
 
 
-def members_by_hand(yard: Shell) -> list[str]:
+def members_by_hand(yard: Shell, name: str = "default") -> list[str]:
     """The services that run, as plain `docker compose` finds them by the deployment's file."""
-    where = ("-p", "drillyard-default", "--project-directory", str(yard.home / "deployments" / "default"))
+    where = ("-p", f"drillyard-{name}", "--project-directory", str(yard.home / "deployments" / name))
     command = ["docker", "compose", *where, "ps", "--services"]
     return sorted(subprocess.run(command, capture_output=True, text=True, check=True).stdout.split())
 
@@ -210,23 +210,23 @@ def test_a_cluster_grows_and_shrinks_with_its_compose_file_and_keeps_its_data(ya
 @pytest.mark.timeout(300)
 def test_several_real_pds_join_and_leave_at_once(yard: Shell) -> None:
     yard.env["PD_IMAGE"] = REAL_PD.pd or ""
-    assert yard("up", *QUICK, "--pd", "1", "--tikv", "1").code == exits.OK
+    assert yard("up", "-n", "sized", *QUICK, "--pd", "1", "--tikv", "1").code == exits.OK
     for pds in (["pd0", "pd1", "pd2"], ["pd0"]):
-        scaled = yard("scale", "--pd", str(len(pds)))
+        scaled = yard("scale", "-n", "sized", "--pd", str(len(pds)))
         assert scaled.code == exits.OK, scaled
-        assert members_by_hand(yard) == [*pds, "tikv0"]
+        assert members_by_hand(yard, "sized") == [*pds, "tikv0"]
 
 
 def test_no_emulated_member_is_added_from_a_rebuilt_image(yard: Shell) -> None:
     image = yard.env["TIKV_IMAGE"] = f"drillyard/rebuilt:{os.urandom(4).hex()}"
     docker("tag", EMULATED.tikv or "", image)
     try:
-        assert yard("up", *QUICK, "--pd", "1", "--tikv", "1").code == exits.OK
+        assert yard("up", "-n", "sized", *QUICK, "--pd", "1", "--tikv", "1").code == exits.OK
         docker("tag", EMULATED.pd or "", image)
-        refused = yard("scale", "--tikv", "2")
+        refused = yard("scale", "-n", "sized", "--tikv", "2")
         assert refused.code == exits.BAD_INPUT
         assert "another release" in refused.err
-        assert members_by_hand(yard) == ["pd0", "tikv0"]
+        assert members_by_hand(yard, "sized") == ["pd0", "tikv0"]
     finally:
         docker("rmi", image)
 
