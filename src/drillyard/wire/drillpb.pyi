@@ -725,7 +725,7 @@ class RollbackMerge(_message.Message):
     def __init__(self, index: _Optional[int] = ...) -> None: ...
 
 class Transaction(_message.Message):
-    __slots__ = ("kind", "request", "keys", "safe_point", "read_ts")
+    __slots__ = ("kind", "request", "keys", "safe_point", "read_ts", "rules")
     class Kind(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
         __slots__ = ()
         PREWRITE: _ClassVar[Transaction.Kind]
@@ -757,12 +757,14 @@ class Transaction(_message.Message):
     KEYS_FIELD_NUMBER: _ClassVar[int]
     SAFE_POINT_FIELD_NUMBER: _ClassVar[int]
     READ_TS_FIELD_NUMBER: _ClassVar[int]
+    RULES_FIELD_NUMBER: _ClassVar[int]
     kind: Transaction.Kind
     request: bytes
     keys: _containers.RepeatedScalarFieldContainer[bytes]
     safe_point: int
     read_ts: int
-    def __init__(self, kind: _Optional[_Union[Transaction.Kind, str]] = ..., request: _Optional[bytes] = ..., keys: _Optional[_Iterable[bytes]] = ..., safe_point: _Optional[int] = ..., read_ts: _Optional[int] = ...) -> None: ...
+    rules: int
+    def __init__(self, kind: _Optional[_Union[Transaction.Kind, str]] = ..., request: _Optional[bytes] = ..., keys: _Optional[_Iterable[bytes]] = ..., safe_point: _Optional[int] = ..., read_ts: _Optional[int] = ..., rules: _Optional[int] = ...) -> None: ...
 
 class Command(_message.Message):
     __slots__ = ("version", "conf_ver", "mutations", "swap", "change", "compact_to", "split", "prepare_merge", "commit_merge", "rollback_merge", "transaction")

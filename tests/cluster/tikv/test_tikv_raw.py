@@ -277,7 +277,7 @@ def test_bytes_that_are_no_message(cluster: Cluster) -> None:
             unknown(b"", timeout=5)
         assert raised.value.code() is grpc.StatusCode.UNIMPLEMENTED
     empty = call(place.address, TIKV.RawPut, kvrpcpb.RawPutRequest())
-    assert kind_of(empty.region_error) == "store_not_match"
+    assert kind_of(empty.region_error) == "region_not_found"
 
 
 # ---- BatchCommands ----

@@ -5,8 +5,11 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Any
 
+import pytest
 from one_store import OneStore, play
 
+from drillyard.emulator.store import memory_locks
+from drillyard.emulator.tikv.access import Access
 from drillyard.emulator.tikv.api_version import ApiVersion
 from drillyard.wire import kvrpcpb
 from drillyard.wire.services import TIKV
@@ -45,6 +48,36 @@ def test_scans(tmp_path: Path) -> None:
         refused = await scan(store, isolation_level=kvrpcpb.IsolationLevel.RCCheckTS)
         assert refused.error.conflict.conflict_ts == start
         assert [pair.error for pair in refused.pairs] == [refused.error]
+
+    play(scenario, tmp_path)
+
+
+def test_resolving_without_keys_leaves_locks_in_memory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(memory_locks, "REGION_BYTES", 1000)
+
+    async def scenario(store: OneStore) -> None:
+        async def lock(*keys: bytes) -> None:
+            mutations = [kvrpcpb.Mutation(op=kvrpcpb.Op.PessimisticLock, key=key) for key in keys]
+            request = kvrpcpb.PessimisticLockRequest(
+                mutations=mutations, primary_lock=b"a", start_version=5, for_update_ts=5
+            )
+            assert not (await store.ask(TIKV.KvPessimisticLock, request)).errors
+
+        async def left_by_resolving(*keys: bytes) -> list[bytes]:
+            await store.ask(TIKV.KvResolveLock, kvrpcpb.ResolveLockRequest(start_version=5, keys=keys))
+            return [one.key for one in (await store.ask(TIKV.KvScanLock, kvrpcpb.ScanLockRequest(max_version=9))).locks]
+
+        await lock(b"a", b"b", b"c", b"d")
+        await lock(b"too large" * 100)
+        assert await left_by_resolving() == [b"a", b"b", b"c", b"d"]
+        await store.ask(
+            TIKV.KvTxnHeartBeat, kvrpcpb.TxnHeartBeatRequest(primary_lock=b"a", start_version=5, advise_lock_ttl=9)
+        )
+        await prewrite(store, 5, b"b", for_update_ts=5, pessimistic_actions=[1])
+        assert await left_by_resolving() == [b"c", b"d"]
+        assert await left_by_resolving(b"c") == [b"d"]
+        monkeypatch.setattr(Access, "leader_epoch", lambda access, region_id: (99, 1))  # a later term
+        assert await left_by_resolving() == []
 
     play(scenario, tmp_path)
 

@@ -29,7 +29,7 @@ def main() -> int:
                 raise
             print(f"seed {seed}: {type(failure).__name__}: {str(failure)[:300]}", flush=True)
         finally:
-            if given.log_lines:
+            if given.log:
                 print("\n".join(f"{at / 1e6:.6f} {text}" for at, text in bank.world.log_lines))
         for what, count in bank.counts.items():
             counts[what] = counts.get(what, 0) + count

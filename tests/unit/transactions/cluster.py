@@ -22,7 +22,7 @@ from drillyard.emulator.tikv.engine import StoreIds
 from drillyard.emulator.tikv.follower_reads import FollowerReads
 from drillyard.emulator.tikv.garbage import GarbageCollector
 from drillyard.emulator.tikv.heartbeats import Traffic
-from drillyard.emulator.tikv.lock_waits import LockWaits
+from drillyard.emulator.tikv.lock_waits import LockWaits, WaitLimits
 from drillyard.emulator.tikv.raw import RawKv
 from drillyard.emulator.tikv.records import pack_region
 from drillyard.emulator.tikv.service import RequestHandlers, TikvService
@@ -195,7 +195,7 @@ class TxnStore(Server):
         pd, registry, traffic = PdLink(self, cluster.pd), Registry(), Traffic()
         deadlocks = Deadlocks(any_engine, transport, partial(self._first_leader, pd))
         access = Access(any_engine)
-        waits = LockWaits(access, deadlocks)
+        waits = LockWaits(access, deadlocks, self._cluster.wait_limits)
         concurrency = ConcurrencyManager(access, pd.timestamp)
         followers = FollowerReads(any_engine, transport, access, concurrency)
         stale = StaleReads(any_engine, access, followers, concurrency, pd.timestamp)
@@ -221,6 +221,7 @@ class Cluster:
         self.network = SimulatedNetwork(world)
         self.calls = SimulatedCalls(self.network)
         self.pd = Pd(world)
+        self.wait_limits = WaitLimits()
         storage = MemoryStorage()
         self.regions = Regions(world, storage, pairs(storage))
         self.regions.on_report = self._report

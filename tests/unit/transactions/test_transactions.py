@@ -16,6 +16,11 @@ def test_transactions_hold(seed: int) -> None:
     BankWorld(seed).run()
 
 
+@pytest.mark.parametrize("seed", range(4))
+def test_transactions_hold_with_locks_in_memory(seed: int) -> None:
+    BankWorld(seed, Scale(accounts=8, rust=0)).run()
+
+
 def test_a_seed_repeats_its_run() -> None:
     worlds = [BankWorld(3), BankWorld(3)]
     for bank in worlds:

@@ -17,6 +17,7 @@ from drillyard.emulator.simulation.event_loop import Process, forget
 from drillyard.emulator.simulation.world import MILLISECOND_US, SECOND_US, FaultRates, Violation, World
 from drillyard.emulator.store.mvcc import Lock, decode_lock
 from drillyard.emulator.store.state import ColumnFamily, Span
+from drillyard.emulator.tikv.lock_waits import WaitLimits
 from drillyard.wire import keys
 from drillyard.wire.method import Method
 from drillyard.wire.services import TIKV
@@ -69,6 +70,7 @@ class BankWorld:
         )
         self.judge = Judge(self.world)
         self.cluster = Cluster(self.world, lambda storage: WitnessedPairs(storage, self.judge))
+        self.cluster.wait_limits = WaitLimits(in_memory=not scale.rust)  # client-rust cannot resolve locks in memory
         self.cluster.regions.round_us = random.pick((200, 2_000, 20_000))
         count = scale.accounts or random.pick((3, 8, 40, 250))
         self.accounts = [b"a%04d" % number for number in range(count)]

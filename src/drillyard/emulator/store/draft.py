@@ -16,6 +16,12 @@ from drillyard.emulator.store.mvcc import (
 )
 from drillyard.emulator.store.state import ColumnFamily, ReadableState
 
+RULES = 1
+"""The revision of the rules. Log entries keep theirs, because some replicas have applied them before an upgrade.
+
+1: a check of secondary locks collapses the rollback before its own; a one-phase commit accepts its asynchronous locks.
+"""
+
 
 class Released(Struct, frozen=True):
     """A lock that is gone; requests may wait for it. A `commit_ts` of 0: the transaction was rolled back."""
@@ -29,10 +35,13 @@ class Draft(Struct):
     reading: ReadableState
     start_ts: int
     read_ts: int = 0  # the highest timestamp that the leader had read at when the command was proposed
+    rules: int = RULES
     edits: list[tuple[ColumnFamily, bytes, bytes | None]] = field(default_factory=list)
     released: list[Released] = field(default_factory=list)
+    newly_locked: list[bytes] = field(default_factory=list)  # keys that had no lock, and get a pessimistic one
 
     def clear(self) -> None:
+        self.newly_locked.clear()
         self.edits.clear()
         self.released.clear()
 

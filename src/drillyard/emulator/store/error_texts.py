@@ -17,6 +17,14 @@ def mvcc_error(name: str, **fields: Shown) -> str:
     return f"Error(Txn(Error(Mvcc(Error({_shown(name, fields)})))))"
 
 
+def engine_error(text: str) -> str:
+    return f'Kv(Error(Other("{text}")))'
+
+
+def outside_region(key: bytes, region_id: int, start: bytes, end: bytes) -> str:
+    return f"Key {key.hex().upper()} is out of [region {region_id}] [{start.hex().upper()}, {end.hex().upper()})"
+
+
 def _shown(name: str, fields: dict[str, Shown]) -> str:
     return f"{name} {{ {', '.join(f'{field}: {_value(value)}' for field, value in fields.items())} }}"
 

@@ -106,7 +106,7 @@ def roll_back_lock(draft: Draft, key: bytes, lock: Lock, *, collapses: bool) -> 
             draft.delete_value(key, lock.start_ts)
         _write_rollback(draft, key, fate, is_protected=plain_of(key) == lock.primary)
         if collapses:
-            _collapse(draft, key)
+            collapse(draft, key)
     draft.release(key)
 
 
@@ -114,7 +114,7 @@ def forbid(draft: Draft, key: bytes, foreign: Lock | None, *, is_protected: bool
     """Writes a rollback where the transaction has never been, so that its late prewrite fails."""
     fate = draft.fate(key)
     if not is_protected:
-        _collapse(draft, key)
+        collapse(draft, key)
     if is_protected and fate.covered is None and foreign is not None and _may_commit_at(foreign, draft.start_ts):
         # If the holder of the lock commits at exactly this timestamp, its record has to carry the rollback too.
         draft.put_lock(key, replace(foreign, rollbacks=(*foreign.rollbacks, draft.start_ts)))
@@ -132,7 +132,7 @@ def _write_rollback(draft: Draft, key: bytes, fate: TxnRecord, *, is_protected: 
         draft.put_write(key, draft.start_ts, replace(fate.covered.write, has_overlapped_rollback=True))
 
 
-def _collapse(draft: Draft, key: bytes) -> None:
+def collapse(draft: Draft, key: bytes) -> None:
     """Drops the rollback before this one: records of many failed attempts would slow down every reader."""
     before = newest_version(draft.reading, key, draft.start_ts - 1)
     if before is not None and before.write.kind is WriteKind.ROLLBACK and not before.write.is_protected:

@@ -75,6 +75,7 @@ def lock_pessimistically(draft: Draft, txn: PessimisticLock, key: bytes, *, need
         value = _value_to_return(draft, txn, key, for_update_ts, conflict_ts)
     if value is not None or not txn.only_if_exists:
         draft.put_lock(key, _lock(draft, txn, for_update_ts))
+        draft.newly_locked.append(key)
     elif conflict_ts and newest is not None:
         raise _conflict(draft, txn, key, newest)
     return Locked(value, conflict_ts)

@@ -159,11 +159,12 @@ def prewrite(draft: Draft, txn: Prewrite, mutations: Iterator[Mutation]) -> Iter
             yield None
     if checked.broken_assertion is not None:
         raise checked.broken_assertion
-    if checked.locked:
+    result = _finish(draft, txn, checked)
+    if checked.locked:  # TiKV still answers with the timestamp that the other keys would have got
         draft.clear()
-        yield Prewritten(locked=tuple(checked.locked))
-        return
-    yield _finish(draft, txn, checked)
+        has_others = checked.writes or checked.repeated or checked.has_reads
+        result = Prewritten(result.min_commit_ts if has_others else 0, locked=tuple(checked.locked))
+    yield result
 
 
 def _ended_before(draft: Draft, txn: Prewrite, key: bytes, refused: TxnRefused) -> Prewritten | None:
@@ -337,10 +338,12 @@ def _finish(draft: Draft, txn: Prewrite, checked: _Checked) -> Prewritten:
     for mutation, lock, _ in checked.writes:
         if txn.max_commit_ts and _least_commit_ts(draft, txn, lock) > txn.max_commit_ts:
             return _committed_before(draft, txn, mutation.key) or _put_locks(draft, checked)
-    if txn.way is Way.ONE_PHASE:
-        return _put_locks(draft, checked) if checked.repeated else _commit_at_once(draft, txn, checked)
     if not all(lock.is_async for lock in checked.repeated):
         return _put_locks(draft, checked)  # an earlier try fell back
+    if txn.way is Way.ONE_PHASE:
+        if checked.repeated and draft.rules < 1:
+            return _put_locks(draft, checked)
+        return _commit_at_once(draft, txn, checked)
     return _put_async_locks(draft, txn, checked)
 
 
@@ -365,7 +368,7 @@ def _put_async_locks(draft: Draft, txn: Prewrite, checked: _Checked) -> Prewritt
 
 def _commit_at_once(draft: Draft, txn: Prewrite, checked: _Checked) -> Prewritten:
     least = (_least_commit_ts(draft, txn, lock) for _, lock, _ in checked.writes)
-    commit_ts = max(txn.min_commit_ts, draft.start_ts + 1, *least)
+    commit_ts = max(txn.min_commit_ts, draft.start_ts + 1, *least, *(lock.min_commit_ts for lock in checked.repeated))
     for mutation, lock, is_locked in checked.writes:
         draft.put_write(mutation.key, commit_ts, WriteRecord(_WRITE_OF[lock.kind], draft.start_ts, lock.short_value))
         if is_locked:

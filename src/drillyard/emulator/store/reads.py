@@ -36,9 +36,11 @@ from drillyard.emulator.store.mvcc import (
     plain_of,
     split_versioned,
     value_of,
+    versioned,
 )
 from drillyard.emulator.store.refusals import ConflictReason, KeyIsLocked, TxnRefused, WriteConflict
 from drillyard.emulator.store.state import ColumnFamily, Pair, ReadableState, Span
+from drillyard.wire import keys
 
 SLICE_RECORDS = 256
 SLICE_BYTES = 512 << 10
@@ -106,7 +108,8 @@ def obstacle_of(reader: Reader, key: bytes, lock: Lock) -> KeyIsLocked | WriteCo
 def _refuse_newer(reader: Reader, key: bytes, newest: Version | None) -> None:
     if newest is not None and newest.commit_ts > reader.at:
         reason = ConflictReason.RC_CHECK_TS
-        raise TxnRefused(WriteConflict(key, reader.at, 0, newest.commit_ts, b"", reason))
+        named = keys.encode(versioned(key, newest.commit_ts))  # TiKV names the record's key, not the user's
+        raise TxnRefused(WriteConflict(named, reader.at, 0, newest.commit_ts, b"", reason))
 
 
 def _value_under(reader: Reader, key: bytes, lock: Lock) -> bytes | None:

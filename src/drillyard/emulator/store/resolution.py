@@ -28,7 +28,7 @@ from drillyard.emulator.store.mvcc import (
     plain_of,
     versions,
 )
-from drillyard.emulator.store.percolator import commit, forbid, has_expired, roll_back, roll_back_lock
+from drillyard.emulator.store.percolator import collapse, commit, forbid, has_expired, roll_back, roll_back_lock
 from drillyard.emulator.store.refusals import AlreadyCommitted, PrimaryMismatch, TxnNotFound, TxnRefused
 
 # ---- the state of a transaction ----
@@ -150,6 +150,8 @@ def check_secondary_locks(draft: Draft, keys: tuple[bytes, ...]) -> Secondaries:
         ended = _status_of(draft.fate(key))
         if ended is None:
             forbid(draft, key, None if is_own else present, is_protected=True)
+            if draft.rules >= 1:
+                collapse(draft, key)
         return Secondaries(commit_ts=ended.commit_ts if ended is not None else 0)
     return Secondaries(tuple(locks))
 

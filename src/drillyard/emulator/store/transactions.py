@@ -22,7 +22,7 @@ from google.protobuf.message import Message
 from msgspec import Struct
 
 from drillyard.emulator.store import percolator, resolution
-from drillyard.emulator.store.draft import Draft, Released
+from drillyard.emulator.store.draft import RULES, Draft, Released
 from drillyard.emulator.store.error_texts import txn_error
 from drillyard.emulator.store.key_errors import key_error, lock_info, refuse
 from drillyard.emulator.store.mvcc import Damaged
@@ -64,6 +64,7 @@ class Transacted(Struct, frozen=True):
     answer: Any  # the message of the kind's response
     released: tuple[Released, ...] = ()
     blocked: KeyIsLocked | None = None
+    applied: Draft | None = None  # None: the command was refused
 
 
 Steps = Iterator[Message | Transacted | None]  # None after each slice of keys, the answer at last
@@ -79,7 +80,7 @@ def transact(kind: Kind, request: Any, *, read_ts: int = 0, is_retry: bool = Fal
     stripped.ClearField("context")
     if request.context.is_retry_request or is_retry:
         stripped.context.is_retry_request = True
-    record = drillpb.Transaction(kind=kind, request=stripped.SerializeToString(), read_ts=read_ts)
+    record = drillpb.Transaction(kind=kind, request=stripped.SerializeToString(), read_ts=read_ts, rules=RULES)
     may_fill_disk = request.context.disk_full_opt != kvrpcpb.DiskFullOpt.NotAllowedOnFull
     return Transact(record, tuple(map(keys.encode, _RULES[kind].keys(request))), may_fill_disk)
 
@@ -105,7 +106,7 @@ class TxnExecution:
         request = rule.request.FromString(record.request)
         self.keys = tuple(map(keys.encode, rule.keys(request)))  # encoded
         self._response = rule.response
-        self._draft = Draft(state, rule.start_ts(request), record.read_ts)
+        self._draft = Draft(state, rule.start_ts(request), record.read_ts, record.rules)
         self._steps = rule.apply(self._draft, request)
 
     def advance(self, count: Count) -> Transacted | None:
@@ -130,7 +131,7 @@ class TxnExecution:
             else:
                 state.put(key, value, family)
             count(key, value)
-        return Transacted(answer, tuple(draft.released))
+        return Transacted(answer, tuple(draft.released), applied=draft)
 
 
 def apply_transaction(record: drillpb.Transaction, state: WritableState, count: Count) -> Transacted:
@@ -177,7 +178,8 @@ def _prewrite(draft: Draft, request: kvrpcpb.PrewriteRequest) -> Steps:
             yield None
         elif result.locked:
             errors = [key_error(locked) for locked in result.locked]
-            yield Transacted(kvrpcpb.PrewriteResponse(errors=errors), blocked=result.locked[0])
+            answer = kvrpcpb.PrewriteResponse(errors=errors, min_commit_ts=result.min_commit_ts)
+            yield Transacted(answer, blocked=result.locked[0])
         else:
             yield kvrpcpb.PrewriteResponse(min_commit_ts=result.min_commit_ts, one_pc_commit_ts=result.one_pc_commit_ts)
 

@@ -18,6 +18,7 @@ from msgspec import Struct
 from drillyard.emulator.host.metrics import Registry
 from drillyard.emulator.host.storage import Storage, StorageSnapshot
 from drillyard.emulator.store.commands import Proposal, Swapped, Written
+from drillyard.emulator.store.error_texts import outside_region
 from drillyard.emulator.store.errors import KeyNotInRegion, NotLeader, RegionError
 from drillyard.emulator.store.region import Region
 from drillyard.emulator.store.replica import Context, Outcome, Readable
@@ -95,6 +96,14 @@ class Rejected(Exception):
     def __init__(self, error: errorpb.Error) -> None:
         super().__init__(error.message)
         self.error = error
+
+    @property
+    def outside_text(self) -> str | None:
+        """For a key outside the region: TiKV's final error for a command that reads the key before it writes."""
+        if not self.error.HasField("key_not_in_region"):
+            return None
+        found = self.error.key_not_in_region
+        return outside_region(found.key, found.region_id, found.start_key, found.end_key)
 
 
 def context_of(context: kvrpcpb.Context) -> Context:

@@ -94,6 +94,8 @@ KEYS = (
     Key("storage.reserve-space", 64 << 20, flags.size),
     Key("pessimistic-txn.wait-for-lock-timeout", 1.0, _POSITIVE_SPAN),
     Key("pessimistic-txn.wake-up-delay-duration", 0.02, flags.duration),
+    Key("pessimistic-txn.pipelined", True, flags.boolean),
+    Key("pessimistic-txn.in-memory", True, flags.boolean),
     Key("raftstore.capacity", 0, flags.size),
     Key("raftstore.raft-base-tick-interval", 1.0, _POSITIVE_SPAN),
     Key("raftstore.raft-heartbeat-ticks", 2, _POSITIVE_COUNT),
@@ -190,7 +192,9 @@ class TikvConfig(Struct, frozen=True):
     @property
     def wait_limits(self) -> WaitLimits:
         return WaitLimits(
-            self.keys["pessimistic-txn.wait-for-lock-timeout"], self.keys["pessimistic-txn.wake-up-delay-duration"]
+            self.keys["pessimistic-txn.wait-for-lock-timeout"],
+            self.keys["pessimistic-txn.wake-up-delay-duration"],
+            self.keys["pessimistic-txn.pipelined"] and self.keys["pessimistic-txn.in-memory"],
         )
 
     @property

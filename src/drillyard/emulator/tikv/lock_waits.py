@@ -41,6 +41,7 @@ class WaitLimits(Struct, frozen=True):
 
     timeout_s: float = 1.0  # wait-for-lock-timeout
     wake_later_s: float = 0.02  # wake-up-delay-duration: the lead that the oldest waiting transaction gets
+    in_memory: bool = True  # `in-memory` and `pipelined`: see `store.memory_locks`
 
 
 class LockWaits:

@@ -3,7 +3,7 @@
 Rules:
 - Every answer is confined to the region that the request names, and to the range that the client believes it has. A
   scan begins in the region or at its edge and is cut off at its other end. A key outside is refused, and so is a range
-  to be deleted that reaches beyond the region.
+  to be deleted that reaches beyond the region. As in TiKV, the error is final where the key would be read.
 - A write is answered when it has been applied after being committed on a quorum; a read when the leader's place was
   confirmed after the read arrived.
 - Keys are at most 8 KiB, and a command at most what one log entry may hold. A client may name the column family `lock`
@@ -37,7 +37,8 @@ from drillyard.emulator.store.commands import (
     Write,
     Written,
 )
-from drillyard.emulator.store.errors import KeyNotInRegion
+from drillyard.emulator.store.error_texts import engine_error, outside_region
+from drillyard.emulator.store.errors import KeyNotInRegion, RegionNotFound
 from drillyard.emulator.store.messages import Outcome
 from drillyard.emulator.store.region import Region
 from drillyard.emulator.store.state import FAMILY_NAMES, ColumnFamily, Span
@@ -172,7 +173,8 @@ class RawKv:
                 for number, key in enumerate(request.keys):
                     place = self._version.place(key)
                     if not region.has_key(place):
-                        raise Rejected(pack_error(KeyNotInRegion(place, region)))
+                        answer.pairs.add().error.abort = _outside(place, region).shown
+                        continue
                     value = self._unexpired(view.get(data_place(place, family)), now_s)
                     if value is not None:
                         size += len(key) + len(value)
@@ -285,7 +287,7 @@ class RawKv:
 
     def _packed_at(self, region: Region, key: bytes, family: ColumnFamily) -> bytes | None:
         if not region.has_key(key):
-            raise Rejected(pack_error(KeyNotInRegion(key, region)))
+            raise _outside(key, region)
         packed = self._engine.storage.get(data_place(key, family))
         self._count_read(1, len(key) + len(packed or b""))
         return packed
@@ -442,7 +444,17 @@ class RawKv:
         return answer
 
     async def _write(self, context: kvrpcpb.Context, command: Write | CompareAndSwap) -> Written | Swapped:
-        outcome = await self._access.propose(context, command)
+        if isinstance(command, Write) and not command.mutations:
+            raise InvalidRequest("an empty request")
+        try:
+            outcome = await self._access.propose(context, command)
+        except Rejected as rejected:
+            if isinstance(command, CompareAndSwap):
+                if (text := rejected.outside_text) is not None:
+                    raise _unreadable(text) from None
+            elif rejected.error.HasField("store_not_match") and context.region_id not in self._engine.store.replicas:
+                raise Rejected(pack_error(RegionNotFound(context.region_id))) from None  # TiKV checks that first
+            raise
         assert isinstance(outcome, Written | Swapped)
         mutations = command.mutations if isinstance(command, Write) else (Put(command.key, command.value),)
         self._traffic.keys_written += len(mutations)
@@ -500,6 +512,14 @@ class RawKv:
         return (
             context.cluster_id in self._cluster_ids and self._access.submit(context, write, ticket, len(keys)) is None
         )
+
+
+def _outside(key: bytes, region: Region) -> InvalidRequest:
+    return _unreadable(outside_region(key, region.id, region.start, region.end))
+
+
+def _unreadable(text: str) -> InvalidRequest:
+    return InvalidRequest(f'unknown error "{text}"', engine_error(text))
 
 
 def family_of(cf: str) -> ColumnFamily:

@@ -17,7 +17,7 @@ from msgspec.structs import replace
 
 from drillyard.emulator.host.logs import Logger
 from drillyard.emulator.host.storage import Storage
-from drillyard.emulator.store.errors import EpochNotMatch, RegionError, ServerIsBusy
+from drillyard.emulator.store.errors import EpochNotMatch, KeyNotInRegion, RegionError, ServerIsBusy
 from drillyard.emulator.store.region import Region, SplitIds, spans_of
 from drillyard.emulator.store.replica import Context
 from drillyard.emulator.store.split_keys import SplitLimits, Survey, valid_keys
@@ -119,9 +119,10 @@ class Splitting:
         )
         if not isinstance(region, Region):
             return kvrpcpb.SplitRegionResponse(region_error=pack_error(region))
-        cuts = valid_keys(
-            region, [self._version.place(key) if request.is_raw_kv else keys.encode(key) for key in asked]
-        )
+        places = [self._version.place(key) if request.is_raw_kv else keys.encode(key) for key in asked]
+        if outside := [place for place in places if not region.has_key(place)]:
+            return kvrpcpb.SplitRegionResponse(region_error=pack_error(KeyNotInRegion(min(outside), region)))
+        cuts = valid_keys(region, places)
         if not cuts:
             return kvrpcpb.SplitRegionResponse(region_error=errorpb.Error(message=NO_KEY))
         outcome = await self._split(RegionStep(region.id, region.epoch, peer.id, Split(cuts)), pdpb.SplitReason.ADMIN)

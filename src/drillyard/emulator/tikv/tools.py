@@ -18,9 +18,11 @@ from google.protobuf.message import Message
 
 from drillyard.emulator.host.logs import Logger
 from drillyard.emulator.host.storage import Batch
+from drillyard.emulator.store.error_texts import outside_region
 from drillyard.emulator.store.farm_hash import fingerprint64
 from drillyard.emulator.store.key_errors import lock_info
 from drillyard.emulator.store.mvcc import (
+    MAX_TS,
     Damaged,
     LockKind,
     WriteKind,
@@ -36,7 +38,6 @@ from drillyard.emulator.tikv.access import Access, Rejected
 from drillyard.emulator.tikv.engine import Engine
 from drillyard.emulator.tikv.lock_waits import LockWaits
 from drillyard.emulator.tikv.records import data_range, key_at
-from drillyard.emulator.tikv.txn_answers import check_inside
 from drillyard.wire import keys, kvrpcpb
 
 SLICE_RECORDS = 256
@@ -134,13 +135,15 @@ class DebugRequests:
         async def work(answer: kvrpcpb.MvccGetByKeyResponse) -> None:
             key = keys.encode(request.key)
             async with self._access.reading(request.context) as (region, reading):
-                check_inside(region, key)
-                answer.info.CopyFrom(mvcc_info(reading, key))
+                if region.has_key(key):
+                    answer.info.CopyFrom(mvcc_info(reading, key))
+                else:
+                    answer.error = outside_region(key, region.id, region.start, region.end)
 
         return await _answered(kvrpcpb.MvccGetByKeyResponse(), work)
 
     async def mvcc_by_start_ts(self, request: kvrpcpb.MvccGetByStartTsRequest) -> kvrpcpb.MvccGetByStartTsResponse:
-        """The first key of the region on which the transaction ended, if there is one."""
+        """The first key of the region on which the transaction ended, if there is one; without later records."""
 
         async def work(answer: kvrpcpb.MvccGetByStartTsResponse) -> None:
             async with self._access.reading(request.context) as (region, reading):
@@ -148,9 +151,9 @@ class DebugRequests:
                 while found := reading.scan(span, SLICE_RECORDS):
                     for place, record in found:
                         if decode_write(record).start_ts == request.start_ts:
-                            key = split_versioned(place)[0]
+                            key, commit_ts = split_versioned(place)
                             answer.key = plain_of(key)
-                            answer.info.CopyFrom(mvcc_info(reading, key))
+                            answer.info.CopyFrom(mvcc_info(reading, key, commit_ts))
                             return
                     span = Span(found[-1][0] + b"\0", region.end, ColumnFamily.WRITE)
                     await asyncio.sleep(0)
@@ -159,13 +162,13 @@ class DebugRequests:
         return await _answered(kvrpcpb.MvccGetByStartTsResponse(), work)
 
 
-def mvcc_info(reading: ReadableState, key: bytes) -> kvrpcpb.MvccInfo:
+def mvcc_info(reading: ReadableState, key: bytes, newest: int = MAX_TS) -> kvrpcpb.MvccInfo:
     """Everything that the three families have of a key, the newest first."""
     info, lock = kvrpcpb.MvccInfo(), lock_on(reading, key)
     if lock is not None:
         info.lock.type, info.lock.start_ts = LOCK_OPS[lock.kind], lock.start_ts
         info.lock.primary, info.lock.short_value = lock.primary, lock.short_value or b""
-    for version in versions(reading, key):
+    for version in versions(reading, key, newest):
         write = version.write
         info.writes.add(
             type=WRITE_OPS[write.kind],

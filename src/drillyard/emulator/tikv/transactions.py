@@ -4,7 +4,8 @@ Rules:
 - All keys of a request are judged and written together (`store.transactions`).
 - What a command reads is registered with the concurrency manager when it is proposed, like any other read.
 - Commands over a whole region (resolving, or releasing all locks of a transaction) find the locks first and then go in
-  several steps, each of which leaves the data right: the transaction's end is decided before.
+  several steps, each of which leaves the data right: the transaction's end is decided before. Resolving does not find
+  pessimistic locks in memory (`store.memory_locks`).
 - `reads` has the transactional reads, and `locks` the pessimistic locks.
 """
 
@@ -17,6 +18,8 @@ from typing import Any, TypeVar
 from google.protobuf.message import Message
 
 from drillyard.emulator.store.commands import DeleteRange, Write
+from drillyard.emulator.store.draft import Draft
+from drillyard.emulator.store.memory_locks import MemoryLocks
 from drillyard.emulator.store.messages import Outcome
 from drillyard.emulator.store.mvcc import Lock, LockKind
 from drillyard.emulator.store.reads import garbage_slice, locks_slice
@@ -53,6 +56,7 @@ class TxnKv:
         self._traffic = traffic
         self._metrics = metrics
         self._version = version
+        self._memory_locks = MemoryLocks()
         self._answers = TxnAnswers(version)
         self.reads = TxnReads(waits.access, concurrency, traffic, self._answers)
         self.locks = TxnLocks(waits, self._answers, self._propose_lock)
@@ -140,7 +144,8 @@ class TxnKv:
 
         def ended(outcome: Outcome) -> None:
             on_outcome(outcome)
-            if isinstance(outcome, Transacted):
+            if isinstance(outcome, Transacted) and outcome.applied is not None:
+                self._note_locks(kind, request, outcome.applied)
                 for released in outcome.released:
                     self._waits.release(released)
 
@@ -150,6 +155,13 @@ class TxnKv:
         self._traffic.keys_written += max(1, len(outcome.released))
         self._traffic.bytes_written += request.ByteSize()
         return outcome
+
+    def _note_locks(self, kind: Kind, request: Any, applied: Draft) -> None:
+        region_id = request.context.region_id
+        if kind == Kind.PESSIMISTIC_LOCK and self._waits.limits.in_memory:
+            self._memory_locks.add(region_id, self._access.leader_epoch(region_id), applied, request.primary_lock)
+        else:
+            self._memory_locks.remove(region_id, applied)
 
     async def _propose_lock(
         self, request: kvrpcpb.PessimisticLockRequest, on_outcome: Callable[[Outcome], None]
@@ -171,7 +183,7 @@ class TxnKv:
         async def work(answer: kvrpcpb.PessimisticRollbackResponse) -> None:
             """Without keys: all locks that the transaction has in the region."""
 
-            def is_wanted(lock: Lock) -> bool:
+            def is_wanted(key: bytes, lock: Lock) -> bool:
                 is_older = lock.for_update_ts <= request.for_update_ts
                 return lock.kind is LockKind.PESSIMISTIC and lock.start_ts == request.start_version and is_older
 
@@ -196,6 +208,11 @@ class TxnKv:
         if request.keys:
             return await self._command(Kind.RESOLVE_LOCK, request, kvrpcpb.ResolveLockResponse())
 
+        def is_wanted(key: bytes, lock: Lock) -> bool:
+            region_id = request.context.region_id
+            leader_epoch = self._access.leader_epoch(region_id)
+            return lock.start_ts in ends and not self._memory_locks.has(region_id, leader_epoch, key, lock.start_ts)
+
         async def work(answer: kvrpcpb.ResolveLockResponse) -> None:
             async def resolve(start_ts: int, plain: list[bytes]) -> bool:
                 part = kvrpcpb.ResolveLockRequest(
@@ -204,7 +221,7 @@ class TxnKv:
                 answer.CopyFrom((await self._propose(Kind.RESOLVE_FOUND, part)).answer)
                 return not answer.HasField("error")
 
-            await self._for_locks(request.context, max(ends), lambda lock: lock.start_ts in ends, resolve)
+            await self._for_locks(request.context, max(ends), is_wanted, resolve)
 
         return await self._answers.answered(request, kvrpcpb.ResolveLockResponse(), work)
 
@@ -212,7 +229,7 @@ class TxnKv:
         self,
         context: kvrpcpb.Context,
         max_ts: int,
-        is_wanted: Callable[[Lock], bool],
+        is_wanted: Callable[[bytes, Lock], bool],
         act: Callable[[int, list[bytes]], Any],
     ) -> None:
         """Finds locks in the region, and calls `act` with the plain keys of each transaction until it returns False."""
@@ -222,7 +239,7 @@ class TxnKv:
                 part = locks_slice(reading, span, max_ts)
                 found: dict[int, list[bytes]] = {}
                 for key, lock in part.locks:
-                    if is_wanted(lock):
+                    if is_wanted(key, lock):
                         found.setdefault(lock.start_ts, []).append(keys.decode(key)[0])
                 for start_ts, plain in found.items():
                     if not await act(start_ts, plain):

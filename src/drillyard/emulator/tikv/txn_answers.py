@@ -7,8 +7,7 @@ from typing import Any, TypeVar
 
 from google.protobuf.message import Message
 
-from drillyard.emulator.store.error_texts import storage_error
-from drillyard.emulator.store.errors import KeyNotInRegion
+from drillyard.emulator.store.error_texts import engine_error, outside_region, storage_error
 from drillyard.emulator.store.key_errors import refuse
 from drillyard.emulator.store.mvcc import Damaged
 from drillyard.emulator.store.refusals import Aborted, TxnRefused
@@ -16,7 +15,6 @@ from drillyard.emulator.store.region import Region
 from drillyard.emulator.store.state import Span
 from drillyard.emulator.tikv.access import MAX_ANSWER_BYTES, MAX_KEY_BYTES, Rejected
 from drillyard.emulator.tikv.api_version import ApiVersion, VersionMismatch
-from drillyard.emulator.tikv.records import pack_error
 from drillyard.wire import keys, kvrpcpb
 
 Answer = TypeVar("Answer", bound=Message)
@@ -33,7 +31,10 @@ class TxnAnswers:
             await work(answer)
         except Rejected as rejected:
             answer.Clear()
-            answer.region_error.CopyFrom(rejected.error)  # type: ignore[attr-defined]
+            if (text := rejected.outside_text) is not None:
+                refuse(answer, _unreadable(text))
+            else:
+                answer.region_error.CopyFrom(rejected.error)  # type: ignore[attr-defined]
         except TxnRefused as refused:
             answer.Clear()
             refuse(answer, refused.reason)
@@ -66,7 +67,11 @@ def check_answer_size(size: int) -> int:
 
 def check_inside(region: Region, key: bytes) -> None:
     if not region.has_key(key):
-        raise Rejected(pack_error(KeyNotInRegion(key, region)))
+        raise TxnRefused(_unreadable(outside_region(key, region.id, region.start, region.end)))
+
+
+def _unreadable(text: str) -> Aborted:
+    return Aborted(f"Error(Txn(Error(Mvcc(Error({engine_error(text)})))))")
 
 
 def clipped(region: Region, start: bytes, end: bytes) -> Span | None:

@@ -2,7 +2,7 @@
 
 Rules:
 - Keys travel plain, and are encoded before they are compared with the bounds of regions or looked for on disk.
-- A single key outside of the region is a region error; a scan that begins or ends outside of it is refused, as by TiKV.
+- A key outside of the region gets a final error, as from TiKV. So does a scan that begins or ends outside of it.
 - A read is registered with the concurrency manager first, and then gets its view.
 - Long reads run in slices, and the loop runs between two slices. Those of the newest version, and those that look at no
   locks, have one view for all slices: otherwise they could see half of a transaction.
@@ -61,8 +61,8 @@ class TxnReads:
             async with self._reading(request.context, asked) as (region, reading):
                 reader = _reader(reading, request.context, request.version)
                 for number, (plain, key) in enumerate(zip(request.keys, encoded, strict=True), 1):
-                    check_inside(region, key)
                     try:
+                        check_inside(region, key)
                         found = get(reader, key)
                     except TxnRefused as refused:
                         answer.pairs.add(error=key_error(refused.reason))  # which names the key

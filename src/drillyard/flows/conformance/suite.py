@@ -12,7 +12,7 @@ import asyncio
 import secrets
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from drillyard.flows.conformance import faults, jobs, programs
 from drillyard.flows.conformance.jobs import Job, TargetCluster
@@ -22,7 +22,7 @@ from drillyard.flows.operate import down
 from drillyard.flows.up import Scope, UpRequest, up
 from drillyard.report import Ending, Entry, Report, Silence
 from drillyard.runtimes.abilities import Misuse
-from drillyard.topology import Topology
+from drillyard.topology import Role, Topology
 from drillyard.waiting import to_its_end
 
 READY_S = 60.0
@@ -128,13 +128,20 @@ async def _cluster(scope: Scope, part: Part) -> AsyncIterator[Report]:
     """A cluster of the part's shape, gone with its data afterwards."""
     name = f"conformance-{part.name}-{secrets.token_hex(3)}"
     binary = str(programs.executable(part.pd)) if part.pd else None
-    request = UpRequest(name=name, topology=Topology.of(3, part.tikv), pd_binary=binary, timeout_s=READY_S)
+    request = UpRequest(name=name, topology=_topology(part), pd_binary=binary, timeout_s=READY_S)
     with scope.runtime.own(name):
         try:
             yield await up(_quiet(scope), request)
         finally:
             if scope.runtime.remembered(name) is not None:
                 await to_its_end(down(scope, name, delete_data=True))
+
+
+def _topology(part: Part) -> Topology:
+    """Faults leave pessimistic locks behind. client-rust cannot resolve those in memory, as on a real TiKV."""
+    usual = Topology.of(3, part.tikv)
+    config = {"pessimistic-txn.in-memory": False} if part.has_faults else {}
+    return Topology(tuple(replace(one, config=config) if one.role is Role.TIKV else one for one in usual.members))
 
 
 def _quiet(scope: Scope) -> Scope:
