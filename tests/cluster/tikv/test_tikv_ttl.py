@@ -134,8 +134,9 @@ def test_settings_change_while_it_runs(store: Cluster) -> None:
     assert post({"raftstore.raft-log-gc-threshold": "77", "raftstore.max-peer-down-duration": "5m"}) == (200, "")
     assert shown()["raftstore"]["raft-log-gc-threshold"] == 77
     assert "raft-base-tick-interval" not in shown()["raftstore"]
-    assert post({"raftstore.raft-base-tick-interval": "90ms"}) == (200, "")
-    assert shown("?full=true")["raftstore"]["raft-base-tick-interval"] == "90ms"
+    tick = shown("?full=true")["raftstore"]["raft-base-tick-interval"]
+    assert post({"raftstore.raft-base-tick-interval": "90ms"})[0] == 500
+    assert shown("?full=true")["raftstore"]["raft-base-tick-interval"] == tick
     failed = "failed to update, error: "
     assert post({"storage.enable-ttl": False}) == (500, failed + '"config enable_ttl can not be changed"')
     assert post({"storage.no-such": "1"}) == (500, failed + '"unexpect fields: no_such"')
@@ -144,9 +145,9 @@ def test_settings_change_while_it_runs(store: Cluster) -> None:
     assert post([]) == (500, 'failed to decode, error: "wrong format"')
     assert post({"a": []}) == (500, 'failed to decode, error: "array type are not supported"')
     assert post(b"\xff{")[0] == 500
-    assert post({"log_level": "debug"}, "/log-level") == (200, "")
+    assert post({"log-level": "debug"}, "/log-level") == (200, "")
     assert shown()["log"]["level"] == "debug"
-    assert post({"log_level": "loud"}, "/log-level")[0] == 400
+    assert post({"log-level": "loud"}, "/log-level")[0] == 400
 
 
 @pytest.mark.parametrize(

@@ -37,13 +37,13 @@ def load_config(path: str | Path, keys: Sequence[Key], known: Path | None = None
     except tomllib.TOMLDecodeError as error:
         flags.refuse(f"invalid configuration: {path}: {error}", "the file must be TOML")
     by_name = {key.name: key for key in keys}
-    others = _known_keys(known)
+    others = known_keys(known)
     values = {key.name: key.default for key in keys}
     ignored: dict[str, Any] = {}
     problems: list[tuple[str, str]] = []
     for name, value in _entries(tree, by_name):
         key = by_name.get(name)
-        parse = key.parse if key is not None else _KINDS.get(_kind_of(name, others))
+        parse = key.parse if key is not None else KINDS.get(_kind_of(name, others))
         if parse is None:
             problems.append((name, f"unknown key {name}{_nearest(name, [*by_name, *others])}"))
             continue
@@ -85,7 +85,7 @@ def _number(value: Any) -> float:
     raise ValueError("a number is wanted")
 
 
-_KINDS: dict[str, Callable[[Any], Any]] = {
+KINDS: dict[str, Callable[[Any], Any]] = {
     "any": lambda value: value,
     "bool": flags.boolean,
     "duration": flags.duration,
@@ -96,7 +96,7 @@ _KINDS: dict[str, Callable[[Any], Any]] = {
 }
 
 
-def _known_keys(path: Path | None) -> dict[str, str]:
+def known_keys(path: Path | None) -> dict[str, str]:
     """Names with the kind of their values. A table is a line in brackets; each other line has a kind and its keys."""
     known: dict[str, str] = {}
     table = kind = ""

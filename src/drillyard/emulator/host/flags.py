@@ -95,7 +95,8 @@ def size(value: Any) -> int:
     match = None if isinstance(value, bool) else _SIZE.fullmatch(str(value).strip())
     if match is None:
         raise ValueError("a size is written like 5GiB, 512MB or 4096")
-    return int(float(match[1]) * 1024 ** _POWERS[match[2].upper()])
+    number = float(match[1]) if "." in match[1] else int(match[1])
+    return int(number * 1024 ** _POWERS[match[2].upper()])
 
 
 def texts(value: Any) -> tuple[str, ...]:

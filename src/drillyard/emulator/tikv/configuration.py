@@ -152,7 +152,11 @@ class TikvConfig(Struct, frozen=True):
     log_file: str | None
     log_level: str
     keys: dict[str, Any]
-    without_effect: tuple[str, ...] = ()  # keys of the file that TiKV knows and that change nothing here
+    others: Mapping[str, Any] = {}  # the file's values of keys that TiKV knows and that change nothing here
+
+    @property
+    def without_effect(self) -> tuple[str, ...]:
+        return tuple(self.others)
 
     @property
     def settings(self) -> StoreSettings:
@@ -237,7 +241,7 @@ def configure(arguments: list[str]) -> TikvConfig:
         given["log-file"] or None,
         given["log-level"] or "info",
         keys,
-        file.without_effect,
+        file.others,
     )
 
 
@@ -283,32 +287,3 @@ def check_ticks(keys: Mapping[str, Any]) -> None:
 def written(address: Address) -> str:
     host, port = address
     return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
-
-
-def shown(configuration: TikvConfig) -> dict[str, Any]:
-    """The keys that have a value, as the file could have said them."""
-    shown: dict[str, Any] = {
-        "log.level": configuration.log_level,
-        "server.addr": written(configuration.address),
-        "server.advertise-addr": configuration.advertised,
-        "server.status-addr": written(configuration.status) if configuration.status is not None else "",
-        "server.advertise-status-addr": configuration.status_advertised,
-        "server.labels": configuration.labels,
-        "pd.endpoints": [str(endpoint) for endpoint in configuration.pd],
-        "storage.data-dir": configuration.data_dir,
-    }
-    for name, value in configuration.keys.items():
-        if name not in FLAG_OF_KEY or name == "raftstore.capacity":
-            shown[name] = f"{round(value * 1000)}ms" if isinstance(value, float) else value
-    limits = split_limits(configuration.keys)  # PD reads these, and takes no plain numbers for sizes
-    shown["coprocessor.region-split-size"] = _size_text(limits.split_bytes)
-    shown["coprocessor.region-max-size"] = _size_text(limits.max_bytes)
-    shown["coprocessor.region-max-keys"] = limits.max_keys
-    return shown
-
-
-def _size_text(size: int) -> str:
-    for shift, unit in ((20, "MiB"), (10, "KiB")):
-        if size % (1 << shift) == 0:
-            return f"{size >> shift}{unit}"
-    return f"{size}B"

@@ -1,46 +1,24 @@
 """The configuration while the store runs: what POST /config may change, and how a change is refused.
 
-Rules: a change is taken whole or not at all, and is in effect when it is answered. Which keys may change is TiKV's
-list, cut to what means something here; the others can be changed in the file, before a start. Refusals speak TiKV's
-words. A change is not written to the file: the next start has what the file says.
+Rules: a change is taken whole or not at all, and is in effect when it is answered. TiKV's keys may change
+(`shown_keys.txt`), within TiKV's limits (`config_limits`). Those without an effect here are kept and shown. A change is
+not written to the file: the next start has what the file says.
 """
 
 from __future__ import annotations
 
 import json
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Mapping
 from typing import Any
 
-from drillyard.emulator.host.flags import Key
+from msgspec.structs import replace
 
-FIXED = frozenset(
-    {
-        "server.addr",
-        "server.advertise-addr",
-        "server.status-addr",
-        "server.advertise-status-addr",
-        "server.labels",
-        "pd.endpoints",
-        "log.file.filename",
-        "storage.data-dir",
-        "storage.reserve-space",
-        "storage.api-version",
-        "storage.enable-ttl",
-        "security.ca-path",
-        "security.cert-path",
-        "security.key-path",
-    }
-)
-# Those that TiKV shows only when all of them are asked for.
-HIDDEN = frozenset(
-    {
-        "raftstore.raft-base-tick-interval",
-        "raftstore.raft-heartbeat-ticks",
-        "raftstore.raft-election-timeout-ticks",
-    }
-)
+from drillyard.emulator.host.config_files import KINDS, known_keys
+from drillyard.emulator.tikv.config_limits import check_limits
+from drillyard.emulator.tikv.configuration import KEYS, KNOWN_KEYS, TikvConfig
+from drillyard.emulator.tikv.shown_config import all_values, config_document, shown_keys
 
-Values = Mapping[str, Any]
+_PARSERS = {key.name: key.parse for key in KEYS}  # of the keys that have an effect
 
 
 class ConfigRefused(Exception):
@@ -48,36 +26,66 @@ class ConfigRefused(Exception):
 
 
 class OnlineConfig:
-    """`apply` puts the values into effect, or raises ValueError for values that do not go together."""
+    """`apply` puts a changed configuration into effect."""
 
-    def __init__(self, keys: Sequence[Key], values: Values, apply: Callable[[Values], None]) -> None:
-        self._keys = {key.name: key for key in keys}
+    def __init__(self, configuration: TikvConfig, apply: Callable[[TikvConfig], None]) -> None:
+        self._at_start = self._now = configuration
+        self._changes: dict[str, Any] = {}
         self._apply = apply
-        self.values = dict(values)
 
-    def change(self, asked: Mapping[str, str]) -> None:
-        changed = dict(self.values)
-        for name, text in asked.items():
-            key = self._key_of(name)
-            try:
-                changed[key.name] = key.parse(text.strip('"'))
-            except ValueError as error:
-                raise ConfigRefused(_shown(f"failed to parse: {text}")) from error
+    @property
+    def values(self) -> Mapping[str, Any]:
+        """Of the keys that have an effect."""
+        return self._now.keys
+
+    def document(self, *, is_full: bool) -> dict[str, Any]:
+        kept = {name: value for name, value in self._changes.items() if name not in _PARSERS}
+        return config_document(all_values(self._now) | kept, is_full=is_full)
+
+    def change(self, asked: Mapping[str, str]) -> list[str]:
+        """Returns the changed keys that have no effect here."""
+        named = {_online_key(name): text for name, text in asked.items()}
+        changes = {name: _parsed(name, text) for name, text in named.items()}
         try:
-            self._apply(changed)
+            check_limits(all_values(self._at_start) | self._changes | changes, changes)
         except ValueError as error:
             raise ConfigRefused(_shown(str(error))) from error
-        self.values = changed
+        keys = self._now.keys | {name: value for name, value in changes.items() if name in _PARSERS}
+        self._now = replace(self._now, keys=keys, log_level=changes.get("log.level", self._now.log_level))
+        self._changes |= changes
+        self._apply(self._now)
+        return [name for name in changes if name not in _PARSERS]
 
-    def _key_of(self, name: str) -> Key:
-        written = name.replace("_", "-").replace("raft-store", "raftstore")
-        key = self._keys.get(written)
-        if key is None:
-            raise ConfigRefused(_shown(f"unexpect fields: {name.rpartition('.')[2].replace('-', '_')}"))
-        if key.name in FIXED:
-            last = key.name.rpartition(".")[2].replace("-", "_")
-            raise ConfigRefused(_shown(f"config {last} can not be changed"))
-        return key
+
+def _online_key(asked: str) -> str:
+    """The key in its usual spelling. A refusal names the first part of it that is unknown or fixed."""
+    parts = asked.replace("_", "-").split(".")
+    parts[0] = parts[0].replace("raft-store", "raftstore")
+    online = [name for name, key in shown_keys().items() if key.is_online]
+    if (name := ".".join(parts)) in online:
+        return name
+    for count, part in enumerate(parts, 1):
+        prefix, field = ".".join(parts[:count]) + ".", part.replace("-", "_")
+        if not any(f"{name}.".startswith(prefix) for name in online):
+            is_known = any(f"{name}.".startswith(prefix) for name in known_keys(KNOWN_KEYS))
+            raise ConfigRefused(
+                _shown(f"config {field} can not be changed" if is_known else f"unexpect fields: {field}")
+            )
+    raise ConfigRefused(_shown(f"{asked} is a table: name one of its keys"))
+
+
+def _parsed(name: str, text: str) -> Any:
+    kind = shown_keys()[name].kind
+    parse: Callable[[str], Any] = _PARSERS.get(name) or (float if kind == "number" else KINDS[kind])
+    refusal = ConfigRefused(_shown(f"failed to parse: {text}"))
+    try:
+        value = parse(text.strip('"'))
+    except (ValueError, OverflowError) as error:
+        raise refusal from error
+    is_signed = kind == "number" or name.startswith(("rocksdb.", "raftdb."))
+    if isinstance(value, int | float) and not (-(1 << 31) if is_signed else 0) <= value < 1 << 64:
+        raise refusal
+    return value
 
 
 def decode(body: bytes) -> dict[str, str]:

@@ -16,11 +16,9 @@ import random
 import socket
 import sys
 import time
-from collections.abc import Coroutine, Mapping
+from collections.abc import Coroutine
 from pathlib import Path
 from typing import Any
-
-from msgspec.structs import replace
 
 from drillyard.emulator.host import flags
 from drillyard.emulator.host.logs import Logger, open_log
@@ -36,13 +34,10 @@ from drillyard.emulator.tikv.api_version import ApiVersion, version_of
 from drillyard.emulator.tikv.concurrency import ConcurrencyManager
 from drillyard.emulator.tikv.configuration import (
     FLAGS,
-    KEYS,
     Address,
     TikvConfig,
-    check_ticks,
     configure,
     sample,
-    shown,
     written,
 )
 from drillyard.emulator.tikv.deadlocks import Deadlocks
@@ -64,7 +59,7 @@ from drillyard.emulator.tikv.resolved_ts import ResolvedTs
 from drillyard.emulator.tikv.service import RequestHandlers, TikvService
 from drillyard.emulator.tikv.splitting import Splitting
 from drillyard.emulator.tikv.stale_reads import StaleReads
-from drillyard.emulator.tikv.status import StatusServer, config_document
+from drillyard.emulator.tikv.status import StatusServer
 from drillyard.emulator.tikv.sweep import Sweep
 from drillyard.emulator.tikv.tools import DebugRequests
 from drillyard.emulator.tikv.transactions import TxnKv
@@ -261,17 +256,14 @@ class TikvServer:
     def _online(self, engine: Engine, heartbeats: Heartbeats, waits: LockWaits) -> OnlineConfig:
         """The configuration, and what a change of it does to the parts of this store."""
 
-        def apply(values: Mapping[str, Any]) -> None:
-            changed = replace(self._configuration, keys=dict(values), log_level=values["log.level"])
-            check_ticks(changed.keys)
+        def apply(changed: TikvConfig) -> None:
             engine.reconfigure(changed.settings)
             heartbeats.periods = changed.periods
             waits.limits = changed.wait_limits
             self._log.set_level(changed.log_level)
             self._configuration = changed
 
-        values = {**self._configuration.keys, "log.level": self._configuration.log_level}
-        return OnlineConfig(KEYS, values, apply)
+        return OnlineConfig(self._configuration, apply)
 
     # ---- who this store is ----
 
@@ -427,7 +419,7 @@ class TikvServer:
         listener = await member.listen(*configuration.address, handlers, reroute=forwarding.handler, raft=raft)
         stack.push_async_callback(listener.close)
         self._log.info("listening on addr", addr=written(configuration.address))
-        status = StatusServer(engine, member, online, lambda: config_document(shown(self._configuration)))
+        status = StatusServer(engine, member, online)
         if configuration.status is not None:
             context = (
                 secured(configuration.tls, self._log, asks_client=False) if configuration.tls is not None else None

@@ -1,23 +1,25 @@
 """A store's status server: health, metrics and configuration over HTTP.
 
-`/status` and `/ready` answer 200 without a body, `/metrics` in Prometheus' format under TiKV's names, `/config` the
-part of the configuration that means something here and what PD reads, `/region/{id}` one replica. POST /config and PUT
-/log-level change what may change while the store runs (see `online_config`). What is not here is answered as TiKV
-answers what it does not know; its profiles, its fail points and its certificates are not here.
+`/status` answers 200 without a body, `/metrics` in Prometheus' format under TiKV's names, `/config` the
+configuration (`shown_config`), `/region/{id}` one replica. POST /config and PUT /log-level change what may change while
+the store runs (`online_config`). Profiles, fail points, resource groups and pausing gRPC are unknown paths here.
 """
 
 from __future__ import annotations
 
+import asyncio
 import json
 import os
-from collections.abc import Callable, Mapping
-from typing import TYPE_CHECKING, Any
+import sys
+import zlib
+from pathlib import Path
+from typing import TYPE_CHECKING
 
 from drillyard.emulator.host.http import HttpRequest, HttpResponse, Router, json_bytes, text_response
 from drillyard.emulator.host.member import ServerProcess
 from drillyard.emulator.host.metrics import CONTENT_TYPE, memory_quota
 from drillyard.emulator.tikv.engine import Engine
-from drillyard.emulator.tikv.online_config import HIDDEN, ConfigRefused, OnlineConfig, decode
+from drillyard.emulator.tikv.online_config import ConfigRefused, OnlineConfig, decode
 from drillyard.emulator.tikv.region_meta import region_meta
 from drillyard.emulator.tikv.rocksdb_metrics import RocksDbMetrics
 from drillyard.emulator.tikv.thread_metrics import ThreadMetrics
@@ -29,49 +31,44 @@ if TYPE_CHECKING:
 _SWITCH = ("true", "false")
 SIZES = tuple(float(1 << power) for power in range(10, 31, 2))
 MOST_DIGITS = 20  # of a number of 64 bits
+_MISSING = text_response("path not found", 404)
+_GZIP = 31  # as zlib's window bits
 
 
-def config_document(settings: Mapping[str, Any]) -> dict[str, Any]:
-    """The configuration as nested tables, from dotted keys."""
-    document: dict[str, Any] = {
-        "coprocessor": {
-            "enable-region-bucket": False,
-            "region-bucket-size": "50MiB",
-        },
-        "storage": {"engine": "raft-kv", "api-version": 1, "enable-ttl": False},
-    }
-    for name, value in settings.items():
-        table = document
-        *path, last = name.split(".")
-        for part in path:
-            table = table.setdefault(part, {})
-        table[last] = value
-    return document
+def _command_line() -> bytes:
+    try:
+        return Path("/proc/self/cmdline").read_bytes()  # a forked member has its own only there
+    except OSError:
+        return b"".join(os.fsencode(word) + b"\0" for word in sys.orig_argv)
+
+
+class _StatusRouter(Router):
+    async def answer(self, request: HttpRequest) -> HttpResponse:
+        """TiKV knows no HEAD."""
+        return _MISSING if request.method == "HEAD" else await super().answer(request)
 
 
 class StatusServer:
-    """`shown` gives the configuration as it is now, in the form of its file."""
-
-    def __init__(
-        self, engine: Engine, member: ServerProcess, online: OnlineConfig, shown: Callable[[], dict[str, Any]]
-    ) -> None:
+    def __init__(self, engine: Engine, member: ServerProcess, online: OnlineConfig) -> None:
         self._engine = engine
         self._metrics = member.metrics
         self._log = member.log
         self._online = online
-        self._shown = shown
         self._space: Space | None = None
         self._make_metrics()
 
     def router(self) -> Router:
-        router = Router(missing=text_response("path not found", 404))
+        router = _StatusRouter(missing=_MISSING)
         router.add("GET", "/status", self._empty)
-        router.add("GET", "/ready", self._empty)
         router.add("GET", "/metrics", self._metrics_page)
         router.add("GET", "/config", self._config_page)
         router.add("POST", "/config", self._change_config)
         router.add("PUT", "/log-level", self._change_log_level)
         router.add("GET", "/engine_type", self._engine_type)
+        router.add("GET", "/async_tasks", self._tasks)
+        router.add("GET", "/debug/pprof/cmdline", self._command_line)
+        for name in ("heap_list", "heap_activate", "heap_deactivate"):
+            router.add("GET", f"/debug/pprof/{name}", self._gone)
         router.add("GET", "/region/{id}", self._region)
         router.add("GET", "/region", self._no_region)
         router.add("GET", "/drillyard/space", self._space_limit)
@@ -82,7 +79,20 @@ class StatusServer:
         return HttpResponse()
 
     async def _metrics_page(self, request: HttpRequest) -> HttpResponse:
-        return HttpResponse(200, self._metrics.render(), CONTENT_TYPE)
+        page = self._metrics.render()
+        accepted = (part.partition(";")[0].strip() for part in request.headers.get("accept-encoding", "").split(","))
+        if "gzip" in accepted:
+            return HttpResponse(200, zlib.compress(page, 1, _GZIP), CONTENT_TYPE, (("Content-Encoding", "gzip"),))
+        return HttpResponse(200, page, CONTENT_TYPE)
+
+    async def _tasks(self, request: HttpRequest) -> HttpResponse:
+        return text_response("".join(sorted(f"{task.get_name()}\n" for task in asyncio.all_tasks())))
+
+    async def _command_line(self, request: HttpRequest) -> HttpResponse:
+        return HttpResponse(200, _command_line(), "text/plain")
+
+    async def _gone(self, request: HttpRequest) -> HttpResponse:
+        return text_response("Deprecated: TiKV has removed this path", 410)
 
     async def _engine_type(self, request: HttpRequest) -> HttpResponse:
         return text_response("raft-kv")
@@ -100,11 +110,7 @@ class StatusServer:
         full = request.first("full", "false")
         if full not in _SWITCH:
             return text_response("provided string was not `true` or `false`", 400)
-        document = self._shown()
-        if full == "false":
-            for name in HIDDEN:
-                table, _, key = name.partition(".")
-                document.get(table, {}).pop(key, None)
+        document = self._online.document(is_full=full == "true")
         return HttpResponse(200, json_bytes(document), "application/json")
 
     async def _change_config(self, request: HttpRequest) -> HttpResponse:
@@ -115,17 +121,21 @@ class StatusServer:
         except ConfigRefused as refused:
             return text_response(f"failed to decode, error: {refused}", 500)
         try:
-            self._online.change(asked)
+            without_effect = self._online.change(asked)
         except ConfigRefused as refused:
             return text_response(f"failed to update, error: {refused}", 500)
         self._log.info("config changed, until this store is started again", change=json.dumps(asked))
+        if without_effect:
+            self._log.warn("settings without effect in an emulated TiKV", keys=",".join(without_effect))
         return HttpResponse()
 
     async def _change_log_level(self, request: HttpRequest) -> HttpResponse:
         try:
-            level = decode(request.body)["log_level"]
+            level = decode(request.body)["log-level"]
             self._online.change({"log.level": level})
-        except (ConfigRefused, KeyError) as refused:
+        except KeyError:
+            return text_response("missing field `log-level`", 400)
+        except ConfigRefused as refused:
             return text_response(f"no log level: {refused}", 400)
         return HttpResponse()
 

@@ -1,0 +1,77 @@
+"""The values that TiKV 8.1 refuses in a change of its configuration. Sizes are in bytes, durations in seconds.
+
+Only limits of changed keys are checked: an emulated store starts with some files that a real one refuses.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping
+from math import inf
+from typing import Any
+
+_POSITIVE = (
+    "raftstore.local-read-batch-size",
+    "raftstore.apply-pool-size",
+    "raftstore.store-pool-size",
+    "raftstore.snap-generator-pool-size",
+    "raftstore.region-split-check-diff",
+    "gc.batch-keys",
+    "gc.num-threads",
+)
+_SHARES = (
+    "split.split-balance-score",
+    "split.split-contained-score",
+    "split.grpc-thread-cpu-overload-threshold-ratio",
+    "split.unified-read-pool-thread-cpu-overload-threshold-ratio",
+    "split.region-cpu-overload-threshold-ratio",
+)
+_RANGES: dict[str, tuple[float, float]] = {
+    **dict.fromkeys(_POSITIVE, (1, inf)),
+    **dict.fromkeys(_SHARES, (0, 1)),
+    "raftstore.raft-max-inflight-msgs": (1, 16_384),
+    "raftstore.raft-max-size-per-msg": (1, 3 << 30),
+    "raftstore.raft-entry-max-size": (1, 3 << 30),
+    "raftstore.region-compact-tombstones-percent": (1, 100),
+    "raftstore.region-compact-redundant-rows-percent": (1, 100),
+    "raftstore.apply-max-batch-size": (1, 10_240),
+    "raftstore.store-max-batch-size": (1, 10_240),
+    "raftstore.evict-cache-on-memory-ratio": (0, inf),
+    "raftstore.slow-trend-network-io-factor": (0, inf),
+}
+# The lower key, the higher key, and their least distance.
+_ORDERS = (
+    ("raftstore.peer-stale-state-check-interval", "raftstore.abnormal-leader-missing-duration", 0),
+    ("raftstore.abnormal-leader-missing-duration", "raftstore.max-leader-missing-duration", 0),
+    ("raftstore.merge-max-log-gap", "raftstore.raft-log-gc-count-limit", 1),
+    ("coprocessor.region-split-size", "coprocessor.region-max-size", 0),
+    ("coprocessor.region-split-keys", "coprocessor.region-max-keys", 0),
+    ("readpool.unified.min-thread-count", "readpool.unified.max-thread-count", 0),
+    ("split.sample-num", "split.qps-threshold", 1),
+)
+# By the last part of the key.
+_CHOICES = {
+    "-priority": ("low", "medium", "high"),
+    ".blob-run-mode": ("normal", "read-only", "fallback"),
+    ".blob-file-compression": ("no", "snappy", "zlib", "bz2", "lz4", "lz4hc", "zstd", "zstd-not-final"),
+}
+
+
+def check_limits(values: Mapping[str, Any], changed: Collection[str]) -> None:
+    """Raises ValueError."""
+    tick_s, ticks = values["raftstore.raft-base-tick-interval"], values["raftstore.raft-election-timeout-ticks"]
+    ranges = _RANGES | {
+        "raftstore.raft-store-max-leader-lease": (0, round(tick_s * (ticks - 1), 6)),
+        "raftstore.peer-stale-state-check-interval": (round(2 * tick_s * ticks, 6), inf),
+    }
+    for name in changed:
+        if name in ranges:
+            least, most = ranges[name]
+            if not least <= round(values[name], 6) <= most:
+                limit = f"at least {least}" if values[name] < least else f"at most {most}"
+                raise ValueError(f"{name} must be {limit}, not {values[name]}")
+        for ending, choices in _CHOICES.items():
+            if name.endswith(ending) and values[name] not in choices:
+                raise ValueError(f"{name} must be one of {', '.join(choices)}")
+    for lower, higher, distance in _ORDERS:
+        if (lower in changed or higher in changed) and values[lower] + distance > values[higher]:
+            raise ValueError(f"{lower} must be {'below' if distance else 'at most'} {higher}")

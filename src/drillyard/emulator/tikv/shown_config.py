@@ -1,0 +1,124 @@
+"""The configuration as /config shows it: all keys of a real TiKV (`shown_keys.txt`), with values in its forms.
+
+A key that has an effect here shows the value in effect. Any other shows what was set, or TiKV's default.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Mapping
+from functools import cache
+from pathlib import Path
+from typing import Any
+
+from msgspec import Struct
+
+from drillyard.emulator.host.config_files import KINDS, known_keys
+from drillyard.emulator.host.metrics import memory_quota
+from drillyard.emulator.tikv.configuration import KNOWN_KEYS, TikvConfig, split_limits, written
+
+_SIZE_UNITS = (("PiB", 50), ("TiB", 40), ("GiB", 30), ("MiB", 20), ("KiB", 10))
+_TIME_UNITS = (("d", 86_400 * 10**6), ("h", 3_600 * 10**6), ("m", 60 * 10**6), ("s", 10**6), ("ms", 1_000), ("us", 1))
+_LEVEL_NAMES = {"warning": "warn", "critical": "fatal"}
+
+
+class ShownKey(Struct, frozen=True):
+    kind: str  # one of `KINDS`
+    default: Any  # sizes in bytes, durations in seconds
+    is_online: bool
+    is_hidden: bool
+
+
+@cache
+def shown_keys() -> dict[str, ShownKey]:
+    """Read at the first request, not at the start."""
+    kinds, found = known_keys(KNOWN_KEYS), {}
+    for line in Path(__file__).with_name("shown_keys.txt").read_text(encoding="utf-8").splitlines():
+        if not line.startswith("#"):
+            access, name, *rest = line.split(maxsplit=2)
+            kind, default = kinds.get(name, "any"), json.loads(rest[0]) if rest else None
+            if default is not None and kind in ("size", "duration"):
+                default = KINDS[kind](default)
+            found[name] = ShownKey(kind, default, access == "online", access == "hidden")
+    return found
+
+
+def all_values(configuration: TikvConfig) -> dict[str, Any]:
+    """The value of each shown key."""
+    keys = shown_keys()
+    given = {name: KINDS[keys[name].kind](value) for name, value in configuration.others.items() if name in keys}
+    defaults = {name: key.default for name, key in keys.items()}
+    return defaults | _derived_defaults(configuration) | given | _in_effect(configuration)
+
+
+def _derived_defaults(configuration: TikvConfig) -> dict[str, Any]:
+    keys, memory, data = configuration.keys, int(memory_quota()), Path(configuration.data_dir)
+    lease_s, ticks = keys["raftstore.raft-store-max-leader-lease"], keys["raftstore.raft-election-timeout-ticks"]
+    return {
+        "memory-usage-limit": memory * 75 // 100,
+        "storage.block-cache.capacity": memory * 45 // 100,
+        "raft-engine.memory-limit": memory * 15 // 100,
+        "raft-engine.dir": str(data / "raft-engine"),
+        "log-backup.temp-path": str(data / "log-backup-temp"),
+        "raftstore.raftdb-path": str(data / "raft"),
+        "raftstore.check-leader-lease-interval": lease_s / 4,
+        "raftstore.renew-leader-lease-advance-duration": lease_s / 4,
+        "raftstore.region-split-check-diff": keys["coprocessor.region-split-size"] // 16,
+        "raftstore.raft-min-election-timeout-ticks": ticks,
+        "raftstore.raft-max-election-timeout-ticks": 2 * ticks,
+    }
+
+
+def _in_effect(configuration: TikvConfig) -> dict[str, Any]:
+    limits = split_limits(configuration.keys)
+    return configuration.keys | {
+        "log.level": _LEVEL_NAMES.get(configuration.log_level, configuration.log_level),
+        "log.file.filename": configuration.log_file or "",
+        "server.addr": written(configuration.address),
+        "server.advertise-addr": configuration.advertised,
+        "server.status-addr": written(configuration.status) if configuration.status is not None else "",
+        "server.advertise-status-addr": configuration.status_advertised,
+        "server.labels": configuration.labels,
+        "pd.endpoints": [str(endpoint) for endpoint in configuration.pd],
+        "storage.data-dir": configuration.data_dir,
+        "coprocessor.region-max-size": limits.max_bytes,
+        "coprocessor.region-max-keys": limits.max_keys,
+    }
+
+
+def config_document(values: Mapping[str, Any], *, is_full: bool) -> dict[str, Any]:
+    """The values as nested tables."""
+    document: dict[str, Any] = {}
+    for name, key in shown_keys().items():
+        if is_full or not key.is_hidden:
+            table = document
+            *path, last = name.split(".")
+            for part in path:
+                table = table.setdefault(part, {})
+            table[last] = _in_form(key.kind, values[name])
+    return document
+
+
+def _in_form(kind: str, value: Any) -> Any:
+    if value is None:
+        return None
+    if kind == "size":
+        return _size_text(value)
+    if kind == "duration":
+        return _duration_text(value)
+    return float(value) if kind == "number" else value
+
+
+def _size_text(size: int) -> str:
+    if not size:
+        return "0KiB"
+    return next((f"{size >> shift}{unit}" for unit, shift in _SIZE_UNITS if size % (1 << shift) == 0), f"{size}B")
+
+
+def _duration_text(seconds: float) -> str:
+    text, left_us = "", round(seconds * 10**6)
+    for unit, unit_us in _TIME_UNITS:
+        count, left_us = divmod(left_us, unit_us)
+        if count:
+            text += f"{count}{unit}"
+    return text or "0s"

@@ -1,0 +1,22 @@
+"""A real TiKV 8.1.0 gives the answers with which emulated stores are compared."""
+
+from __future__ import annotations
+
+import subprocess
+from pathlib import Path
+
+import pytest
+from recordings import SETS, load
+from replaying import replay
+
+from drillyard.emulator.version import EMULATED_VERSION
+
+
+@pytest.mark.timeout(900)
+@pytest.mark.parametrize("name", SETS)
+def test_a_real_tikv_gives_the_recorded_answers(name: str, real_tikv: Path, tmp_path: Path) -> None:
+    version = subprocess.run([real_tikv, "--version"], capture_output=True, text=True, check=True, timeout=60).stdout
+    if EMULATED_VERSION not in version.split():
+        pytest.skip(f"the answers are those of TiKV {EMULATED_VERSION}")
+    found = replay(*load(name), tmp_path, tikv_binary=str(real_tikv))
+    assert not found, "\n".join(map(str, found))
