@@ -18,7 +18,7 @@ from bench.plan import BenchFailed
 
 FILE = Path(__file__).resolve().parents[1] / "subjects" / "tikv" / "docker-compose.yaml"
 IMAGES = {"PD_IMAGE": "drillyard/pd-source:local", "TIKV_IMAGE": "drillyard/tikv-emulator:local"}
-PLAIN = {"PD_PORT": "12379", "TIKV_PORT": "12160", "TIKV_STATUS_PORT": "12180", "TIKV_OPEN_FILES": "20000"}
+PLAIN = {"PD_PORT": "12379", "TIKV_PORT": "12160", "TIKV_STATUS_PORT": "12180"}
 
 
 def measure(results: Results) -> None:

@@ -145,11 +145,14 @@ class Project:
         self.pd_port, self.tikv_port, self.tikv_status_port = (free_port() for _ in range(3))
         ports = {"PD_PORT": self.pd_port, "TIKV_PORT": self.tikv_port, "TIKV_STATUS_PORT": self.tikv_status_port}
         self._environment = bare_environment(**{name: str(port) for name, port in ports.items()}, **variables)
-        files = [FILE] if overlay is None else [FILE, overlay]
-        chosen = [word for file in files for word in ("-f", str(file))]
-        self._compose = ["docker", "compose", "-p", self.name, *chosen, "--env-file", str(LOCAL)]
+        self.use(FILE, *([overlay] if overlay else []))
         self._label = f"label=com.docker.compose.project={self.name}"
         self._underway: list[subprocess.Popen[bytes]] = []
+
+    def use(self, *files: Path) -> None:
+        """The files of the next commands."""
+        chosen = [word for file in files for word in ("-f", str(file))]
+        self._compose = ["docker", "compose", "-p", self.name, *chosen, "--env-file", str(LOCAL)]
 
     def __enter__(self) -> Project:
         self._events = tempfile.TemporaryFile()  # closed in __exit__
@@ -193,8 +196,8 @@ class Project:
     def compose(self, *arguments: str) -> str:
         return must(*self._compose, *arguments, environment=self._environment)
 
-    def up(self) -> None:
-        self.compose("up", "-d")
+    def up(self, *options: str) -> None:
+        self.compose("up", "-d", *options)
 
     def begin_up(self) -> subprocess.Popen[bytes]:
         """`up -d` in the background."""
@@ -360,7 +363,6 @@ def busybox() -> Path:
 @contextlib.contextmanager
 def image(kind: str, base: str, home: Path, *, with_wget: bool) -> Iterator[str]:
     """The base without curl, and with BusyBox's wget if wanted; the name is the image's while this lasts."""
-    name = f"drillyard/test-{kind}:{secrets.token_hex(4)}"
     home.mkdir()
     lines = [f"FROM {base}", 'RUN rm "$(command -v curl)" && ! command -v wget']
     if with_wget:
@@ -369,6 +371,23 @@ def image(kind: str, base: str, home: Path, *, with_wget: bool) -> Iterator[str]
         (home / "wget").chmod(0o755)
         # One of another machine would not start here; better to learn it now.
         lines += ["COPY busybox /bin/busybox", "COPY wget /usr/bin/wget", "RUN wget -T 2 --help"]
+    with _built(kind, home, lines) as name:
+        yield name
+
+
+@contextlib.contextmanager
+def image_of_binary(tikv: Path, home: Path) -> Iterator[str]:
+    """A real TiKV that is process 1, as in the vendor's images. It must run with the libraries of Debian bookworm."""
+    home.mkdir()
+    shutil.copy(tikv, home / "tikv-server")
+    lines = ["FROM drillyard/base:local", "COPY tikv-server /", "RUN test -e /etc/localtime && /tikv-server --version"]
+    with _built("real-tikv", home, [*lines, 'ENTRYPOINT ["/tikv-server"]']) as name:
+        yield name
+
+
+@contextlib.contextmanager
+def _built(kind: str, home: Path, lines: Sequence[str]) -> Iterator[str]:
+    name = f"drillyard/test-{kind}:{secrets.token_hex(4)}"
     (home / "Dockerfile").write_text("\n".join(lines) + "\n")
     try:
         must("docker", "build", "--quiet", "--tag", name, str(home), environment=bare_environment(DOCKER_BUILDKIT="0"))
@@ -393,12 +412,13 @@ class Answers(http.server.BaseHTTPRequestHandler):
 servers = [http.server.ThreadingHTTPServer(("0.0.0.0", port), Answers) for port in (2379, 20180)]
 for server in servers:
     threading.Thread(target=server.serve_forever).start()
+pathlib.Path("/dev/shm/store-was-up").touch()
 print("ready", flush=True)
 """
 
 
 class Answering:
-    """A container in which something answers the health checks as it is told to."""
+    """A container in which something answers the health checks as it is told to. PD has listed its store as Up."""
 
     def __init__(self, image: str, *options: str) -> None:
         self._name = new_name()

@@ -33,7 +33,6 @@ def environment(tmp_path: Path) -> Iterator[dict[str, str]]:
         "DRILLYARD_HOME": str(tmp_path / "home"),
         "PD_IMAGE": REAL_PD.pd or "",
         "TIKV_IMAGE": REAL_PD.tikv or "",
-        "TIKV_OPEN_FILES": "20000",
     }
     yield made
     clear_up(made)

@@ -191,6 +191,14 @@ def test_volumes_of_another_cluster(yard: Shell) -> None:
     check_evidence(error["evidence"], error["culprit"])
 
 
+def test_too_few_open_files_are_refused_before_anything_is_made(yard: Shell) -> None:
+    yard.env["TIKV_OPEN_FILES"] = "1024"
+    ran = up(yard)
+    assert ran.code == exits.COULD_NOT_START
+    assert ran.document["error"]["text"] == "a TiKV needs 1768 open files, and TIKV_OPEN_FILES is 1024"
+    assert objects_of(PROJECT) == []
+
+
 def test_a_port_that_somebody_has(yard: Shell) -> None:
     with socket.socket() as taken:
         taken.bind(("127.0.0.1", 0))
@@ -293,7 +301,7 @@ def test_a_disk_that_is_nearly_full_is_up_but_not_replicated(yard: Shell, small_
         options = ("--opt", "type=none", "--opt", f"device={data}", "--opt", "o=bind")
         docker("volume", "create", *options, f"{PROJECT}_{member}-data")
     try:
-        ran = yard("up", "--runtime", "compose", "--name", NAME, "--timeout", "20", "--json")
+        ran = up(yard, "--timeout", "20")
         assert ran.code == exits.NOT_READY, ran
         error = ran.document["error"]
         assert error["gate"] == "replicated"

@@ -27,12 +27,15 @@ from plain_compose import (
     config,
     get,
     image,
+    image_of_binary,
     interrupt,
     must,
 )
+from shell import Shell
 from tikv_members import wait_until
 
 MONITORING = FILE.with_name("monitoring.yaml")
+OLD_FILE = Path(__file__).with_name("compose-ba2a10a.yaml")
 pytestmark = pytest.mark.timeout(600)  # of a machine that does other things too; all of it takes minutes
 
 PD_PATH = "/pd/api/v1/health"
@@ -134,8 +137,8 @@ def test_only_the_first_pd_and_the_first_tikv_are_published_and_only_on_loopback
 
 def test_stop_ends_all_in_good_order_and_the_data_outlives_the_containers() -> None:
     with Project() as project:
-        project.up()
-        project.wait_until_three_stores_are_up()
+        project.up("--wait")
+        assert project.stores_up() == 3
         before = project.cluster_id()
         project.stop()
         assert set(project.that_ran()) == set(SIX)
@@ -146,13 +149,58 @@ def test_stop_ends_all_in_good_order_and_the_data_outlives_the_containers() -> N
         left = project.left()
         assert (left["container"], left["network"], sorted(left["volume"])) == ([], [], volumes)
 
-        project.up()
-        project.wait_until_three_stores_are_up()
+        project.up("--wait")
+        assert project.stores_up() == 3
         assert project.cluster_id() == before
 
         project.compose("kill")  # it has been seen to end by itself
         project.compose("down", "--volumes")
         assert project.left() == {"container": [], "network": [], "volume": []}
+
+
+def test_the_file_of_ba2a10a_fails_and_todays_takes_over_its_volumes(tmp_path: Path) -> None:
+    """First for want of open files. With enough of them it is healthy too early, and its stop kills a store."""
+    settings = tmp_path / "tikv.toml"
+    late = 'raftstore.pd-store-heartbeat-tick-interval = "10m"'  # so that a slow machine sees the same
+    settings.write_text(f"rocksdb.max-open-files = 256\nraftdb.max-open-files = 256\n{late}\n")
+    text = OLD_FILE.read_text().replace("--pd=", "--config=/tikv.toml --pd=")
+    enough = tmp_path / "enough.yaml"
+    enough.write_text(text.replace("      - tikv", f"      - {settings}:/tikv.toml\n      - tikv"))
+    with Project(PD_IMAGE=EMULATED_PD, TIKV_OPEN_FILES="4096") as project:  # a daemon may refuse its 100,000
+        project.use(OLD_FILE)
+        project.up()
+        project.wait_for_event("die", "tikv0")
+        assert "expect greater or equal to 123880" in project.compose("logs", "tikv0")
+        adopted = Shell(tmp_path / "home")("adopt", project.name, "--json").document["deployment"]
+        assert tuple(member["name"] for member in adopted["members"]) == SIX
+
+        project.use(enough)
+        project.up("--wait")
+        assert project.stores_up() == 0
+        wait_until(
+            "a store leads", lambda: any(one["status"].get("leader_count") for one in project.stores()), PATIENCE_S
+        )
+        before = {one["store"]["id"] for one in project.stores()}
+        project.compose("stop", "--timeout", "3", *TIKVS)
+        assert 137 in [project.container(name).exit_code for name in TIKVS]
+        assert "Waiting for leader eviction" in project.compose("logs", *TIKVS)
+
+        project.use(FILE)
+        project.up("--wait")
+        assert project.stores_up() == 3
+        assert before <= {one["store"]["id"] for one in project.stores()}
+
+
+def test_real_stores_come_up_on_little_disk_and_stop_cleanly(real_tikv: Path, tmp_path: Path) -> None:
+    with image_of_binary(real_tikv, tmp_path / "image") as real, Project(TIKV_IMAGE=real) as project:
+        for _ in ("new", "with data"):
+            project.up("--wait")
+            assert project.stores_up() == 3
+            used_mib = [int(project.execute(name, "du", "-sm", "/data").stdout.split()[0]) for name in TIKVS]
+            assert sum(used_mib) < 1024, used_mib
+            project.stop()
+            project.assert_ended_in_good_order()
+            project.compose("down")
 
 
 def after(seconds: float) -> Callable[[Project, subprocess.Popen[bytes]], None]:

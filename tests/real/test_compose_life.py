@@ -37,7 +37,7 @@ def plain_project() -> Iterator[str]:
     """The project of the file, started by plain `docker compose` on ports of its own."""
     project = f"plain-{os.urandom(4).hex()}"
     ports = {"PD_PORT": "14379", "TIKV_PORT": "14160", "TIKV_STATUS_PORT": "14180"}
-    images = {"PD_IMAGE": EMULATED.pd or "", "TIKV_IMAGE": EMULATED.tikv or "", "TIKV_OPEN_FILES": "20000"}
+    images = {"PD_IMAGE": EMULATED.pd or "", "TIKV_IMAGE": EMULATED.tikv or ""}
     command = ["docker", "compose", "-p", project, "-f", str(FILE), "up", "-d"]
     subprocess.run(command, env={**os.environ, **ports, **images}, check=True, capture_output=True, timeout=120)
     try:
