@@ -107,7 +107,10 @@ def test_a_signal_a_panic_and_damage_each_have_their_cause(binaries: tuple[str, 
     for log in yard.home.glob("deployments/default/data/tikv2/raft-engine/*.raftlog"):
         with log.open("r+b") as file:
             file.write(b"damaged!")
-    yard("start", "tikv2")
-    cause = cause_of_an_exit(yard)
+    for _ in range(20):  # a real store often exits before its fatal line is written
+        yard("start", "tikv2")
+        cause = cause_of_an_exit(yard)
+        if cause["name"] != "unknown":
+            break
     assert (cause["name"], cause["mend"]) == ("data-corrupted", "`drillyard replace tikv2`")
     assert yard("get", "k").out == "v\n"

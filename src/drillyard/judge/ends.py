@@ -222,6 +222,7 @@ KINDS: tuple[EndKind, ...] = (
         r"storage failed \(corrupted\).*|cannot be opened \(corrupted\).*|has lost acknowledged writes.*"
         r"|the identity record \S+ cannot be read|\bCorruption(?:: |\().*|panic_mark_file \S+ exists"
         r"|wal(?:pb)?: crc mismatch|failed to open database.*(?:invalid database|checksum error)"
+        r"|log at recorded commit index .*? may lose data"
         r"|Page expected to be: \d+, but self identifies as \d+",
         "{member} finds its data damaged, and serves none of it: {found}",
         "what it acknowledged is on the other replicas; its own copy is not to be trusted",

@@ -41,6 +41,7 @@ ENDS = [
     ("a panic (exit code 1)", 1, "crashed", "m crashed: get ttl on non-ttl store"),
     ("too few open files (exit code 1)", 1, "open-files", "got 20000, expect greater or equal to 123880"),
     ("started again without its data", 1, "duplicate-store-address", ""),
+    ("damaged Raft log (exit code 1; cut later)", 1, "data-corrupted", "doesn't exist, may lose data"),
     ("PD loses its quorum, then SIGTERM", 0, "killed", "was ended by an outside signal"),
     ("PD restarted, then SIGTERM", 0, "killed", "was ended by an outside signal"),
     ("PD port taken", 1, "port-taken", "cannot listen: address already in use"),
