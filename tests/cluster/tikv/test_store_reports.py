@@ -36,6 +36,7 @@ def test_the_resolved_timestamp_waits_for_locks_and_for_a_quorum(
     wait_past(locked)
     wait_for_reports(cluster, 15)
     assert max(reported.values()) < after
+    assert locked <= call(place.address, TIKV.GetStoreSafeTS, kvrpcpb.StoreSafeTSRequest()).safe_ts < after
 
     commit = kvrpcpb.CommitRequest(context=place.context(), start_version=locked, keys=[b"k"], commit_version=after)
     assert not call(place.address, TIKV.KvCommit, commit).HasField("error")

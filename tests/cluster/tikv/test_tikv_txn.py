@@ -241,4 +241,3 @@ def test_requests_that_belong_elsewhere(client: Client) -> None:
     assert "ApiVersionNotMatched { cmd: get, storage_api_version: V1, req_api_version: V2 }" in newer.error.abort
     too_large = client.prewrite(next(clock), {b"k": b"x" * (9 << 20)})
     assert kind_of(too_large.region_error) == "raft_entry_too_large"
-    assert call(client.place.address, TIKV.GetStoreSafeTS, kvrpcpb.StoreSafeTSRequest()).safe_ts == 0
