@@ -65,7 +65,8 @@ def prometheus(
         up = yard("up", "--timeout", "100", *options_of(kind, directory, yard.topology(), request))
         assert up.code == exits.OK, up.out + up.err
         config = directory / "prometheus.yaml"
-        options = ("--interval", "1", "--metrics", watched, "--rules", str(directory / "rules.yaml"))
+        interval = "5" if kind == "real" else "1"  # also the time-out of a scrape, and a real store has many series
+        options = ("--interval", interval, "--metrics", watched, "--rules", str(directory / "rules.yaml"))
         config.write_text(yard("render", "prometheus", *options).out)
         command = [
             program,
