@@ -327,8 +327,9 @@ class PdWatch:
             stores = [(int(store["id"]), str(store["address"]), str(store["state_name"])) for store in stores_seen]
         except (KeyError, TypeError, ValueError) as error:
             raise CallFailed(calls.MALFORMED, f"PD's list of stores lacks {error}") from error
-        for store_id, address, state in stores:
-            self.addresses[store_id] = address
+        self.addresses.update((store_id, address) for store_id, address, _ in stores)
+        newest = {address: (store_id, state) for store_id, address, state in sorted(stores)}  # two after `replace`
+        for store_id, state in newest.values():
             self._record(PdChangeKind.STORE_STATE, self.member_of(store_id), state)
 
     async def _ask_regions(self, clients: Sequence[RegionWriter]) -> None:
