@@ -23,13 +23,14 @@ When a gate is closed or a member ends, Drillyard names the cause where it is kn
 hear, regions without a leader and writes that hang. So the catalogue is in order, and the first entry that fits is the
 cause:
 
-1. what a member that ended unexpectedly says of its end itself, in its last lines, or the kernel says of it;
+1. a bad certificate; then the reason for an unexpected end, from the member's last lines or from the kernel;
 2. what happened to the whole machine: it slept, its clock jumped, somebody else answers in this cluster's place;
 3. quorums that are lost, of PD or of regions, whoever took them away;
 4. members that somebody ended or paused;
 5. what ails members that run: full disks, slow disks, too few files, a PD without a leader;
 6. what PD says of stores;
-7. and last a member that is stuck, or still starting.
+7. cut links, members that do not serve, replicas that are behind;
+8. and last a busy machine, and a member that is stuck or still starting.
 
 Log lines support a cause and never make a gate pass. If no cause fits, it is `unknown`, with the first thing that is
 missing. In the order of precedence:
@@ -45,6 +46,7 @@ SYMPTOMS: tuple[tuple[str, tuple[str, ...]], ...] = (
             "cannot-run",
             "bad-flag",
             "bad-config",
+            "bad-certificate",
             "cluster-id-mismatch",
             "pd-data-lost",
             "duplicate-store-address",
@@ -85,6 +87,8 @@ SYMPTOMS: tuple[tuple[str, tuple[str, ...]], ...] = (
             "pd-leader-unreachable",
             "pd-removed",
             "not-serving",
+            "link-cut",
+            "bad-certificate",
         ),
     ),
     ("writes are refused, reads work", ("disk-full", "low-space")),
@@ -94,6 +98,7 @@ SYMPTOMS: tuple[tuple[str, tuple[str, ...]], ...] = (
         ("store-disconnected", "store-down", "store-offline", "store-tombstone", "paused"),
     ),
     ("all stores are `Up`, but replicas are missing", ("too-few-stores", "low-space", "store-offline", "disk-full")),
+    ("all members run, but no failure is tolerated", ("link-cut", "replica-behind", "disk-full")),
     ("it worked before the laptop was closed", ("machine-slept", "clock-jump")),
     (
         "it worked before data directories or volumes were moved",
@@ -104,6 +109,7 @@ SYMPTOMS: tuple[tuple[str, tuple[str, ...]], ...] = (
 
 # What fills {found} in a cause's sentence, such as it could be.
 EXAMPLES = {
+    "bad-certificate": "tikv.pem, checked with ca.pem: certificate has expired",
     "bad-config": "unknown configuration options: lease",
     "bad-flag": "unknown argument --no-such=1",
     "cannot-run": "no such file or directory",
@@ -114,6 +120,7 @@ EXAMPLES = {
     "duplicate-store-address": "duplicated store address: 127.0.0.1:20161",
     "foreign-cluster": "pd0 answers for a foreign cluster",
     "hang": "9 s",
+    "link-cut": "tikv1 does not reach tikv0, tikv1 does not reach tikv2",
     "low-space": "tikv1 has 12% left",
     "machine-slept": "42 s",
     "newer-format": "has on-disk format 3; this version reads up to 2",
@@ -126,6 +133,7 @@ EXAMPLES = {
     "pd-quorum-lost": "pd0 was killed with `drillyard kill`, pd1 is paused",
     "port-taken": "address already in use",
     "region-quorum-lost": "tikv0 was killed with `drillyard kill`, tikv1 was stopped with `drillyard stop`",
+    "replica-behind": "tikv1 is behind its leader tikv0 in region 2",
     "slow-disk": "sync duration of 3.1s",
     "slow-start": "2.5 s",
     "too-few-stores": "3 replicas of each region on 1 TiKV",

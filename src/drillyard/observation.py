@@ -27,6 +27,10 @@ class Probe(StrEnum):
     PD_SELF = "pd-self"
     PD_HEALTH = "pd-health"
     STORE_SELF = "store-self"
+    LINKS = "links"
+    SPACE = "space"
+    LEADER_WRITE = "leader-write"
+    PROGRESS = "progress"
     TIMESTAMPS = "timestamps"
     STORES = "stores"
     REGION_COUNT = "region-count"
@@ -36,9 +40,11 @@ class Probe(StrEnum):
     PENDING_PEER = "pending-peer"
     LEARNER_PEER = "learner-peer"
     DATA_PATH = "data-path"
-    REGIONS = "regions"  # feeds no gate
+    REGIONS = "regions"
 
 
+EMULATOR_MARK = "drillyard"  # how our emulated servers begin their git hash
+BAD_CERTIFICATE = "bad-certificate"  # the kind of a failure: the member shows one that is refused
 LOW_SPACE = 0.2  # of a store's capacity
 FEW_REGIONS, FEW_REGIONS_SPACE = 100, 8 << 30  # a store with fewer regions and more bytes left is never low
 REGION_CHECKS = (Probe.MISS_PEER, Probe.DOWN_PEER, Probe.PENDING_PEER, Probe.LEARNER_PEER)
@@ -53,6 +59,11 @@ class Started:
     cluster_id: int | None = None
     heartbeat_fresh_s: float = 20.0
     since: float | None = None
+    election_s: float = 1.0  # the stores' election timeout
+
+    def name_at(self, address: str) -> str:
+        """The member at a client address; the address itself for one that somebody else started."""
+        return next((member.name for member in self.members if member.address == address), address)
 
     def of_role(self, role: Role) -> tuple[DeployedMember, ...]:
         return tuple(member for member in self.members if member.role is role)
@@ -144,13 +155,47 @@ class CountSeen:
 
 @dataclass(frozen=True, slots=True)
 class DataPathSeen:
-    """A key written, read back and deleted. `step` and `reason` say where it was refused, empty when all went well."""
+    """A probe write and its reads. `step` and `reason` say where it was refused, empty when all went well."""
 
     region_id: int
     store: str
     step: str = ""
     reason: str = ""
     is_disk_full: bool = False  # the store refused because of that
+
+
+@dataclass(frozen=True, slots=True)
+class ProgressSeen:
+    """One region at its leader: the members whose voters have confirmed all that is committed, and those that have
+    not."""
+
+    region_id: int
+    current: tuple[str, ...] = ()
+    behind: tuple[str, ...] = ()
+
+
+@dataclass(frozen=True, slots=True)
+class LinksSeen:
+    """The members that answer us but not this member, and those that answer it too late for an election."""
+
+    cut: tuple[str, ...] = ()
+    slow: tuple[str, ...] = ()
+
+
+@dataclass(frozen=True, slots=True)
+class SpaceSeen:
+    """A store's free bytes, and how many it reserves."""
+
+    available: int
+    reserved: int
+
+    @property
+    def is_full(self) -> bool:
+        return self.available <= self.reserved
+
+    @property
+    def text(self) -> str:
+        return f"{self.available >> 20} MiB are free, and it reserves {self.reserved >> 20} MiB"
 
 
 class PeerRole(StrEnum):
@@ -200,19 +245,11 @@ Answer = (
     | CountSeen
     | DataPathSeen
     | RegionsSeen
+    | ProgressSeen
+    | LinksSeen
+    | SpaceSeen
 )
-AnswerT = TypeVar(
-    "AnswerT",
-    DeployedMember,
-    PdMembersSeen,
-    SelfSeen,
-    PdHealthSeen,
-    TimestampsSeen,
-    StoresSeen,
-    CountSeen,
-    DataPathSeen,
-    RegionsSeen,
-)
+AnswerT = TypeVar("AnswerT", bound=Answer)
 
 
 @dataclass(frozen=True, slots=True)
@@ -235,6 +272,10 @@ _KINDS: dict[Probe, type] = {
     Probe.STORES: StoresSeen,
     Probe.DATA_PATH: DataPathSeen,
     Probe.REGIONS: RegionsSeen,
+    Probe.LINKS: LinksSeen,
+    Probe.SPACE: SpaceSeen,
+    Probe.LEADER_WRITE: DataPathSeen,
+    Probe.PROGRESS: ProgressSeen,
 }
 
 
@@ -285,6 +326,20 @@ class Observation:
     def answer_once(self, probe: Probe, kind: type[AnswerT]) -> AnswerT | None:
         reading = self.once(probe)
         return reading.answer if reading is not None and isinstance(reading.answer, kind) else None
+
+    def each(self, *probes: Probe) -> list[Reading]:
+        """The readings of these probes, at every member that was asked."""
+        return [reading for reading in self.readings if reading.probe in probes]
+
+    def answers(self, probe: Probe, kind: type[AnswerT]) -> dict[str, AnswerT]:
+        """By the member that answered."""
+        return {one.member: one.answer for one in self.each(probe) if isinstance(one.answer, kind)}
+
+    def store_names(self) -> dict[int, str]:
+        """The members by their store ids. A store that was replaced is left out."""
+        stores = (self.answer_once(Probe.STORES, StoresSeen) or StoresSeen(())).stores
+        current = (one for one in stores if store_at(stores, one.address) is one)
+        return {one.store_id: self.started.name_at(one.address) for one in current}
 
     def with_readings(self, more: Iterable[Reading]) -> Observation:
         """The same instant with the readings of a later stage added."""

@@ -31,12 +31,11 @@ from drillyard.clients.pd import PdClient
 from drillyard.clients.tikv import Route, Stores
 from drillyard.observation import Attempt, AttemptKind, AttemptResult, PdChange, PdChangeKind
 from drillyard.wire import kvrpcpb, metapb, services
-from drillyard.wire.keys import PROBE_PREFIX
+from drillyard.wire.keys import INNER_PREFIX, PROBE_PREFIX
 
 LATE_S = 0.1  # a write without an answer for so long may be at a member that hangs
 ATTEMPT_S = 1.0  # and after so long it is given up
 ROUND_S = 1.0  # of a search; the next one asks the places that there are by then
-INNER_PREFIX = b"\x00drillyard/probe/"  # behind the start of a region that does not hold the reserved prefix
 NUMBERS, KNOCKS = b"/0", b"/1"  # how the two keys end
 REGION_S = 0.02  # between two questions to PD about one region
 LEADER_S = 0.05  # and to one PD member about the leader

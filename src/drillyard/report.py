@@ -17,14 +17,19 @@ from drillyard.judge.ends import Cause
 from drillyard.judge.readiness import Gate, Readiness, Status, exit_words
 from drillyard.judge.survivability import Survivability, survivability_of
 from drillyard.observation import (
+    EMULATOR_MARK,
     Answer,
     CountSeen,
+    DataPathSeen,
+    LinksSeen,
     Observation,
     PdHealthSeen,
     PdMembersSeen,
     Probe,
+    ProgressSeen,
     RegionsSeen,
     SelfSeen,
+    SpaceSeen,
     StoresSeen,
     TimestampsSeen,
 )
@@ -33,7 +38,6 @@ from drillyard.runtimes.contract import name_option as name_option
 from drillyard.topology import Role
 
 PAGE = "index.html"  # of an evidence bundle
-EMULATOR_MARK = "drillyard"  # how our emulated servers begin their git hash
 
 
 class Ending(StrEnum):
@@ -427,10 +431,19 @@ def answer_words(answer: Answer | None) -> str:
         return f"healthy {str(answer.healthy).lower()} {answer.text}".strip()
     if isinstance(answer, TimestampsSeen):
         return f"{answer.first}, then {answer.second}"
-    if answer is None:
-        return ""
+    return "" if answer is None else _replica_words(answer)
+
+
+def _replica_words(answer: DataPathSeen | LinksSeen | ProgressSeen | SpaceSeen) -> str:
+    if isinstance(answer, LinksSeen):
+        wrong = [*(f"cut from {name}" for name in answer.cut), *(f"slow to {name}" for name in answer.slow)]
+        return ", ".join(wrong) or "reaches the other members"
+    if isinstance(answer, ProgressSeen):
+        return f"behind in region {answer.region_id}: {', '.join(answer.behind) or 'no replica'}"
+    if isinstance(answer, SpaceSeen):
+        return answer.text
     if not answer.reason:
-        return f"a key was written, read back and deleted in region {answer.region_id}"
+        return f"region {answer.region_id} took the write"
     return f"{answer.step} in region {answer.region_id}: {answer.reason}"
 
 

@@ -78,6 +78,13 @@ def test_pd_members_that_cannot_agree_on_a_leader(yard: Shell, cuts: Cuts) -> No
     assert found["members"] == list(PDS)
 
 
+def test_pd_followers_that_do_not_reach_each_other(yard: Shell, cuts: Cuts) -> None:
+    leads = leader(cuts)
+    one, other = (pd for pd in PDS if pd != leads)
+    cuts.drop(one, "OUTPUT", "-p", "tcp", "-d", cuts.address(other))
+    assert sorted(wait_for_cause(yard, "link-cut")["members"]) == [one, other]
+
+
 @provokes("store-disconnected", "store-down")
 def test_a_store_that_pd_does_not_hear(yard: Shell, cuts: Cuts) -> None:
     config = {"max-store-down-time": "40s"}

@@ -6,7 +6,10 @@ about the member's health; that is for the judge.
 
 from __future__ import annotations
 
+import ssl
 from collections.abc import Callable
+
+from drillyard.observation import BAD_CERTIFICATE
 
 Dial = Callable[[str], str]  # where to connect for an address, host:port both; raises OSError when there is no way
 
@@ -43,6 +46,8 @@ def other_cluster(address: str) -> CallFailed:
 
 def from_os_error(address: str, error: OSError) -> CallFailed:
     """The operating system's refusal, without its numbers where it has a plain word."""
+    if isinstance(error, ssl.SSLCertVerificationError):
+        return CallFailed(BAD_CERTIFICATE, f"the certificate of {address} is refused: {error.verify_message}")
     if isinstance(error, ConnectionRefusedError):
         return CallFailed(REFUSED, f"nothing listens at {address}")
     if isinstance(error, ConnectionError):

@@ -25,6 +25,8 @@ from drillyard.wire import tls
 MOST_BYTES = 64 << 20
 _CHUNK = 64 << 10
 
+Headers = tuple[tuple[str, str], ...]
+
 
 @dataclass(frozen=True, slots=True)
 class HttpAnswer:
@@ -52,8 +54,8 @@ class HttpClient:
         self._idle: list[_Connection] = []
         self._is_closed = False
 
-    async def get(self, path: str, *, timeout_s: float) -> HttpAnswer:
-        return await self._bounded(self._get(path), timeout_s)
+    async def get(self, path: str, *, timeout_s: float, headers: Headers = ()) -> HttpAnswer:
+        return await self._bounded(self._get(_Request("GET", path, headers=headers)), timeout_s)
 
     async def send(self, method: str, path: str, body: object = None, *, timeout_s: float) -> HttpAnswer:
         """A request that changes something, with a body of JSON. It is sent once, whatever happens."""
@@ -75,9 +77,9 @@ class HttpClient:
         except h11.RemoteProtocolError as error:
             raise CallFailed(calls.MALFORMED, f"{self.address} does not speak HTTP: {error}") from error
 
-    async def get_json(self, path: str, *, timeout_s: float) -> Any:
+    async def get_json(self, path: str, *, timeout_s: float, headers: Headers = ()) -> Any:
         """The decoded body of a 200; any other status is a failure that quotes the body."""
-        answer = await self.get(path, timeout_s=timeout_s)
+        answer = await self.get(path, timeout_s=timeout_s, headers=headers)
         if answer.status != 200:
             raise CallFailed(calls.STATUS, f"{self.address} answered HTTP {answer.status}: {answer.text}")
         return answer.json()
@@ -87,8 +89,7 @@ class HttpClient:
         while self._idle:
             self._idle.pop().close()
 
-    async def _get(self, path: str) -> HttpAnswer:
-        request = _Request("GET", path)
+    async def _get(self, request: _Request) -> HttpAnswer:
         while self._idle:
             kept = self._idle.pop()
             try:
@@ -124,6 +125,7 @@ class _Request:
     method: str
     path: str
     body: bytes = b""
+    headers: Headers = ()
     is_sent: bool = False  # at least a part of it
 
 
@@ -142,7 +144,7 @@ class _Connection:
         return self._machine.our_state is h11.IDLE
 
     async def exchange(self, host: str, request: _Request) -> HttpAnswer:
-        headers = [("Host", host)]
+        headers = [("Host", host), *request.headers]
         if request.body:
             headers += [("Content-Length", str(len(request.body))), ("Content-Type", "application/json")]
         head = h11.Request(method=request.method, target=request.path, headers=headers)

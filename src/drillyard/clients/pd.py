@@ -13,6 +13,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable
 from typing import Any, TypeVar
+from urllib.parse import quote
 
 from drillyard.clients import calls
 from drillyard.clients.calls import CallFailed, Dial, directly
@@ -44,9 +45,10 @@ class PdClient:
         """The member's own /health: it reads through its own quorum before it says so."""
         return await self._http.get("/health", timeout_s=timeout_s)
 
-    async def health(self, *, timeout_s: float) -> Any:
-        """PD's opinion of every member; a 200 alone proves only that some leader exists."""
-        return await self._http.get_json(f"{API}/health", timeout_s=timeout_s)
+    async def health(self, *, timeout_s: float, is_own: bool = False) -> Any:
+        """Which members the leader reaches, or with `is_own` this member. A 200 alone proves nothing about them."""
+        headers = (("PD-Allow-follower-handle", "true"),) if is_own else ()
+        return await self._http.get_json(f"{API}/health", timeout_s=timeout_s, headers=headers)
 
     async def http_members(self, *, timeout_s: float) -> Any:
         """The leader's list of members, with the version of each."""
@@ -58,9 +60,9 @@ class PdClient:
     async def region_count(self, *, timeout_s: float) -> Any:
         return await self._http.get_json(f"{API}/regions/count", timeout_s=timeout_s)
 
-    async def first_regions(self, limit: int, *, timeout_s: float) -> Any:
-        """The first regions in the order of their keys. `/regions` would be all of them, whatever limit it is given."""
-        return await self._http.get_json(f"{API}/regions/key?key=&limit={limit}", timeout_s=timeout_s)
+    async def regions_from(self, key: bytes, limit: int, *, timeout_s: float) -> Any:
+        """Regions in the order of their keys. `/regions` would be all of them, whatever limit it is given."""
+        return await self._http.get_json(f"{API}/regions/key?key={quote(key)}&limit={limit}", timeout_s=timeout_s)
 
     async def region_check(self, kind: str, *, timeout_s: float) -> Any:
         return await self._http.get_json(f"{API}/regions/check/{kind}", timeout_s=timeout_s)

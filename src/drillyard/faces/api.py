@@ -333,7 +333,7 @@ class Cluster:
         return diagnosis
 
     async def status(self) -> Standing:
-        """Each member's state, and how many failures the cluster still tolerates, from one look of at most a second.
+        """Each member's state, and how many failures the cluster still tolerates, with a second for each answer.
         Raises `NoSuchDeployment`."""
         return await inspect.status(self._scope, self.name)
 

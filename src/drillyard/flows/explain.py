@@ -87,7 +87,17 @@ def _cause_of(picture: Picture, pace: WaitTiming, words: Mapping[str, tuple[str,
         for member in deployment.members
         if _speaks_of_its_end(member, since) or _keeps_falling(picture, member)
     )
-    return causes.cause_of(Facts(picture.observation, picture.readiness, ended, words, pace, option))
+    certificates = _certificate_problems(deployment)
+    return causes.cause_of(Facts(picture.observation, picture.readiness, ended, words, pace, option, certificates))
+
+
+def _certificate_problems(deployment: Deployment) -> dict[str, str]:
+    from drillyard.probes.certificates import certificate_problems  # late: the probes load the RPC library
+
+    if deployment.network is not None:
+        return {}  # the files are inside the containers
+    real = [member.name for member in deployment.members if member.kind != "emulated"]
+    return certificate_problems(deployment.topology.members, real)
 
 
 def _culprit(picture: Picture, verdict: Verdict, cause: Cause | None, ending: Ending) -> DeployedMember | None:

@@ -1,7 +1,7 @@
 """Look without gates: how deployments and members are, what may still fail, what the logs say, where to connect.
 
 Rules: how members are is the runtime's word alone, so these answer at once, also about a deployment that hangs. Only
-`status` asks members something, for what may still fail: one look of at most a second, and what it does not learn is
+`status` asks members something, for what may still fail: one look with a second for each answer. The rest is
 reported as not known. `connection` tries whether an address can be reached, and asks nothing there. Following a log
 ends with the caller.
 """

@@ -15,17 +15,20 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from drillyard.judge import ends
 from drillyard.judge.ends import DISK_FULL, KEPT, MORE_FILES, OPEN_FILES, TOMBSTONE, Cause
 from drillyard.judge.facts import Facts
 from drillyard.judge.log_lines import STAMP, find, logged_at, of_last_run
 from drillyard.judge.readiness import CLOCK_SKEW_S, DISCONNECTED_S, PD_PROBES, Gate, has_too_few_replicas
+from drillyard.judge.replicas import cut_links, failed_writes, full_leaders, full_stores, lagging, link_text
 from drillyard.judge.survivability import survivability_of
 from drillyard.observation import (
+    BAD_CERTIFICATE,
     CountSeen,
     DataPathSeen,
+    PdHealthSeen,
     PdMembersSeen,
     Probe,
     SelfSeen,
@@ -42,6 +45,7 @@ AWAKE_S = 30.0  # what a sleep disturbed is over by then
 QUIET_S = 5.0  # a member that was started, does not answer, and shows nothing new for so long is stuck
 STALL_S = 30.0  # and so long a cluster whose members all answer: a store reports every 10 s
 STARTING_S = 120.0  # a member that has run for longer is not starting any more
+MOST_LINKS = 5  # in a sentence
 ELECTION_S = 10.0  # PD members that have run for less may still be electing
 
 
@@ -75,13 +79,16 @@ def cause_of(facts: Facts) -> Cause | None:
     """The cause of what is wrong; None when every gate holds, or nothing runs because somebody asked for that."""
     if facts.readiness.is_ready:
         return None
+    if (facts.unasked or not facts.is_down) and (found := _bad_certificate(facts)):
+        return _filled(_CERTIFICATE, found, facts)  # members end over it in many different words
     causes = _cause_of_an_end(facts)
     if causes is not None:
         return causes
     for known in CATALOGUE:
         found = known.sign(facts) if known.sign in _OF_ENDS or not facts.is_down else None
         if found is not None:
-            return _filled(known, found, facts)
+            cause = _filled(known, found, facts)
+            return _with_starvation(cause, facts) if known.sign in _BY_TIMEOUTS else cause
     if facts.is_down:
         return None
     closed = facts.readiness.first_closed
@@ -90,6 +97,14 @@ def cause_of(facts: Facts) -> Cause | None:
     text = f"no known cause fits; gate {closed.gate} lacks this first: {lack}"
     fix = f"look at the evidence, and wait if something moves: `drillyard verify --wait{facts.option}`"
     return Cause(UNKNOWN, text, "not known", fix, closed.members)
+
+
+def _with_starvation(cause: Cause, facts: Facts) -> Cause:
+    """A busy machine can look like these causes, but it must not hide them: they last when it is quiet again."""
+    starved = _starved(facts)
+    if starved is None:
+        return cause
+    return replace(cause, text=f"{cause.text}; also, {join(starved.members)} waited for a CPU {starved.found}")
 
 
 def is_telling(line: str) -> bool:
@@ -281,6 +296,14 @@ def _own_word(facts: Facts, pd: str) -> bool | None:
 # --- signatures: members ---------------------------------------------------------------------------------------------
 
 
+def _bad_certificate(facts: Facts) -> Found | None:
+    """By the members' files, or by what a member shows though its files are good."""
+    failures = ((one.member, one.failure) for one in facts.observation.each(*PD_PROBES, Probe.STORE_SELF))
+    shown = {name: failure.text for name, failure in failures if failure and failure.kind == BAD_CERTIFICATE}
+    problems = facts.certificates or shown
+    return Found(tuple(problems), next(iter(problems.values()))) if problems else None
+
+
 def _paused(facts: Facts) -> Found | None:
     paused = [one.name for one in facts.observation.started.members if facts.process(one.name).paused]
     return Found(tuple(paused)) if paused else None
@@ -331,9 +354,12 @@ def _by_words(pattern: str, *, everywhere: bool = False) -> Callable[[Facts], Fo
 def _full(facts: Facts) -> Found | None:
     """A store refuses a write for lack of space, or a member that runs says so. Where only replicas are lacking, no
     verdict names the store that has no room for them, so each is heard."""
-    seen = facts.observation.answer_once(Probe.DATA_PATH, DataPathSeen)
-    if seen is not None and seen.store and seen.is_disk_full:
-        return Found((seen.store,), seen.reason)
+    seen = facts.observation
+    is_refused = any(isinstance(one.answer, DataPathSeen) and one.answer.is_disk_full for one in failed_writes(seen))
+    behind = {name for _, name in lagging(seen)}  # a real leader sends no entries to a full follower
+    in_effect = behind | full_leaders(seen).keys()
+    if full := {name: why for name, why in full_stores(seen).items() if is_refused or name in in_effect}:
+        return Found(tuple(full), next(iter(full.values())))
     closed = facts.readiness.first_closed
     return _by_words(_DISK_FULL, everywhere=closed is not None and closed.gate is Gate.REPLICATED)(facts)
 
@@ -385,6 +411,21 @@ def _too_few_stores(facts: Facts) -> Found | None:
     return Found(found=f"{wanted.count} replicas of each region on {stores} TiKV", number=usual)
 
 
+def _link_cut(facts: Facts) -> Found | None:
+    """About the member that all cut links end at, if there is one."""
+    links = cut_links(facts.observation)
+    ends_at = tuple(dict.fromkeys(name for link in links for name in link))
+    shared = tuple(name for name in ends_at if all(name in link for link in links))
+    pairs = {frozenset(link): link for link in sorted(links, key=lambda link: (link[0] in shared, link))}
+    return Found(shared or ends_at, ", ".join(map(link_text, sorted(pairs.values())[:MOST_LINKS]))) if links else None
+
+
+def _replica_behind(facts: Facts) -> Found | None:
+    lags = lagging(facts.observation).items()
+    behind = {link[1]: text for link, text in lags if min(map(facts.age_s, link)) >= ELECTION_S}
+    return Found(tuple(behind), ", ".join(behind.values())) if behind else None
+
+
 def _starved(facts: Facts) -> Found | None:
     """Members that are waited for want to run, and have no CPU for most of the time."""
     waits = facts.pace.cpu_waits
@@ -394,17 +435,30 @@ def _starved(facts: Facts) -> Found | None:
 
 def _not_serving(facts: Facts) -> Found | None:
     """Alive, and by its own word well, or long past its start; but it does not do its work."""
-    seen = facts.observation.once(Probe.DATA_PATH)
-    if seen is not None and seen.failure is not None:
-        at = seen.failure.member
+    for write in failed_writes(facts.observation):
+        if write.failure is None:
+            continue
+        at = write.failure.member
         own = facts.observation.answer(Probe.STORE_SELF, at, SelfSeen) if at else None
         if at and facts.runs(at) and own is not None and own.healthy:
-            return Found((at,), seen.failure.text)
+            return Found((at,), write.failure.text)
     for name in facts.named():
         failed = _own_failures(facts, name)
-        if failed and facts.runs(name) and facts.age_s(name) > STARTING_S:
+        if failed and facts.runs(name) and (facts.age_s(name) > STARTING_S or _works_for_others(facts, name)):
             return Found((name,), failed[0])
     return None
+
+
+def _works_for_others(facts: Facts, name: str) -> bool:
+    """Whether a member that did not answer us has answered PD's leader, or sent it a heartbeat, meanwhile."""
+    if facts.age_s(name) < ELECTION_S:
+        return False
+    store = next((facts.store(member) for member in facts.tikvs if member.name == name), None)
+    if store is not None:
+        return store.last_heartbeat > facts.observation.at
+    return any(
+        (name, True) in seen.healthy for seen in facts.observation.answers(Probe.PD_HEALTH, PdHealthSeen).values()
+    )
 
 
 def _slow_start(facts: Facts) -> Found | None:
@@ -500,7 +554,18 @@ def _away(seconds: float, forwards: str, backwards: str) -> str:
 WAIT = "`drillyard verify --wait{option}`"
 NOTHING_LOST = "nothing acknowledged is lost"
 
+_CERTIFICATE = CatalogueEntry(
+    "bad-certificate",
+    "A member's TLS files cannot be read or do not belong together, or its certificate is refused: it has expired, is "
+    "not valid yet, is from another authority, or is for another address or purpose.",
+    _bad_certificate,
+    "TLS fails for {who}: {found}",
+    f"{NOTHING_LOST}; open connections go on, and new ones fail",
+    f"put valid files at these paths and start the members that have ended; then {WAIT}",
+)
+
 CATALOGUE: tuple[CatalogueEntry, ...] = (
+    _CERTIFICATE,
     CatalogueEntry(
         "machine-slept",
         "Nothing was heard or done here for seconds in the middle of a wait.",
@@ -668,14 +733,6 @@ CATALOGUE: tuple[CatalogueEntry, ...] = (
         "see what else writes to that disk (`iostat -x 1`), or put the data directory on a faster one",
     ),
     CatalogueEntry(
-        "cpu-starved",
-        "A member waits for a CPU for most of the time, by the kernel's count (Linux, members that are processes).",
-        _starved,
-        "this machine has no CPU to spare: {who} waited for one {found}",
-        f"{NOTHING_LOST}; answers, elections and heartbeats are late",
-        f"stop what else keeps the CPUs busy, or start fewer members; then wait: {WAIT}",
-    ),
-    CatalogueEntry(
         "pd-no-leader",
         "A quorum of PD answers, long enough after its start, and none names a leader.",
         _no_leader,
@@ -692,12 +749,38 @@ CATALOGUE: tuple[CatalogueEntry, ...] = (
         "see the way from there to the leader's client address (network, firewall, name resolution)",
     ),
     CatalogueEntry(
+        "link-cut",
+        "Messages between members, or to clients, do not arrive. `verify` names it for members that answer clients but "
+        "not each other.",
+        _link_cut,
+        "the network is cut: {found}",
+        f"{NOTHING_LOST}; fewer failures are tolerated, and a leader that reaches no majority takes no writes",
+        "repair the network between them (firewall, routes, names); `drillyard fault list{option}` shows cuts that "
+        "were made on purpose",
+    ),
+    CatalogueEntry(
         "not-serving",
         "A member runs, and by its own word well or long past its start, but does not answer its clients.",
         _not_serving,
         "{who} {is} alive but {does} not serve: {found}",
         KEPT,
         "see its last lines (`drillyard logs {first}{option}`), then `drillyard restart {first}{option}`",
+    ),
+    CatalogueEntry(
+        "replica-behind",
+        "A store answers and is reached by the others, but does not confirm the log of a region's leader.",
+        _replica_behind,
+        "replication is late or stuck: {found}",
+        f"{NOTHING_LOST}, but new writes are on fewer stores than they should be",
+        f"wait: {WAIT}; if it lasts, see `drillyard logs {{first}}{{option}}`, then {{revive}}",
+    ),
+    CatalogueEntry(
+        "cpu-starved",
+        "A member waits for a CPU for most of the time, by the kernel's count (Linux, members that are processes).",
+        _starved,
+        "this machine has no CPU to spare: {who} waited for one {found}",
+        f"{NOTHING_LOST}; answers, elections and heartbeats are late",
+        f"stop what else keeps the CPUs busy, or start fewer members; then wait: {WAIT}",
     ),
     CatalogueEntry(
         "hang",
@@ -718,10 +801,11 @@ CATALOGUE: tuple[CatalogueEntry, ...] = (
 )
 
 
+_BY_TIMEOUTS = (_no_leader, _leader_unreachable, _link_cut, _not_serving, _replica_behind)
 _OF_ENDS = (_crashed, _killed, _unexplained)
 
 
 def names() -> tuple[str, ...]:
     """Every name that a cause may have, in the order of precedence."""
     causes = (*(kind.name for kind in ends.KINDS), *(known.name for known in CATALOGUE))
-    return tuple(dict.fromkeys(("out-of-memory", *causes, UNKNOWN)))
+    return tuple(dict.fromkeys((_CERTIFICATE.name, "out-of-memory", *causes, UNKNOWN)))

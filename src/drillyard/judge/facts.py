@@ -12,7 +12,7 @@ from drillyard.judge.ends import EndedMember
 from drillyard.judge.log_lines import logged_at, of_last_run
 from drillyard.judge.readiness import Readiness, Status
 from drillyard.member import DeployedMember
-from drillyard.observation import Observation, Probe, StoreSeen, StoresSeen
+from drillyard.observation import Observation, Probe, StoreSeen, StoresSeen, store_at
 from drillyard.topology import Role
 
 RECENT_S = 60.0  # older log lines are about something else
@@ -41,6 +41,7 @@ class Facts:
     words: Mapping[str, tuple[str, ...]] = field(default_factory=dict)
     pace: WaitTiming = WaitTiming()
     option: str = ""
+    certificates: Mapping[str, str] = field(default_factory=dict)  # what is wrong with a member's TLS files
 
     @property
     def pds(self) -> tuple[DeployedMember, ...]:
@@ -88,7 +89,7 @@ class Facts:
     def store(self, member: DeployedMember) -> StoreSeen | None:
         """PD's entry of the member, if PD was asked and has one."""
         seen = self.observation.answer_once(Probe.STORES, StoresSeen)
-        return next((store for store in seen.stores if store.address == member.address), None) if seen else None
+        return store_at(seen.stores, member.address) if seen else None
 
     def recent(self, name: str) -> tuple[str, ...]:
         """Log lines of the member's present run that tell their time, the newest first, none older than a minute."""

@@ -18,6 +18,7 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field, replace
 from enum import StrEnum
 
+from drillyard.judge.replicas import failed_writes, full_leaders, lagging
 from drillyard.member import DeployedMember
 from drillyard.observation import (
     REGION_CHECKS,
@@ -204,14 +205,15 @@ def _of_regions(observation: Observation) -> Iterable[Finding]:
     if short:
         regions = "1 region has" if short == 1 else f"{short} regions have"
         yield Finding(Symptom.UNDER_REPLICATED, f"{regions} not all replicas")
+    elif lagging(observation):
+        yield Finding(Symptom.UNDER_REPLICATED, "replicas are behind their leaders")
 
 
 def _of_writes(observation: Observation) -> Iterable[Finding]:
-    reading = observation.once(Probe.DATA_PATH)
-    seen = observation.answer_once(Probe.DATA_PATH, DataPathSeen)
-    if reading is None:
-        return
-    if seen is None or seen.step:
+    writes = observation.each(Probe.DATA_PATH, Probe.LEADER_WRITE)
+    if failed_writes(observation):
         yield Finding(Symptom.WRITES_FAIL, "a write of the watcher failed")
-    elif reading.answered_at - reading.asked_at > SLOW_S:
+    elif full_leaders(observation):
+        yield Finding(Symptom.WRITES_FAIL, "a store refuses transactions")
+    elif any(write.answered_at - write.asked_at > SLOW_S for write in writes):
         yield Finding(Symptom.SLOW_REQUESTS, "writes of the watcher are slow")

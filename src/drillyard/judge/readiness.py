@@ -7,7 +7,8 @@ count, by name; "any one" proves nothing.
 
 The region gate uses PD's counts and its check endpoints, so that it costs the same on a cluster of a million regions:
 the leaders of all stores add up to the number of regions, the peers add up to regions × replicas, and no region is
-listed as short of a peer, with a pending, a down or a not yet promoted one.
+listed as short of a peer, with a pending, a down or a not yet promoted one. What PD learns late or never is
+asked last, of the members that it applies to (`replicas`), and can close an earlier gate again.
 
 Not here: asking, waiting, causes.
 """
@@ -19,6 +20,7 @@ from dataclasses import dataclass, replace
 from enum import StrEnum
 
 from drillyard.judge.ends import how_ended
+from drillyard.judge.replicas import cut_links, full_leaders, lagging, link_text
 from drillyard.member import DeployedMember
 from drillyard.observation import (
     LOW_SPACE,
@@ -35,6 +37,7 @@ from drillyard.observation import (
     StoreSeen,
     StoresSeen,
     TimestampsSeen,
+    store_at,
 )
 from drillyard.topology import Role
 
@@ -273,7 +276,7 @@ def _store_problems(
     """Problems in PD's entry for one started store."""
     reading, seen = listed
     name = member.name
-    store = next((store for store in seen.stores if store.address == member.address), None)
+    store = store_at(seen.stores, member.address)
     if store is None:
         yield Lack(f"{name} is not registered with PD under {member.address}", (name,))
         return
@@ -307,7 +310,8 @@ def _replica_counts(observation: Observation) -> tuple[int, int]:
     stores = observation.answer_once(Probe.STORES, StoresSeen)
     if regions is None or replicas is None or stores is None:
         return 0, 0
-    return sum(store.region_count for store in stores.stores), regions.count * replicas.count
+    current = observation.store_names()
+    return sum(one.region_count for one in stores.stores if one.store_id in current), regions.count * replicas.count
 
 
 def _replicated(observation: Observation) -> Iterable[Lack]:
@@ -331,6 +335,25 @@ def _replicated(observation: Observation) -> Iterable[Lack]:
             which = f" ({_join([str(region) for region in listed.regions])})" if listed.regions else ""
             text = f"{_regions(listed.count)}{which} with {_CHECK_WORDS[check]}"
             yield Lack(text, reading=observation.once(check))
+    yield from _replica_problems(observation)
+
+
+def _replica_problems(observation: Observation) -> Iterable[Lack]:
+    """What PD's counts do not show."""
+    stores, current = observation.answer_once(Probe.STORES, StoresSeen), observation.store_names()
+    for store in stores.stores if stores is not None else ():
+        if store.region_count and store.store_id not in current:
+            name = observation.started.name_at(store.address)
+            text = f"{_regions(store.region_count)} with a replica on the store that {name} has replaced"
+            yield Lack(text, (name,), reading=observation.once(Probe.STORES))
+    for link in cut_links(observation):
+        yield Lack(link_text(link), link, reading=observation.reading(Probe.LINKS, link[0]))
+    for (leader, name), text in lagging(observation).items():
+        yield Lack(text, (name,), reading=observation.reading(Probe.PROGRESS, leader))
+    for reading in observation.each(Probe.LINKS, Probe.PROGRESS, Probe.SPACE):
+        yield from _unanswered(observation, reading.member, (reading.probe,))
+    if stores is not None and observation.once(Probe.REGIONS) is not None:
+        yield from _unanswered_once(observation, (Probe.REGIONS,))
 
 
 def _space_problems(observation: Observation, stores: StoresSeen) -> Iterable[Lack]:
@@ -346,12 +369,26 @@ def _space_problems(observation: Observation, stores: StoresSeen) -> Iterable[La
 
 
 def _data_path(observation: Observation) -> Iterable[Lack]:
-    seen = observation.answer_once(Probe.DATA_PATH, DataPathSeen)
     yield from _unanswered_once(observation, (Probe.DATA_PATH,))
-    if seen is not None and seen.reason:
-        at = f" at {seen.store}" if seen.store else ""
-        text = f"{seen.step} of a key in region {seen.region_id}{at}: {seen.reason}"
-        yield Lack(text, (seen.store,) if seen.store else (), reading=observation.once(Probe.DATA_PATH))
+    named = set[str]()  # one sentence for each store
+    for reading in observation.each(Probe.DATA_PATH, Probe.LEADER_WRITE):
+        seen = reading.answer
+        if reading.member and reading.member in named:
+            continue
+        if isinstance(seen, DataPathSeen) and seen.reason:
+            named.add(seen.store)
+            at = f" at {seen.store}" if seen.store else ""
+            text = f"{seen.step} of a key in region {seen.region_id}{at}: {seen.reason}"
+            yield Lack(text, (seen.store,) if seen.store else (), reading=reading)
+        elif reading.failure is not None:
+            named.add(reading.failure.member)
+            if reading.probe is Probe.LEADER_WRITE:
+                text = f"{reading.member} leads regions and took no write: {reading.failure.text}"
+                yield Lack(text, (reading.member,), False, reading)
+    for name, space in full_leaders(observation).items():
+        if name not in named:
+            text = f"{name} leads regions and has no space for transactions: {space}"
+            yield Lack(text, (name,), reading=observation.reading(Probe.SPACE, name))
 
 
 _RULES: dict[Gate, Callable[[Observation], Iterable[Lack]]] = {

@@ -3,8 +3,13 @@
 Rules: PD needs more than half of its members; a region needs more than half of its voters, and while its replicas are
 changed in a joint step, more than half of the old voters and of the new. What does not count: a member that does not
 run, is paused or silent, a store that PD does not call Up, a replica that still catches up or that its leader calls
-down, a learner. `may_fail` is the largest number such that the failure of any so many members of a role, whichever they
-are, leaves every quorum; it is 0 when one is missing already.
+down, a full store, a learner. A replica that is behind in the probed region of a leader counts in no region of that
+leader. Where links are cut, a quorum needs a voter that reaches enough others. `may_fail` is the largest number such
+that the failure of any so many members of a role, whichever they are, leaves every quorum; it is 0 when one is missing
+already.
+
+A quorum alone serves nobody: a store may be elected that is full or that clients do not reach, or a PD that stores do
+not reach. With such a *doubt* no member is said to be able to fail.
 
 What is not known is taken once for good and once for bad. Where both come to the same it does not matter; where they
 differ, the number is not known. A quorum that is reported as missing, or as lost with one member, is so even in the
@@ -17,13 +22,15 @@ Not here: asking, and what to do about it.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass, field
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from dataclasses import dataclass, field, replace
 from enum import Enum
 
 from drillyard.judge.readiness import CLOCK_SKEW_S, DISCONNECTED_S
+from drillyard.judge.replicas import Link, cut_links, failed_writes, full_stores, lagging, link_text
 from drillyard.member import DeployedMember
 from drillyard.observation import (
+    LinksSeen,
     Observation,
     PdMembersSeen,
     PeerRole,
@@ -100,7 +107,7 @@ class Survivability:
 
 
 def survivability_of(observation: Observation) -> Survivability:
-    """Judge one observation, by its readings of PROCESS, PD_MEMBERS, PD_SELF, STORES and REGIONS."""
+    """Judge one observation, which needs readings of PROCESS, PD_MEMBERS, PD_SELF, STORES and REGIONS."""
     seen = observation.answer_once(Probe.REGIONS, RegionsSeen) or RegionsSeen(())
     return Survivability(_margin_of_pd(observation), _margin_of_tikv(observation), len(seen.regions), seen.is_complete)
 
@@ -117,6 +124,8 @@ class _Unusable(Enum):
     NOT_UP = ("is not Up", "are not Up")
     SILENT = ("is silent", "are silent")
     BEHIND = ("still catches up", "still catch up")
+    FULL = ("has no space left", "have no space left")
+    REPLACED = ("has no data any more", "have no data any more")
     PEER_DOWN = ("has a down replica", "have a down replica")
     UNLISTED = ("is not in PD's list", "are not in PD's list")
 
@@ -131,6 +140,18 @@ class _Group:
     hoped: frozenset[str]
     unusable: tuple[tuple[str, _Unusable], ...] = ()
     regions: tuple[int, ...] = ()
+    cuts: tuple[Link, ...] = ()
+
+    def with_cuts(self, cuts: Iterable[Link]) -> _Group:
+        """With those links that are between its voters, one for each pair."""
+        voters = frozenset[str]().union(*self.halves)
+        pairs = {frozenset(link): link for link in sorted(cuts, reverse=True) if voters.issuperset(link)}
+        return replace(self, cuts=tuple(pairs.values()))
+
+    def has_quorum(self, counting: frozenset[str]) -> bool:
+        """Whether one of these voters reaches enough of the others."""
+        unreached = ({name for link in self.cuts if one in link for name in link} - {one} for one in counting)
+        return any(min(self.spare(counting - others)) >= 0 for others in unreached)
 
     def spare(self, counting: frozenset[str]) -> list[int]:
         """For each half, how many more of these voters it has than it needs; below 0 it has no quorum."""
@@ -140,7 +161,7 @@ class _Group:
     def is_short(self) -> bool:
         """Whether there is a quorum once those have caught up that still do."""
         behind = {name for name, unusable in self.unusable if unusable is _Unusable.BEHIND}
-        return min(self.spare(self.hoped | behind)) >= 0
+        return self.has_quorum(self.hoped | behind)
 
 
 def _margin_of(role: Role, groups: Sequence[_Group], there: Iterable[str], unknown: tuple[str, ...] = ()) -> Margin:
@@ -158,6 +179,17 @@ def _margin_of(role: Role, groups: Sequence[_Group], there: Iterable[str], unkno
     )
 
 
+def _with_doubts(margin: Margin, doubts: Iterable[str]) -> Margin:
+    reasons = tuple(dict.fromkeys(doubts))[:MOST_NAMED]
+    if not reasons:
+        return margin
+    return replace(margin, may_fail=None, unknown=reasons, others=()) if margin.may_fail else replace(margin, others=())
+
+
+def _unanswered(observation: Observation, members: Collection[str], *probes: Probe) -> list[str]:
+    return [_why_silent(one) for one in observation.each(*probes) if one.failure is not None and one.member in members]
+
+
 @dataclass(slots=True)
 class _Outcome:
     may_fail: int = 0
@@ -169,15 +201,16 @@ def _outcome_of(votes: Sequence[tuple[_Group, frozenset[str]]]) -> _Outcome:
     """The result of the groups when exactly these voters of each count."""
     outcome, least = _Outcome(), []
     for group, counting in votes:
-        spare = group.spare(counting)
-        least.append(min(spare))
-        if min(spare) < 0:
+        if not group.has_quorum(counting):
+            least.append(0)
             outcome.lost.append(group)
             continue
-        tight = [half & counting for half, left in zip(group.halves, spare, strict=True) if not left]
-        for member in frozenset[str]().union(*tight):
+        critical = [member for member in counting if not group.has_quorum(counting - {member})]
+        # With cut links only single failures are tried.
+        least.append(0 if critical else 1 if group.cuts else min(group.spare(counting)))
+        for member in critical:
             outcome.critical.setdefault(member, []).append(group)
-    outcome.may_fail = max(0, min(least, default=0))
+    outcome.may_fail = min(least, default=0)
     return outcome
 
 
@@ -193,11 +226,13 @@ def _because(groups: Sequence[_Group]) -> str:
     for group in groups:
         for member, unusable in group.unusable:
             by_reason.setdefault(unusable, set()).add(member)
-    if by_reason:
-        return ", ".join(
+    cuts = sorted({link_text(link) for group in groups for link in group.cuts})[:MOST_NAMED]
+    if by_reason or cuts:
+        reasons = (
             f"{_listed(sorted(members), 'and')} {unusable.value[len(members) > 1]}"
             for unusable, members in sorted(by_reason.items(), key=lambda one: list(_Unusable).index(one[0]))
         )
+        return ", ".join([*cuts, *reasons])
     if not groups:
         return ""
     if len(set(groups[0].halves)) > 1:
@@ -230,7 +265,10 @@ def _margin_of_pd(observation: Observation) -> Margin:
     reasons = tuple(unknown.values())
     if reasons and all(health is None for health in own.values()):
         reasons = (f"{NO_PD_ANSWERS} ({reasons[0]})",)
-    return _margin_of(Role.PD, [group], hoped, reasons)
+    cuts = cut_links(observation)
+    from_stores = [link_text(link) for link in cuts if link[0] not in voters and link[1] in hoped]
+    margin = _margin_of(Role.PD, [group.with_cuts(cuts)], hoped, reasons)
+    return _with_doubts(margin, [*from_stores, *_unanswered(observation, hoped, Probe.LINKS)])
 
 
 def _pd_voters(observation: Observation) -> tuple[str, ...]:
@@ -281,13 +319,46 @@ def _margin_of_tikv(observation: Observation) -> Margin:
         return Margin(Role.TIKV, None, unknown=(why,))
     if not regions.regions:
         return Margin(Role.TIKV, None, unknown=("PD knows no region yet",))
-    stores = {one.store_id: _store(observation, one, listed.answered_at) for one in listed.answer.stores}
-    unknown = [f"it is not known whether {one.name} runs" for one in stores.values() if not one.is_known]
+    stores = _stores(observation, listed.answer, listed.answered_at)
+    unknown = [
+        _why_silent(observation.reading(Probe.STORE_SELF, one.name)) or f"it is not known whether {one.name} runs"
+        for one in stores.values()
+        if not one.is_known
+    ]
     leaderless = [region.region_id for region in regions.regions if not region.leader_store]
     if leaderless:
         unknown.append(f"PD has not heard of {_named(len(leaderless), leaderless)} since its leader leads")
     there = [one.name for one in stores.values() if one.unusable is None]
-    return _margin_of(Role.TIKV, _groups_of(regions.regions, stores), there, tuple(unknown))
+    cuts = cut_links(observation)
+    groups = [group.with_cuts(cuts) for group in _groups_of(regions.regions, stores, lagging(observation))]
+    voters = {name for group in groups for half in group.halves for name in half}
+    running = {name for name in voters if _unusable_process(observation, name) is None}
+    return _with_doubts(_margin_of(Role.TIKV, groups, there, tuple(unknown)), _doubts(observation, running))
+
+
+def _doubts(observation: Observation, stores: Collection[str]) -> Iterable[str]:
+    """Why clients may not be served after a failure, though these stores keep every quorum."""
+    yield from (f"{name} has no space left" for name in full_stores(observation) if name in stores)
+    yield from _unanswered(observation, stores, Probe.STORE_SELF, Probe.LINKS, Probe.PROGRESS, Probe.SPACE)
+    yield from (f"{one.member} took no write" for one in failed_writes(observation) if one.member in stores)
+    yield from (link_text(link) for link in cut_links(observation) if link[0] in stores)
+    for name, links in observation.answers(Probe.LINKS, LinksSeen).items():
+        yield from (f"the link from {name} to {other} is slow" for other in links.slow if other in stores)
+
+
+def _stores(observation: Observation, listed: StoresSeen, at: float) -> dict[int, _Store]:
+    current, full = observation.store_names(), full_stores(observation)
+    stores = {}
+    for one in listed.stores:
+        store = _store(observation, one, at)
+        if one.store_id not in current:
+            store = _Store(f"the old store {one.store_id} of {store.name}", _Unusable.REPLACED)
+        elif store.unusable is None and store.name in full:
+            store = _Store(store.name, _Unusable.FULL)
+        elif store.unusable is None and _why_silent(observation.reading(Probe.STORE_SELF, store.name)):
+            store = replace(store, is_known=False)
+        stores[one.store_id] = store
+    return stores
 
 
 def _is_pd_silent(observation: Observation) -> bool:
@@ -316,10 +387,13 @@ def _store(observation: Observation, store: StoreSeen, at: float) -> _Store:
     return _Store(name or store.address, unusable, is_known)
 
 
-def _groups_of(regions: Iterable[RegionSeen], stores: Mapping[int, _Store]) -> list[_Group]:
+def _groups_of(regions: Iterable[RegionSeen], stores: Mapping[int, _Store], lags: Collection[Link]) -> list[_Group]:
     """The regions by what they have in common: a few groups also for thousands of regions."""
     alike: dict[tuple[object, ...], list[RegionSeen]] = {}
-    for region in regions:
+    names = {store_id: store.name for store_id, store in stores.items()}
+    for listed in regions:
+        behind = [p.peer_id for p in listed.peers if (names.get(listed.leader_store), names.get(p.store_id)) in lags]
+        region = replace(listed, pending=(*listed.pending, *behind)) if behind else listed
         peers = frozenset(
             (p.store_id, p.role, p.peer_id in region.pending, p.peer_id in region.down) for p in region.peers
         )

@@ -10,7 +10,6 @@ EVICTED = "leaders-evicted"
 _WITHOUT_A_GATE = {
     EVICTED: "A scheduler keeps region leaders away from a store that is well.",
     "link-slow": "Messages between members, or to clients, are late.",
-    "link-cut": "Messages between members, or to clients, do not arrive.",
     "locks-left": "A transaction of a client that is gone still locks keys.",
 }
 CAUSES: Mapping[str, str] = {known.name: known.shows for known in CATALOGUE if known.name != UNKNOWN} | _WITHOUT_A_GATE

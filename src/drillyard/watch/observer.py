@@ -2,8 +2,8 @@
 
 Rules: one cycle makes one observation, asked gate by gate, and judges it whole. While waiting, a cycle stops at the
 first gate that is closed (the rest is "not asked yet"), so that a starting cluster is not burdened with questions that
-cannot be answered; the data path, which writes, is asked last. The regions, which no gate needs, are asked for behind
-that. An event of the runtime cuts a look short and starts the next, so that an exit ends a wait at once. What opened
+cannot be answered; the data path, which writes, is asked last, together with the links and the replicas.
+An event of the runtime cuts a look short and starts the next, so that an exit ends a wait at once. What opened
 and ended when goes to the time line. `quick_look` is a look without gates, at what survivability needs.
 
 Not here: starting, stopping, evidence.
@@ -30,6 +30,7 @@ from drillyard.observation import (
     Probe,
     Reading,
     SelfSeen,
+    SpaceSeen,
     Started,
     StoresSeen,
     TimestampsSeen,
@@ -47,13 +48,13 @@ from drillyard.report import (
 from drillyard.runtimes.contract import Deployment, EventKind, MemberEvent, Reach
 from drillyard.runtimes.reach import ByAddress, dials_of, is_reachable
 from drillyard.scope import Scope
-from drillyard.topology import Role
+from drillyard.topology import Config, Role
 from drillyard.waiting import Clock, Deadline, Wake, until
 from drillyard.watch.cpu_waits import CpuWaits
 
 PATIENCE_S = 1.0  # for one answer while waiting: a member that hangs must not hide the others for long
 ONE_LOOK_PATIENCE_S = 2.0  # for one answer when there is only one look
-QUICK_LOOK_S = 1.0  # for all answers of a quick_look
+QUICK_LOOK_S = 1.0  # for one answer of a quick_look
 STALE_PATIENCES = 4  # a picture that is older than so many answers may take is no longer how it is
 FRESH_HEARTBEATS = 5  # a heartbeat is fresh for so many of its intervals, at most as long as PD says Up
 MOST_FRESH_S = 20.0
@@ -116,12 +117,8 @@ class Observer:
         for gate, ask in self._stages(to_the_end=to_the_end):
             seen = seen.with_readings(await ask(seen))
             if not to_the_end and judge_gate(gate, seen).status is not Status.HOLDS:
-                elapsed_s = self._scope.clock.now() - self._began
                 break
-        else:
-            elapsed_s = self._scope.clock.now() - self._began
-            seen = seen.with_readings(await self._prober.regions(seen))
-        picture = Picture(deployment, seen, judge(seen), elapsed_s)
+        picture = Picture(deployment, seen, judge(seen), self._scope.clock.now() - self._began)
         self._note(picture)
         return picture
 
@@ -135,9 +132,13 @@ class Observer:
         found = await until(look, Deadline.after(self._scope.clock, timeout_s), wake=self._wake)
         if found is not None:
             return found, True
-        if self.last is None or self._scope.clock.now() - self.last.observation.at > STALE_PATIENCES * self._patience_s:
-            return await self.look(to_the_end=False), False  # the report must be current, or say why it is not known
-        return self.last, False
+        last = self.last
+        if last is None or self._scope.clock.now() - last.observation.at > STALE_PATIENCES * self._patience_s:
+            last = await self.look(to_the_end=False)  # the report must be current, or say why it is not known
+        seen = last.observation
+        if seen.once(Probe.DATA_PATH) is None:  # a cut link or a full disk may be why an earlier gate is closed
+            seen = seen.with_readings(await self._prober.links_and_space(seen))
+        return replace(last, observation=seen, readiness=judge(seen)), False
 
     def ignore_exit(self, member: str, ended_at: float) -> None:
         """Count this end of the member no more, if it runs again."""
@@ -230,6 +231,8 @@ def _outline(reading: Reading) -> object:
         return reading.answer.healthy
     if isinstance(reading.answer, DataPathSeen):
         return reading.answer.region_id, reading.answer.store, reading.answer.step
+    if isinstance(reading.answer, SpaceSeen):
+        return reading.answer.is_full
     if isinstance(reading.answer, StoresSeen):
         return tuple((one.store_id, one.state, one.leader_count, one.region_count) for one in reading.answer.stores)
     if reading.answer is None or isinstance(reading.answer, TimestampsSeen):
@@ -238,20 +241,17 @@ def _outline(reading: Reading) -> object:
 
 
 async def quick_look(clock: Clock, deployment: Deployment) -> Observation:
-    """One look at what survivability needs, bounded in time whoever hangs. It starts no relay: containers that cannot
-    be reached without one are not asked."""
+    """One look at what survivability needs, bounded in time whoever hangs. It writes nothing and starts no relay:
+    containers that cannot be reached without one are not asked."""
     now = clock.now()
     seen = Observation(1, now, started_of(deployment, None), process_readings(deployment, now))
     if deployment.network is not None and not await is_reachable(dials_of(deployment).values()):
         return seen.with_readings(_out_of_reach(deployment, now))
     dial = ByAddress(deployment).dial if deployment.network is not None else calls.directly
-    prober = Prober(seen.started, clock.now, b"", timeout_s=QUICK_LOOK_S / 2, dial=dial)
+    prober = Prober(seen.started, clock.now, b"", timeout_s=QUICK_LOOK_S, dial=dial)
     try:
-        async with asyncio.timeout(QUICK_LOOK_S):
-            seen = seen.with_readings(await prober.pd_voices(seen))
-            seen = seen.with_readings(await prober.stores_and_regions(seen))
-    except TimeoutError:
-        return seen
+        for ask in (prober.pd_voices, prober.stores_up, prober.replicas):
+            seen = seen.with_readings(await ask(seen))
     finally:
         await prober.close()
     return seen
@@ -274,12 +274,15 @@ def entry_of(event: MemberEvent) -> Entry:
 
 def started_of(deployment: Deployment, cluster_id: int | None, since: float | None = None) -> Started:
     """The members and data that must be found, from the deployment."""
-    intervals = [
-        _seconds(deployment.topology.config_of(member).get("raftstore.pd-store-heartbeat-tick-interval", "10s"))
-        for member in deployment.topology.of_role(Role.TIKV)
-    ]
+    configs = [deployment.topology.config_of(member) for member in deployment.topology.of_role(Role.TIKV)]
+    intervals = [_seconds(config.get("raftstore.pd-store-heartbeat-tick-interval", "10s")) for config in configs]
     fresh_s = min(MOST_FRESH_S, FRESH_HEARTBEATS * max(intervals, default=MOST_FRESH_S))
-    return Started(deployment.members, cluster_id, fresh_s, since)
+    return Started(deployment.members, cluster_id, fresh_s, since, min(map(_election_s, configs), default=1.0))
+
+
+def _election_s(config: Config) -> float:
+    ticks = config.get("raftstore.raft-election-timeout-ticks")
+    return _seconds(config.get("raftstore.raft-base-tick-interval", "1s")) * (ticks if isinstance(ticks, int) else 10)
 
 
 def process_readings(

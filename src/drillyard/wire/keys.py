@@ -15,6 +15,7 @@ _ENDINGS = [
 ]  # by the last group's length
 
 PROBE_PREFIX = b"\xff\xff\xffdrillyard/probe/"  # the keys that are ours, at the end of the key space
+INNER_PREFIX = b"\x00drillyard/probe/"  # behind the start of a region that does not hold the reserved prefix
 
 
 class BadKey(ValueError):

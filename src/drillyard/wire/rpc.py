@@ -18,7 +18,7 @@ import asyncio
 import logging
 import re
 import struct
-from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping
 from contextlib import AbstractAsyncContextManager
 from enum import IntEnum
 from types import TracebackType
@@ -410,8 +410,15 @@ class ClientStream(Generic[Request, Response]):
 
 
 class _Opening(AbstractAsyncContextManager[ClientStream[Request, Response]]):
-    def __init__(self, channel: Channel, method: Method[Request, Response], timeout_s: float | None) -> None:
+    def __init__(
+        self,
+        channel: Channel,
+        method: Method[Request, Response],
+        timeout_s: float | None,
+        metadata: Iterable[tuple[str, str]] = (),
+    ) -> None:
         self._channel = channel
+        self._metadata = metadata
         self._method = method
         self._timeout_s = timeout_s
         self._stream: Stream
@@ -440,6 +447,7 @@ class _Opening(AbstractAsyncContextManager[ClientStream[Request, Response]]):
             ("te", "trailers"),
             ("content-type", _CONTENT_TYPE),
             ("user-agent", "drillyard"),
+            *self._metadata,
         ]
         if self._timeout_s is not None:
             headers.append(("grpc-timeout", f"{min(99999999, max(1, int(self._timeout_s * 1000)))}m"))
@@ -486,8 +494,10 @@ class Channel:
                 Status.DEADLINE_EXCEEDED, f"{self.address} did not answer {method.name} in {timeout_s} s"
             ) from None
 
-    def open(self, method: Method[Request, Response]) -> AbstractAsyncContextManager[ClientStream[Request, Response]]:
-        return _Opening(self, method, None)
+    def open(
+        self, method: Method[Request, Response], metadata: Iterable[tuple[str, str]] = ()
+    ) -> AbstractAsyncContextManager[ClientStream[Request, Response]]:
+        return _Opening(self, method, None, metadata)
 
     async def connected(self) -> Wire:
         """The connection, made anew if need be."""

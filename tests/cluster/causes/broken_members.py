@@ -88,3 +88,9 @@ import socket
 host, port = next(one.split("=", 1)[1] for one in arguments if one.startswith("--addr=")).split(":")
 somebody = socket.create_server((host, int(port)))
 """
+# Answers everybody, and drops the Raft messages of the other stores while the file `deaf` is beside its executable.
+DEAF = """
+from drillyard.emulator.tikv.engine import Engine
+deliver, switch = Engine.deliver, pathlib.Path(sys.argv[0]).with_name("deaf")
+Engine.deliver = lambda self, packed: None if switch.exists() else deliver(self, packed)
+"""

@@ -18,6 +18,7 @@ import psutil
 import pytest
 import tikv
 from broken_members import (
+    DEAF,
     FEW_FILES,
     HANG,
     MUTE,
@@ -402,6 +403,16 @@ def test_not_serving(drillyard: Shell, tmp_path: Path) -> None:
     server = broken(tmp_path / "bin", Role.TIKV, MUTE)
     cause = cause_of_up(drillyard, "--tikv-binary", server, "--timeout", "12")
     assert cause["name"] == "not-serving"
+
+
+@provokes("replica-behind")
+def test_replica_behind(drillyard: Shell, tmp_path: Path) -> None:
+    bring_up(drillyard, "--tikv-binary", broken(tmp_path / "bin", Role.TIKV, DEAF, only="tikv1"))
+    (tmp_path / "bin" / "deaf").touch()
+    cause = cause_in(drillyard("verify", "--wait", "--timeout", "14", "--json"))
+    assert (cause["name"], cause["members"]) == ("replica-behind", ["tikv1"])
+    (tmp_path / "bin" / "deaf").unlink()
+    assert drillyard("verify", "--wait").code == 0
 
 
 @provokes("slow-disk")

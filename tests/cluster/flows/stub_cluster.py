@@ -68,6 +68,9 @@ class World:
     max_replicas: int = 3
     checks: dict[str, int] = field(default_factory=dict)
     pending: set[int] = field(default_factory=set)  # the stores whose replicas still catch up
+    behind: set[int] = field(default_factory=set)  # the stores that confirm no entry; PD does not know
+    led_by: dict[int, int] = field(default_factory=dict)  # region -> the number of its leader, if that is not tikv0
+    deletes: list[tuple[str, int]] = field(default_factory=list)  # at which store, in which region
     keys: dict[bytes, bytes] = field(default_factory=dict)
     refusal: errorpb.Error | None = None
     written_at: float = 0.0  # the last put that was done
@@ -151,13 +154,15 @@ class StubCluster:
             if request.path == "/health":
                 healthy = self.world.own_health[name]
                 return text_response('{"health":"true"}' if healthy else '{"health":"false"}', 200 if healthy else 503)
-            return json_response(self._pd_view(request.path, int(request.first("limit", "16"))))
+            return json_response(
+                self._pd_view(request.path, int(request.first("key") or 0), int(request.first("limit", "16")))
+            )
 
         for path in ("/health", "/pd/api/v1/{a}", "/pd/api/v1/{a}/{b}", "/pd/api/v1/{a}/{b}/{c}"):
             router.add("GET", path, answer)
         return router
 
-    def _pd_view(self, path: str, limit: int) -> Any:
+    def _pd_view(self, path: str, first: int, limit: int) -> Any:
         world = self.world
         leaf = path.removeprefix("/pd/api/v1/")
         if leaf == "health":
@@ -171,7 +176,7 @@ class StubCluster:
         if leaf == "regions/count":
             return {"count": world.regions, "regions": None}
         if leaf == "regions/key":
-            regions = [self._region(2 + n) for n in range(min(limit, world.regions))]
+            regions = [self._region(2 + n) for n in range(first, min(first + limit, world.regions))]
             return {"count": len(regions), "regions": regions}
         if leaf == "config/replicate":
             return {"max-replicas": world.max_replicas}
@@ -182,15 +187,19 @@ class StubCluster:
 
     def _region(self, region_id: int) -> dict[str, Any]:
         peers = [{"role_name": "Voter", "id": 10 * region_id + at, "store_id": at} for at in (1, 2, 3)]
-        region = {"id": region_id, "peers": peers, "leader": peers[0]}
+        at = region_id - 2
+        start, end = b"%04d" % at if at else b"", b"%04d" % (at + 1) if at + 1 < self.world.regions else b""
+        shape = {"start_key": start.hex(), "end_key": end.hex(), "epoch": {"conf_ver": 5, "version": 1}}
+        region = {"id": region_id, **shape, "peers": peers, "leader": peers[self.world.led_by.get(region_id, 0)]}
         return {**region, "pending_peers": [peer for peer in peers if peer["store_id"] in self.world.pending]}
 
     def _store(self, at: int, name: str) -> dict[str, Any]:
         heartbeat = int((time.time() - self.world.heartbeat_age_s[name]) * 1e9)
         meta = {"id": at + 1, "address": self.addresses[name], "version": "8.1.0", "git_hash": "drillyard-stub"}
         store = {**meta, "state_name": self.world.store_state[name], "last_heartbeat": heartbeat}
-        status = {"region_count": self.world.regions} | ({"leader_count": self.world.regions} if at == 0 else {})
-        return {"store": store, "status": status}
+        led = sum(self.world.led_by.get(2 + n, 0) == at for n in range(self.world.regions))
+        status = {"region_count": self.world.regions} | ({"leader_count": led} if led else {})
+        return {"store": store, "status": status | {"capacity": "100GiB", "available": "50GiB"}}
 
     def _pd_grpc(self, name: str) -> Handlers:
         world = self.world
@@ -247,7 +256,19 @@ class StubCluster:
             await self._gate(name)
             return HttpResponse()
 
+        async def region(request: HttpRequest) -> HttpResponse:
+            await self._gate(name)
+            peers = self._region(int(request.params["id"]))["peers"]
+            voters = {str(one["id"]): {"matched": 6 if one["store_id"] in self.world.behind else 7} for one in peers}
+            status = {"hard_state": {"commit": 7}, "soft_state": {"raft_state": "Leader"}, "voters": voters}
+            return json_response({"raft_status": status})
+
+        async def config(_: HttpRequest) -> HttpResponse:
+            return json_response({"storage": {"reserve-space": "5GiB"}})
+
+        router.add("GET", "/config", config)
         router.add("GET", "/status", answer)
+        router.add("GET", "/region/{id}", region)
         return router
 
     def _tikv_grpc(self, name: str) -> Handlers:
@@ -271,6 +292,7 @@ class StubCluster:
             return kvrpcpb.RawGetResponse(value=value or b"", not_found=value is None)
 
         async def delete(request: kvrpcpb.RawDeleteRequest) -> kvrpcpb.RawDeleteResponse:
+            world.deletes.append((name, request.context.region_id))
             world.keys.pop(request.key, None)
             return kvrpcpb.RawDeleteResponse()
 

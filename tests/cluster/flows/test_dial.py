@@ -94,7 +94,6 @@ async def everything_asked(dial: Dial) -> Observation:
             prober.stores_up,
             prober.replicated,
             prober.data_path,
-            prober.regions,
         ):
             seen = seen.with_readings(await ask(seen))
     finally:
@@ -181,7 +180,7 @@ def test_a_prober_gets_every_answer_through_the_dial(tmp_path: Path) -> None:
         seen = await everything_asked(names)
         assert [reading for reading in seen.readings if reading.failure is not None] == []
         assert {reading.probe for reading in seen.readings} == set(Probe)
-        assert set(names.asked) == {*map(known, PDS), *map(status_of, TIKVS), known("tikv0")}
+        assert set(names.asked) == {*map(known, PDS), *map(status_of, TIKVS), *map(known, TIKVS)}
 
     with_names(tmp_path, work)
 

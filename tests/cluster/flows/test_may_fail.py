@@ -177,3 +177,24 @@ def test_a_wait_that_ends_before_the_gates_are_open_has_not_asked(tmp_path: Path
     assert report.ending is Ending.NOT_READY
     assert report.survivability is None
     assert REGIONS not in world.asked
+
+
+@pytest.mark.parametrize("regions", [30, 3000])
+def test_verify_writes_once_at_each_leader_and_status_never(tmp_path: Path, regions: int) -> None:
+    async def run() -> None:
+        async with StubCluster(tmp_path) as stub:
+            world, last = stub.world, regions + 1
+            world.regions, world.led_by = regions, {5: 1, 6: 1, last - 1: 2}
+            await inspect.status(stub.scope(), "stub")
+            assert (world.puts, world.deletes) == (0, [])
+            assert (await verify(stub.scope(), "stub")).is_ready
+            probe_key = ("tikv0", last)
+            assert sorted(world.deletes) == [("tikv0", 2), probe_key, ("tikv1", 5), ("tikv2", last - 1)]
+
+    asyncio.run(run())
+
+
+def test_status_asks_the_leader_how_far_its_replicas_are(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(observer, "QUICK_LOOK_S", 2.5)
+    text = text_of(stand(tmp_path, lambda stub: stub.world.behind.add(3)))
+    assert "without tikv0 or tikv1, region 2 would lose its quorum (tikv2 still catches up)" in text

@@ -136,3 +136,10 @@ def store(name: str, **changes: object) -> Callable[[Observation], Observation]:
         return saying(Probe.STORES, StoresSeen(tuple(stores)))(observation)
 
     return change
+
+
+def also(member: str, probe: Probe, result: Answer | Failure) -> Callable[[Observation], Observation]:
+    """A change: one more reading."""
+    is_failure = isinstance(result, Failure)
+    reading = Reading(member, probe, NOW, NOW, failure=result) if is_failure else read(member, probe, result)
+    return lambda observation: observation.with_readings([reading])

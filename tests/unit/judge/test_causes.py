@@ -14,6 +14,7 @@ from readiness_scenes import (
     NOW,
     PDS,
     TIKVS,
+    also,
     failing,
     healthy,
     members_seen,
@@ -33,11 +34,14 @@ from drillyard.observation import (
     CountSeen,
     DataPathSeen,
     Failure,
+    LinksSeen,
     Observation,
     PdMemberSeen,
     PdMembersSeen,
     Probe,
+    ProgressSeen,
     SelfSeen,
+    SpaceSeen,
     TimestampsSeen,
 )
 from drillyard.topology import Role
@@ -126,7 +130,18 @@ class Case:
         return Facts(seen, judge(seen), self.ends, self.logs, self.pace, " --name x")
 
 
+BEHIND = also("tikv0", Probe.PROGRESS, ProgressSeen(2, ("tikv2",), ("tikv1",)))
 CASES = [
+    # what PD does not know
+    Case("link-cut", ("tikv1",), (BEHIND, also("tikv1", Probe.LINKS, LinksSeen(("tikv0", "tikv2"))))),
+    Case("replica-behind", ("tikv1",), (BEHIND,), "tikv1 is behind its leader tikv0 in region 2"),
+    Case("disk-full", ("tikv1",), (BEHIND, also("tikv1", Probe.SPACE, SpaceSeen(1 << 20, 64 << 20))), "1 MiB are free"),
+    Case("bad-certificate", ("pd1",), (also("pd1", Probe.PD_SELF, Failure("bad-certificate", "expired")),), "expired"),
+    Case(
+        "not-serving",
+        ("tikv1",),
+        (ran_since(NOW - 30), silent("tikv1", Probe.STORE_SELF), store("tikv1", last_heartbeat=NOW + 1)),
+    ),
     # ends
     Case("out-of-memory", ("tikv1",), (gone("tikv1"),), ends=(end("tikv1", signal=9, oom=True),)),
     Case("disk-full", ("tikv1",), (gone("tikv1"),), ends=(end("tikv1", "No space left on device", code=1),)),
@@ -278,6 +293,16 @@ def test_a_scene_has_this_cause(case: Case) -> None:
     assert cause.data
     assert cause.fix
     assert not re.search(r"[{}]", cause.text + cause.data + cause.fix), "everything is filled in"
+
+
+LASTING = [case for case in CASES if case.name not in ("cpu-starved", "slow-start", "hang", "unknown")]
+
+
+@pytest.mark.parametrize("case", LASTING, ids=[f"{at}-{case.name}" for at, case in enumerate(LASTING)])
+def test_a_busy_machine_hides_no_lasting_cause(case: Case) -> None:
+    busy = replace(case.pace, cpu_waits=dict.fromkeys((*PDS, *TIKVS), 0.9))
+    cause = cause_of(replace(case, pace=busy).facts())
+    assert (cause.name, cause.members) == (case.name, case.members)
 
 
 def test_every_entry_of_the_catalogue_has_a_scene_here() -> None:

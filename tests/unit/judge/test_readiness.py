@@ -11,6 +11,7 @@ from readiness_scenes import (
     CLUSTER,
     NOW,
     PDS,
+    also,
     failing,
     healthy,
     members_seen,
@@ -79,7 +80,11 @@ def test_everything_right_is_ready() -> None:
 
 
 def test_every_probe_feeds_a_gate() -> None:
-    assert set(FEEDS) == set(Probe) - {Probe.REGIONS}, "which is for survivability alone"
+    late = dict.fromkeys((Probe.REGIONS, Probe.LINKS, Probe.SPACE, Probe.PROGRESS), Gate.REPLICATED)
+    late[Probe.LEADER_WRITE] = Gate.DATA_PATH  # these are asked only of the members that they apply to
+    for probe, gate in late.items():
+        assert judge(also("tikv1", probe, Failure("timed-out", "late"))(healthy())).of(gate).status is Status.UNKNOWN
+    assert FEEDS.keys() | late.keys() == set(Probe)
     assert {reading.probe for reading in healthy().readings} == set(FEEDS)
 
 

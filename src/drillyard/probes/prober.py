@@ -1,4 +1,4 @@
-"""Questions to the members, turned into readings. No opinions.
+"""The questions of one observation, gate by gate.
 
 Rules: all members are asked at the same time, each for itself, each with a bounded time; a question that gets no answer
 becomes a reading with a failure and never an exception. A member that hangs is waited for once in a look. Questions
@@ -13,7 +13,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import re
 from collections.abc import Awaitable, Callable, Coroutine, Mapping
 from dataclasses import dataclass, replace
 from functools import partial
@@ -23,7 +22,7 @@ from drillyard.clients import calls
 from drillyard.clients.calls import CallFailed, Dial
 from drillyard.clients.http import HttpClient
 from drillyard.clients.pd import PdClient
-from drillyard.clients.tikv import DISK_FULL, AttemptResult, CallResult, RawClient
+from drillyard.clients.tikv import AttemptResult, CallResult, RawClient
 from drillyard.member import DeployedMember
 from drillyard.observation import (
     REGION_CHECKS,
@@ -32,21 +31,21 @@ from drillyard.observation import (
     DataPathSeen,
     Failure,
     Observation,
-    PdHealthSeen,
     PdMemberSeen,
     PdMembersSeen,
-    PeerRole,
-    PeerSeen,
     Probe,
     Reading,
-    RegionSeen,
     RegionsSeen,
     SelfSeen,
     Started,
-    StoreSeen,
     StoresSeen,
     TimestampsSeen,
 )
+from drillyard.probes import bodies
+from drillyard.probes.leaders import MOST_REGIONS, LeaderProbe, region_page
+from drillyard.probes.links import LinkProbe
+from drillyard.probes.readings import HANGS, check_running, read, step_result
+from drillyard.probes.space import SpaceProbe
 from drillyard.topology import Role
 from drillyard.wire.keys import PROBE_PREFIX
 
@@ -54,13 +53,9 @@ MOST_REGIONS_NAMED = 5
 WRITE_PATIENCES = 4  # a write and its reads may take as long as so many answers
 HANGING_WRITE_S = 1.0  # but no longer than this when somebody hangs
 FORLORN_S = 0.3  # for the deletion of a key whose store hangs
-MOST_REGIONS = 1024  # that one look asks for: PD answers from memory, in some 0.4 MB
 NO_LEADER = "no PD member names a leader to ask"
 T = TypeVar("T")
 AskPd = Callable[[PdClient], Awaitable[Answer]]
-
-_TRANSPORT = {calls.REFUSED, calls.TIMED_OUT, calls.BROKEN, calls.STATUS, calls.MALFORMED, calls.NO_LEADER}
-_HANGS = {calls.TIMED_OUT, calls.PAUSED}
 
 
 class Prober:
@@ -77,13 +72,17 @@ class Prober:
         dial: Dial = calls.directly,
     ) -> None:
         self._started = started
-        self._now = now
+        self._read = partial(read, now)
         self._timeout_s = timeout_s
         pds = started.of_role(Role.PD)
         self._pds = {member.name: PdClient(member.name, member.address, dial) for member in pds}
         stores = started.of_role(Role.TIKV)
         self._statuses = {member.name: HttpClient(member.status_address, dial) for member in stores}
         self._raw = RawClient([member.address for member in pds], timeout_s=WRITE_PATIENCES * timeout_s, dial=dial)
+        self._leaders = LeaderProbe(self._statuses, now, nonce, 2 * timeout_s, dial)
+        self._links = LinkProbe(self._pds, now, timeout_s, dial)
+        self._space = SpaceProbe(self._statuses, now, 2 * timeout_s)
+        self._page: list[Any] = []  # the first regions as PD listed them last; readings hold no keys
         self._key = PROBE_PREFIX + nonce
         self._versions: dict[str, tuple[str, str]] = {}
         self._writes = 0
@@ -97,6 +96,8 @@ class Prober:
                 async with asyncio.timeout(FORLORN_S if self._is_store_hanging else self._timeout_s):
                     await self._raw.delete(self._key)
         self._raw.close()
+        self._leaders.close()
+        self._links.close()
         for pd in self._pds.values():
             pd.close()
         for status in self._statuses.values():
@@ -143,12 +144,34 @@ class Prober:
         return await _all(self._by_leader(seen, asked))
 
     async def data_path(self, seen: Observation) -> tuple[Reading, ...]:
-        return await _all([self._read("", Probe.DATA_PATH, partial(self._key_round_trip, seen))])
+        """The probe key's round trip, and `replicas` with a write at each leader."""
+        key, replicas = await asyncio.gather(
+            self._read("", Probe.DATA_PATH, partial(self._key_round_trip, seen)),
+            self.replicas(seen, self._write_s(seen)),
+        )
+        return key, *replicas
 
     # --- the questions of survivability ------------------------------------------------------------------------------
 
-    async def regions(self, seen: Observation) -> tuple[Reading, ...]:
-        return await _all(self._by_leader(seen, {Probe.REGIONS: self._regions_by}))
+    async def replicas(self, seen: Observation, write_s: float | None = None) -> tuple[Reading, ...]:
+        """The regions, and what PD does not know of them. Without `write_s` nothing is written."""
+        (regions,) = await _all(self._by_leader(seen, {Probe.REGIONS: self._regions_by}))
+        seen = seen.with_readings([regions])
+        leaders, others = await asyncio.gather(self._at_leaders(seen, regions, write_s), self.links_and_space(seen))
+        return *leaders, *others
+
+    async def _at_leaders(self, seen: Observation, regions: Reading, write_s: float | None) -> list[Reading]:
+        """With the reading of the regions, which fails when PD does not answer a later question about them."""
+        if regions.failure is not None:
+            return [regions]
+        try:
+            return [regions, *await self._leaders.readings(seen, self._pds[regions.member], self._page, write_s)]
+        except CallFailed as failed:
+            return [replace(regions, answer=None, failure=Failure(failed.kind, failed.text))]
+
+    async def links_and_space(self, seen: Observation) -> tuple[Reading, ...]:
+        links, space = await asyncio.gather(self._links.readings(seen, self._leader(seen)), self._space.readings(seen))
+        return *links, *space
 
     async def pd_voices(self, seen: Observation) -> tuple[Reading, ...]:
         """The members of PD, and which of them answer, each in its own words. One that is known not to run, or to be
@@ -174,7 +197,7 @@ class Prober:
         async def answer(ask: AskPd) -> Answer:
             if not name:
                 raise CallFailed(calls.NO_LEADER, NO_LEADER)
-            if own is not None and own.failure is not None and own.failure.kind in _HANGS:
+            if own is not None and own.failure is not None and own.failure.kind in HANGS:
                 raise CallFailed(own.failure.kind, own.failure.text)
             return await ask(self._pds[name])
 
@@ -213,8 +236,8 @@ class Prober:
         """Version and git hash of each PD member that has published them: a real PD tells them over HTTP only."""
         body = await client.http_members(timeout_s=self._timeout_s)
         return {
-            str(_field(member, "name")): (str(member["binary_version"]), str(member.get("git_hash", "")))
-            for member in _list(_field(body, "members"))
+            str(bodies.field(member, "name")): (str(member["binary_version"]), str(member.get("git_hash", "")))
+            for member in bodies.items(bodies.field(body, "members"))
             if member.get("binary_version")
         }
 
@@ -222,12 +245,11 @@ class Prober:
         answer = await client.own_health(timeout_s=self._timeout_s)
         if answer.status == 404:
             raise CallFailed(calls.STATUS, f"{client.address} has no /health (HTTP 404)")
-        healthy = answer.status == 200 and str(_field(answer.json(), "health")).lower() == "true"
+        healthy = answer.status == 200 and str(bodies.field(answer.json(), "health")).lower() == "true"
         return SelfSeen(healthy, "" if healthy else f"HTTP {answer.status}: {answer.text}")
 
     async def _health_by(self, client: PdClient) -> Answer:
-        body = await client.health(timeout_s=self._timeout_s)
-        return PdHealthSeen(tuple((str(_field(one, "name")), _field(one, "health") is True) for one in _list(body)))
+        return bodies.health(await client.health(timeout_s=self._timeout_s))
 
     async def _timestamps_of(self, cluster_id: int, pd: PdClient) -> Answer:
         first, second = await pd.timestamps(cluster_id, 2, timeout_s=self._timeout_s)
@@ -235,37 +257,43 @@ class Prober:
 
     async def _stores_by(self, pd: PdClient) -> Answer:
         body = await pd.stores(timeout_s=self._timeout_s)
-        return StoresSeen(tuple(_store(entry) for entry in _list(_field(body, "stores"))))
+        return StoresSeen(tuple(bodies.store(entry) for entry in bodies.items(bodies.field(body, "stores"))))
 
     async def _status_of(self, client: HttpClient) -> Answer:
         answer = await client.get("/status", timeout_s=self._timeout_s)
         return SelfSeen(answer.status == 200, "" if answer.status == 200 else f"HTTP {answer.status}: {answer.text}")
 
     async def _region_count_by(self, pd: PdClient) -> Answer:
-        return CountSeen(_int(_field(await pd.region_count(timeout_s=self._timeout_s), "count")))
+        return CountSeen(bodies.number(bodies.field(await pd.region_count(timeout_s=self._timeout_s), "count")))
 
     async def _max_replicas_by(self, pd: PdClient) -> Answer:
-        return CountSeen(_int(_field(await pd.replication(timeout_s=self._timeout_s), "max-replicas")))
+        return CountSeen(bodies.number(bodies.field(await pd.replication(timeout_s=self._timeout_s), "max-replicas")))
 
     async def _region_check_by(self, check: Probe, pd: PdClient) -> Answer:
         body = await pd.region_check(check.value, timeout_s=self._timeout_s)
-        named = _list(body.get("regions") if isinstance(body, dict) else None)[:MOST_REGIONS_NAMED]
-        return CountSeen(_int(_field(body, "count")), tuple(_int(_field(region, "id")) for region in named))
+        named = bodies.items(body.get("regions") if isinstance(body, dict) else None)[:MOST_REGIONS_NAMED]
+        return CountSeen(
+            bodies.number(bodies.field(body, "count")),
+            tuple(bodies.number(bodies.field(region, "id")) for region in named),
+        )
 
     async def _regions_by(self, pd: PdClient) -> Answer:
-        body = await pd.first_regions(MOST_REGIONS + 1, timeout_s=self._timeout_s)
-        regions = tuple(_region(entry) for entry in _list(_field(body, "regions")))
-        return RegionsSeen(regions[:MOST_REGIONS], is_complete=len(regions) <= MOST_REGIONS)
+        self._page = await region_page(pd, self._timeout_s)
+        regions = tuple(bodies.region(entry) for entry in self._page[:MOST_REGIONS])
+        return RegionsSeen(regions, is_complete=len(self._page) <= MOST_REGIONS)
 
     # --- the data path -----------------------------------------------------------------------------------------------
 
+    def _write_s(self, seen: Observation) -> float:
+        """Elections and full queues delay a write, so it has more time than a question; but not when a member hangs."""
+        is_hanging = any(one.failure is not None and one.failure.kind in HANGS for one in seen.readings)
+        return min(self._timeout_s, HANGING_WRITE_S) if is_hanging else self._timeout_s * WRITE_PATIENCES
+
     async def _key_round_trip(self, seen: Observation) -> Answer:
-        """All steps share one deadline. Elections and full queues delay a write, so it has more time than a question;
-        but not when this look has met somebody who hangs."""
+        """All steps share one deadline."""
         if not self._raw.store_of(self._key) and not self._leader(seen):  # nobody else can say where the key belongs
             raise CallFailed(calls.NO_LEADER, NO_LEADER)
-        is_hanging = any(one.failure is not None and one.failure.kind in _HANGS for one in seen.readings)
-        patience_s = min(self._timeout_s, HANGING_WRITE_S) if is_hanging else self._timeout_s * WRITE_PATIENCES
+        patience_s = self._write_s(seen)
         ends_at = asyncio.get_running_loop().time() + patience_s
         self._writes += 1
         value = b"%d" % self._writes
@@ -284,33 +312,14 @@ class Prober:
                 reason, leader = f"no answer within {patience_s * 1000:.0f} ms", self._raw.store_of(self._key)
                 outcome = CallResult(AttemptResult.UNKNOWN, store=leader, kind=calls.TIMED_OUT, reason=reason)
                 self._is_store_hanging = True
-            store = self._name_of(outcome.store)
-            if outcome.kind in _TRANSPORT or outcome.result is AttemptResult.UNKNOWN:
-                where = f" at {store}" if store else ""
-                raise CallFailed(outcome.kind, f"{step.name} of a key{where}: {outcome.reason}", store)
+            store = self._started.name_at(outcome.store)
             if not outcome.is_ok:
-                is_full = outcome.kind == DISK_FULL
-                return DataPathSeen(outcome.region_id, store, step.name, outcome.reason, is_full)
+                return step_result(outcome, step.name, store)
             if step.is_read and outcome.value != step.expected:
                 wrong = f"wanted {step.expected!r}, got {outcome.value!r}"
                 return DataPathSeen(outcome.region_id, store, step.name, wrong)
         self._is_key_left = False
-        return DataPathSeen(outcome.region_id, self._name_of(outcome.store))
-
-    def _name_of(self, address: str) -> str:
-        members: tuple[DeployedMember, ...] = self._started.members
-        return next((member.name for member in members if member.address == address), address)
-
-    # --- readings ----------------------------------------------------------------------------------------------------
-
-    async def _read(self, member: str, probe: Probe, question: Callable[[], Awaitable[Answer]]) -> Reading:
-        asked_at = self._now()
-        try:
-            answer = await question()
-        except CallFailed as failed:
-            failure = Failure(failed.kind, failed.text, failed.member)
-            return Reading(member, probe, asked_at, self._now(), failure=failure)
-        return Reading(member, probe, asked_at, self._now(), answer)
+        return DataPathSeen(outcome.region_id, self._started.name_at(outcome.store))
 
 
 @dataclass(frozen=True, slots=True)
@@ -328,13 +337,7 @@ async def _all(questions: list[Coroutine[Any, Any, Reading]]) -> tuple[Reading, 
 
 
 async def _if_running(seen: Observation, member: str, ask: Callable[[T], Awaitable[Answer]], client: T) -> Answer:
-    """The member's answer, unless its process is known not to run, because whoever answers there then is somebody else,
-    or to be paused, because nobody answers then."""
-    process = seen.answer(Probe.PROCESS, member, DeployedMember)
-    if process is not None and not process.running:
-        raise CallFailed(calls.NOT_RUNNING, "its process does not run")
-    if process is not None and process.paused:
-        raise CallFailed(calls.PAUSED, "its process is paused")
+    check_running(seen, member)
     return await ask(client)
 
 
@@ -347,68 +350,3 @@ def _cluster_id(seen: Observation) -> int:
     """The cluster id that a PD member gave; 0 when none did."""
     views = (seen.answer(Probe.PD_MEMBERS, member.name, PdMembersSeen) for member in seen.started.of_role(Role.PD))
     return next((view.cluster_id for view in views if view is not None), 0)
-
-
-# --- bodies: anything may be in them ---------------------------------------------------------------------------------
-
-
-def _store(entry: Any) -> StoreSeen:
-    store, status = _field(entry, "store"), _field(entry, "status")
-    status = status if isinstance(status, dict) else {}
-    return StoreSeen(
-        store_id=_int(_field(store, "id")),
-        address=str(_field(store, "address")),
-        state=str(_field(store, "state_name")),
-        last_heartbeat=_int(store.get("last_heartbeat", 0)) / 1e9,
-        leader_count=_int(status.get("leader_count", 0)),
-        region_count=_int(status.get("region_count", 0)),
-        version=str(store.get("version", "")),
-        git_hash=str(store.get("git_hash", "")),
-        capacity=_size(status.get("capacity")),
-        available=_size(status.get("available")),
-    )
-
-
-def _region(entry: Any) -> RegionSeen:
-    region_id, leader = _int(_field(entry, "id")), entry.get("leader")
-    return RegionSeen(
-        region_id=region_id,
-        peers=tuple(_peer(peer) for peer in _list(_field(entry, "peers"))),
-        leader_store=_int(leader.get("store_id", 0)) if isinstance(leader, dict) else 0,
-        pending=tuple(_peer(peer).peer_id for peer in _list(entry.get("pending_peers"))),
-        down=tuple(_peer(_field(peer, "peer")).peer_id for peer in _list(entry.get("down_peers"))),
-    )
-
-
-def _peer(entry: Any) -> PeerSeen:
-    try:
-        role = PeerRole(_field(entry, "role_name"))
-    except ValueError as error:
-        raise CallFailed(calls.MALFORMED, f"the answer holds a peer with {error}") from error
-    return PeerSeen(_int(_field(entry, "id")), _int(_field(entry, "store_id")), role)
-
-
-def _size(text: Any) -> int:
-    """Bytes of a size as PD writes it ("98.3GiB"); 0 for anything else."""
-    found = re.fullmatch(r"([0-9.]+)([KMGTP]?)i?B", str(text))
-    return int(float(found[1]) * 1024 ** " KMGTP".index(found[2] or " ")) if found else 0
-
-
-def _field(body: Any, name: str) -> Any:
-    if not isinstance(body, dict) or name not in body:
-        raise CallFailed(calls.MALFORMED, f"the answer has no {name!r}")
-    return body[name]
-
-
-def _list(value: Any) -> list[Any]:
-    if value is None:
-        return []
-    if not isinstance(value, list):
-        raise CallFailed(calls.MALFORMED, "the answer holds no list where one belongs")
-    return value
-
-
-def _int(value: Any) -> int:
-    if not isinstance(value, int) or isinstance(value, bool):
-        raise CallFailed(calls.MALFORMED, f"the answer holds {value!r} where a number belongs")
-    return value

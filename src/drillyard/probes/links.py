@@ -1,0 +1,133 @@
+"""Whether members reach each other, also those that exchange nothing now and will have to after a failure.
+
+A store forwards a call to the address in its metadata: clients use that to get around a cut. Another store answers an
+empty batch, and a PD answers that it has no such method. A PD follower makes the health list itself when a header
+allows it, by calling every other PD. Only members that answer us are asked, and only about such members.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import defaultdict
+from collections.abc import Callable, Iterable, Mapping
+from enum import Enum, auto
+from functools import partial
+
+from drillyard.clients import calls
+from drillyard.clients.calls import CallFailed, Dial
+from drillyard.clients.pd import PdClient, channel_to
+from drillyard.member import DeployedMember
+from drillyard.observation import LinksSeen, Observation, Probe, Reading, RegionsSeen, StoresSeen
+from drillyard.probes import bodies
+from drillyard.probes.readings import answering, read
+from drillyard.topology import Role, quorum
+from drillyard.wire import kvrpcpb, services, tikvpb
+from drillyard.wire.rpc import Channel, RpcError, Status
+
+FORWARD_TO = "tikv-forwarded-host"
+
+
+class _LinkState(Enum):
+    GOOD = auto()
+    SLOW = auto()
+    CUT = auto()
+    UNKNOWN = auto()
+
+
+class LinkProbe:
+    def __init__(self, pds: Mapping[str, PdClient], now: Callable[[], float], timeout_s: float, dial: Dial) -> None:
+        """`timeout_s` is for one answer. A call that passes two members has twice as long."""
+        self._pds = pds
+        self._read = partial(read, now)
+        self._timeout_s = timeout_s
+        self._dial = dial
+        self._channels: dict[str, Channel] = {}
+
+    def close(self) -> None:
+        for channel in self._channels.values():
+            channel.close()
+
+    async def readings(self, seen: Observation, pd_leader: str) -> list[Reading]:
+        pds, stores = answering(seen, Role.PD), answering(seen, Role.TIKV)
+        asked = []
+        if len(pds) > quorum(len(self._pds)):  # else no PD may fail anyway
+            followers = sorted(pds.keys() - {pd_leader})
+            asked += [self._read(name, Probe.LINKS, partial(self._of_pd, name, pds)) for name in followers]
+        for name, others in _neighbours(seen).items():
+            if name in stores:
+                targets = [*(stores[other] for other in sorted(others & stores.keys())), *pds.values()]
+                question = partial(self._of_store, stores[name], targets, seen.started.election_s)
+                asked.append(self._read(name, Probe.LINKS, question))
+        return await asyncio.gather(*asked)
+
+    async def _of_pd(self, name: str, pds: Iterable[str]) -> LinksSeen:
+        body = await self._pds[name].health(timeout_s=2 * self._timeout_s, is_own=True)
+        healthy = dict(bodies.health(body).healthy)
+        return LinksSeen(cut=tuple(other for other in pds if other != name and healthy.get(other) is False))
+
+    async def _of_store(self, store: DeployedMember, targets: list[DeployedMember], slow_s: float) -> LinksSeen:
+        states = await asyncio.gather(*(self._state(store, target, slow_s) for target in targets))
+
+        def named(wanted: _LinkState) -> tuple[str, ...]:
+            return tuple(target.name for target, state in zip(targets, states, strict=True) if state is wanted)
+
+        if unknown := named(_LinkState.UNKNOWN):
+            raise CallFailed(calls.TIMED_OUT, f"a call through {store.name} to {unknown[0]} was not answered")
+        return LinksSeen(named(_LinkState.CUT), named(_LinkState.SLOW))
+
+    async def _state(self, store: DeployedMember, target: DeployedMember, slow_s: float) -> _LinkState:
+        """A link is cut when two calls over it fail while both of its ends answer us."""
+        in_time_s = min(slow_s, self._timeout_s)
+        async with asyncio.TaskGroup() as tasks:
+            first = tasks.create_task(self._answers(target, 2 * self._timeout_s, store))
+            await asyncio.wait([first], timeout=in_time_s)
+            if first.done() and first.result():
+                return _LinkState.GOOD
+            again, *ends = await asyncio.gather(
+                self._answers(target, in_time_s, store),
+                self._answers(store, self._timeout_s),
+                self._answers(target, self._timeout_s),
+            )
+            if again:
+                first.cancel()
+                return _LinkState.GOOD
+        return _LinkState.SLOW if first.result() else _LinkState.CUT if all(ends) else _LinkState.UNKNOWN
+
+    async def _answers(self, target: DeployedMember, timeout_s: float, through: DeployedMember | None = None) -> bool:
+        address = (through or target).address
+        if address not in self._channels:
+            self._channels[address] = channel_to(address, self._dial)
+        channel, metadata = self._channels[address], [(FORWARD_TO, target.address)] if through else []
+        try:
+            async with asyncio.timeout(timeout_s):
+                if target.role is Role.PD:  # a real store passes the status on only for a unary call
+                    async with channel.open(services.TIKV.RawGet, metadata) as call:
+                        await call.send(kvrpcpb.RawGetRequest(), end=True)
+                        return await call.recv() is not None
+                async with channel.open(services.TIKV.BatchCommands, metadata) as stream:
+                    await stream.send(tikvpb.BatchCommandsRequest(requests=[{"empty": {}}], request_ids=[1]))
+                    is_answered = await stream.recv() is not None
+                    await stream.end()  # a real store logs a stream that is cancelled
+                    await stream.recv()
+                    return is_answered
+        except RpcError as error:
+            return error.status is Status.UNIMPLEMENTED
+        except TimeoutError:
+            return False
+
+
+def _neighbours(seen: Observation) -> dict[str, set[str]]:
+    """For each store with replicas, those that share a region with it; all others unless all regions are known."""
+    names = seen.store_names()
+    regions = seen.answer_once(Probe.REGIONS, RegionsSeen)
+    if regions is not None and regions.is_complete:
+        groups = {frozenset(peer.store_id for peer in region.peers) for region in regions.regions}
+    else:
+        stores = seen.answer_once(Probe.STORES, StoresSeen) or StoresSeen(())
+        groups = {frozenset(store.store_id for store in stores.stores if store.region_count)}
+    found: dict[str, set[str]] = defaultdict(set)
+    for group in groups:
+        members = {names[store_id] for store_id in group if store_id in names}
+        for name in members:
+            found[name] |= members - {name}
+    return dict(sorted(found.items()))

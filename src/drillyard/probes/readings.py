@@ -1,0 +1,53 @@
+"""What all probes share: a question becomes a reading, and members that cannot answer are not asked."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+
+from drillyard.clients import calls
+from drillyard.clients.calls import CallFailed
+from drillyard.clients.tikv import DISK_FULL, AttemptResult, CallResult
+from drillyard.member import DeployedMember
+from drillyard.observation import Answer, DataPathSeen, Failure, Observation, Probe, Reading
+from drillyard.topology import Role
+
+HANGS = {calls.TIMED_OUT, calls.PAUSED}
+_TRANSPORT = {calls.REFUSED, calls.TIMED_OUT, calls.BROKEN, calls.STATUS, calls.MALFORMED, calls.NO_LEADER}
+
+
+async def read(
+    now: Callable[[], float], member: str, probe: Probe, question: Callable[[], Awaitable[Answer]]
+) -> Reading:
+    asked_at = now()
+    try:
+        answer = await question()
+    except CallFailed as failed:
+        return Reading(member, probe, asked_at, now(), failure=Failure(failed.kind, failed.text, failed.member))
+    return Reading(member, probe, asked_at, now(), answer)
+
+
+def check_running(seen: Observation, member: str) -> None:
+    """Raises when the process is known not to run, because whoever answers there then is somebody else, or to be
+    paused, because nobody answers then."""
+    process = seen.answer(Probe.PROCESS, member, DeployedMember)
+    if process is not None and not process.running:
+        raise CallFailed(calls.NOT_RUNNING, "its process does not run")
+    if process is not None and process.paused:
+        raise CallFailed(calls.PAUSED, "its process is paused")
+
+
+def answering(seen: Observation, role: Role) -> dict[str, DeployedMember]:
+    """The members that have answered their health check in this observation, by name."""
+    probe = Probe.PD_SELF if role is Role.PD else Probe.STORE_SELF
+    own = ((member, seen.reading(probe, member.name)) for member in seen.started.of_role(role))
+    return {member.name: member for member, reading in own if reading is not None and reading.answer is not None}
+
+
+def step_result(outcome: CallResult, step: str, store: str) -> DataPathSeen:
+    """What a store answered to one step of the data path. Raises when it did not."""
+    if outcome.kind in _TRANSPORT or outcome.result is AttemptResult.UNKNOWN:
+        where = f" at {store}" if store else ""
+        raise CallFailed(outcome.kind, f"{step} of a key{where}: {outcome.reason}", store)
+    if outcome.is_ok:
+        return DataPathSeen(outcome.region_id, store)
+    return DataPathSeen(outcome.region_id, store, step, outcome.reason, outcome.kind == DISK_FULL)

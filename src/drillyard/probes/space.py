@@ -1,0 +1,56 @@
+"""How much space each store has left, and how much of it the store reserves.
+
+No probe write shows this for a store that leads nothing, or for one that still takes RawKV: within its reserve a store
+refuses transactions, and within half of it every write. A real store reserves at least 5 % of its capacity, unless the
+setting is 0.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import re
+from collections.abc import Callable, Mapping
+from functools import partial
+
+from drillyard.clients.http import HttpClient
+from drillyard.member import DeployedMember
+from drillyard.observation import EMULATOR_MARK, Observation, Probe, Reading, SpaceSeen, StoreSeen, StoresSeen, store_at
+from drillyard.probes import bodies
+from drillyard.probes.readings import answering, read
+from drillyard.topology import Role
+
+LEAST_REAL_RESERVE = 0.05
+_AVAILABLE = re.compile(rb'^tikv_store_size_bytes\{type="available"\} (\d+(?:\.\d+)?(?:e\+?\d\d?)?)$', re.MULTILINE)
+
+
+class SpaceProbe:
+    def __init__(self, statuses: Mapping[str, HttpClient], now: Callable[[], float], timeout_s: float) -> None:
+        self._statuses = statuses
+        self._read = partial(read, now)
+        self._timeout_s = timeout_s
+        self._settings: dict[tuple[str, float], int] = {}  # by a member and its start: only a restart changes it
+
+    async def readings(self, seen: Observation) -> list[Reading]:
+        listed = seen.answer_once(Probe.STORES, StoresSeen) or StoresSeen(())
+        asked = []
+        for name, member in answering(seen, Role.TIKV).items():
+            store = store_at(listed.stores, member.address)
+            began_at = (seen.answer(Probe.PROCESS, name, DeployedMember) or member).began_at
+            if store is not None and store.capacity:
+                asked.append(self._read(name, Probe.SPACE, partial(self._space_of, name, began_at, store)))
+        return await asyncio.gather(*asked)
+
+    async def _space_of(self, name: str, began_at: float, store: StoreSeen) -> SpaceSeen:
+        status = self._statuses[name]
+        if (name, began_at) not in self._settings:
+            config = await status.get_json("/config", timeout_s=self._timeout_s)
+            self._settings[name, began_at] = bodies.size(bodies.field(config, "storage", "reserve-space"))
+        reserved = self._settings[name, began_at]
+        if reserved and not store.git_hash.startswith(EMULATOR_MARK):
+            reserved = max(reserved, int(store.capacity * LEAST_REAL_RESERVE))
+        space = SpaceSeen(store.available, reserved)
+        if not space.is_full:
+            return space
+        # PD's figure is a heartbeat old, and space may have been freed since.
+        own = _AVAILABLE.search((await status.get("/metrics", timeout_s=self._timeout_s)).body)
+        return SpaceSeen(int(float(own[1])), reserved) if own else space

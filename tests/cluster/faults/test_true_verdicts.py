@@ -1,0 +1,83 @@
+"""`verify` never says "ready" or "tolerates" falsely. DRILLYARD_VERDICT_SEEDS=FIRST-LAST runs other seeds."""
+
+from __future__ import annotations
+
+import os
+import random
+
+import pytest
+from verdict_proofs import PDS, FalseVerdict, many_regions, random_faults
+
+from drillyard.faults.fault import Fault
+from drillyard.probes.links import LinkProbe
+from drillyard.probes.space import SpaceProbe
+
+pytestmark = pytest.mark.timeout(600)
+provokes = pytest.mark.provokes
+FIRST, LAST = map(int, os.environ.get("DRILLYARD_VERDICT_SEEDS", "1-2").split("-"))
+ROUNDS = 5
+KINDS = ("cut", "cut", "cut", "low-space", "latency", "pause", "kill")
+BETWEEN_FOLLOWERS = Fault("cut", "tikv1", {"peer": "tikv2"})
+ALMOST_FULL = Fault("low-space", "tikv1", {"left_mb": 48})
+
+
+@pytest.fixture
+def cluster(tmp_path):
+    with many_regions(tmp_path / "home") as made:
+        yield made
+
+
+def cause_in(report):
+    return report.trouble.cause.name, set(report.trouble.cause.members)
+
+
+def critical(margin):
+    return {loss.member for loss in margin.critical}
+
+
+@pytest.mark.parametrize("seed", range(FIRST, LAST + 1))
+def test_verdicts_hold_after_random_faults(tmp_path, seed):
+    chance = random.Random(seed)
+    with many_regions(tmp_path / "home", stores=3 if seed % 2 else 5) as cluster:
+        for _ in range(ROUNDS):
+            cluster.lead_at(*chance.sample(cluster.stores, chance.randint(1, 3)))
+            cluster.prove(random_faults(chance, cluster.stores, KINDS), random.Random(chance.random()))
+
+
+@provokes("link-cut")
+def test_links_that_carry_nothing_until_a_leader_fails(cluster):
+    cluster.lead_at("tikv0")
+    report = cluster.prove([BETWEEN_FOLLOWERS], random.Random(0))
+    assert cause_in(report) == ("link-cut", {"tikv1", "tikv2"})
+    assert critical(report.survivability.tikv) == {"tikv0"}
+
+    leader = cluster.pd_leader()
+    one, other = (name for name in PDS if name != leader)
+    report = cluster.prove([Fault("cut", one, {"peer": other})], random.Random(0))
+    assert cause_in(report) == ("link-cut", {one, other})
+    assert critical(report.survivability.pd) == {leader}
+
+
+def test_a_full_store_as_leader_and_as_follower(cluster):
+    cluster.lead_at("tikv0", "tikv1")
+    for left_mb in (16, 48):
+        report = cluster.prove([Fault("low-space", "tikv1", {"left_mb": left_mb})], random.Random(0))
+        assert cause_in(report) == ("disk-full", {"tikv1"})
+    cluster.lead_at("tikv0")
+    report = cluster.prove([ALMOST_FULL], random.Random(0))
+    assert report.is_ready
+    assert critical(report.survivability.tikv) == {"tikv0", "tikv2"}
+
+
+@pytest.mark.parametrize(
+    ("probe", "leader", "fault"), [(LinkProbe, "tikv0", BETWEEN_FOLLOWERS), (SpaceProbe, "tikv1", ALMOST_FULL)]
+)
+def test_a_probe_that_is_left_out_is_caught(cluster, monkeypatch, probe, leader, fault):
+    async def nothing(*_):
+        return []
+
+    cluster.lead_at(leader)
+    cluster.write_s = 6.0
+    monkeypatch.setattr(probe, "readings", nothing)
+    with pytest.raises(FalseVerdict):
+        cluster.prove([fault], random.Random(0), victim=leader)

@@ -1,0 +1,59 @@
+"""A probe write lies inside its region, is of a kind that the store takes there, and touches only a key of ours."""
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from drillyard.emulator.tikv.api_version import ApiVersion
+from drillyard.probes.empty_writes import empty_write
+from drillyard.wire import keys, services
+
+NONCE = b"12345678"
+BOUNDS = st.lists(st.lists(st.sampled_from(b"\0\1amrtx\xff"), max_size=6).map(bytes), min_size=2, max_size=2).map(
+    sorted
+)
+
+
+@given(BOUNDS)
+def test_version_1(bounds):
+    start, end = bounds
+    write = empty_write(start, end, NONCE, is_version_2=False)
+    if write is None:
+        assert end == start or end.startswith(start + b"\0")
+        return
+    assert start <= write[1].key
+    assert not end or write[1].key < end
+    assert write[1].key.endswith(NONCE)
+
+
+@given(BOUNDS)
+def test_version_2(bounds):
+    start, end = (keys.encode(bound) if bound else b"" for bound in bounds)
+    write = empty_write(start, end, NONCE, is_version_2=True)
+    if write is None:
+        return
+    method, request = write
+    if method is services.TIKV.RawDelete:
+        first = last = request.key
+        ApiVersion.V2.check_raw(request.context, "raw_delete", [first])
+    else:
+        first, last = request.start_key, request.end_key
+        assert last == first + b"\0"
+        ApiVersion.V2.check_transaction(request)
+    assert first.endswith(NONCE)
+    assert start <= keys.encode(first)
+    assert not end or keys.encode(last) < end
+
+
+@pytest.mark.parametrize(
+    ("start", "end"),
+    [
+        (b"", b"r\0\0\0"),
+        (b"r\0\0\0", b"r\0\0\1"),
+        (b"r\0\0\1", b"x\0\0\0"),
+        (b"x\0\0\0a", b"x\0\0\0b"),
+        (b"x\0\0\1", b""),
+    ],
+)
+def test_the_usual_regions_of_version_2_have_room(start, end):
+    assert empty_write(start and keys.encode(start), end and keys.encode(end), NONCE, is_version_2=True)
