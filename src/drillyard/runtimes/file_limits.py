@@ -10,6 +10,7 @@ import tomllib
 from collections.abc import Iterable
 
 from drillyard.errors import StartRefused
+from drillyard.runtimes.contract import name_option
 from drillyard.runtimes.plans import Plan
 from drillyard.runtimes.store_settings import KV_FILES, RAFT_FILES, open_files_needed
 from drillyard.topology import Member, flatten
@@ -25,7 +26,8 @@ def check(plan: Plan, members: Iterable[Member], keeper_pid: int | None = None) 
         limit = _hard_limit(keeper_pid)
         if limit != resource.RLIM_INFINITY and limit < needed and not _may_raise(limit, needed):
             fix = f"raise the hard limit (`ulimit -Hn`) to {needed}, or lower {KV_FILES} and {RAFT_FILES}"
-            again = "; then `drillyard down` and `drillyard up`" if keeper_pid else ""
+            option = name_option(plan.name)
+            again = f"; then `drillyard down{option}` and `drillyard up{option}`" if keeper_pid else ""
             raise StartRefused(f"{member.name} needs {needed} open files, and the limit is {limit}", fix + again)
 
 
