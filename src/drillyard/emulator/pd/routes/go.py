@@ -45,7 +45,7 @@ def json_of(body: bytes) -> Json:
     try:
         return json.loads(text, parse_constant=_refuse_constant)
     except json.JSONDecodeError as error:
-        raise NoJson(_mistake_of(error)) from error
+        raise NoJson(mistake_of(error)) from error
     except _Constant as constant:
         place = text.index(str(constant))
         message = f"invalid character {quoted(text[place])} looking for beginning of value"
@@ -60,7 +60,7 @@ def _refuse_constant(name: str) -> None:
     raise _Constant(name)
 
 
-def _mistake_of(error: json.JSONDecodeError) -> JsonMistake:
+def mistake_of(error: json.JSONDecodeError) -> JsonMistake:
     text, place = error.doc, error.pos
     looked_for = next((words for start, words in _EXPECTED if error.msg.startswith(start)), "in JSON input")
     if (literal := _LITERALS.get(text[place : place + 1])) and looked_for == _EXPECTED[0][1]:

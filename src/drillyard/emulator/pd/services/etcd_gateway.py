@@ -21,7 +21,7 @@ from google.protobuf import json_format
 from google.protobuf.message import Message
 
 from drillyard.emulator.host.http import HttpRequest, HttpResponse, WriteChunk
-from drillyard.emulator.pd.routes.go import NoJson, json_of
+from drillyard.emulator.pd.routes.go import NoJson, json_of, mistake_of
 from drillyard.wire.etcdserverpb_services import AUTH, CLUSTER, KV, LEASE, MAINTENANCE, WATCH
 from drillyard.wire.method import Method
 from drillyard.wire.rpc import Handler, Handlers, RpcError, Status
@@ -90,6 +90,8 @@ def _answer_stream(handlers: Handlers, method: Method[Any, Any], request: HttpRe
     requests = _requests(method, request.body.decode(errors="replace"))
     try:
         first = list(islice(requests, 1))
+    except json.JSONDecodeError as error:
+        return _refusal(Status.UNKNOWN, mistake_of(error).message)
     except UNREADABLE as error:
         return _refusal(Status.UNKNOWN, str(error))
     run = partial(_run_stream, handlers[method], request, chain(first, requests))
