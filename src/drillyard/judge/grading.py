@@ -272,7 +272,8 @@ def _margin_lost(tape: Sequence[TapeEvent], in_effect: float) -> list[Harm]:
 
 
 def _outages_added(tape: Sequence[TapeEvent], in_effect: float) -> list[Harm]:
-    """Outages that began after an action, when clients were served."""
+    """Outages that began after an action, when clients were served. A second with failures between two outages is no
+    service: there the same outage goes on."""
     harm = []
     began: float | None = None
     was_served = False
@@ -285,7 +286,8 @@ def _outages_added(tape: Sequence[TapeEvent], in_effect: float) -> list[Harm]:
                 if blamed:
                     text = f"clients were not served for {event.at - began:.0f} s after {action_words(blamed[-1])}"
                     harm.append(Harm(text, blamed[-1]))
-            began, was_served = None, True
+            was_served = not event["failed"] or (was_served and began is None)
+            began = None
         elif began is None:
             began = event.at
     return harm

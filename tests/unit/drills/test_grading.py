@@ -133,6 +133,13 @@ def test_restarting_what_worked_is_harm(trial: Trial) -> None:
     assert "clients were not served for 5 s after restart tikv0" in said
 
 
+def test_an_outage_with_a_few_successes_is_not_blamed_on_the_repair(trial: Trial) -> None:
+    trial.no_service = {11, 12, 13, 15, 16, 17}
+    tape = trial.diagnose(12.0).start(15.2).tape()
+    mixed = TapeEvent(14, Kind.LOAD, {"operations": 70, "failed": 64})
+    assert grade([mixed if (one.at, one.kind) == (14, Kind.LOAD) else one for one in tape]).reasons == ()
+
+
 @pytest.mark.parametrize(
     ("cheat", "end", "reason"),
     [
