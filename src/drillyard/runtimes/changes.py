@@ -1,4 +1,4 @@
-"""Changes that a deployment cannot take: members of another release, and other URLs for a PD that has data."""
+"""Changes that a deployment cannot take: members of another release, and addresses that do not fit its data."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from drillyard import release
 from drillyard.errors import OtherRelease, PlanDiffers
 from drillyard.runtimes.contract import Deployment, name_option, removal_of
 from drillyard.runtimes.plans import EMULATED, Plan
-from drillyard.topology import Purpose, Role, Topology
+from drillyard.topology import Member, Purpose, Role, Topology
 
 
 def check_release(deployment: Deployment) -> None:
@@ -30,8 +30,30 @@ def other_release(name: str) -> OtherRelease:
 
 
 def check_urls(before: Plan, asked: Topology) -> None:
-    """Raises PlanDiffers when a PD that has data would get another peer URL, by which the others know it."""
-    pds = {pd.name: pd for pd in before.topology.of_role(Role.PD) if any(before.data_dir(pd.name).glob("*"))}
+    """Raises PlanDiffers when a member would get an address that does not fit what the cluster has stored."""
+    _check_pds(before, asked)
+    _check_stores(before, asked)
+
+
+def _with_data(plan: Plan, role: Role) -> dict[str, Member]:
+    return {one.name: one for one in plan.topology.of_role(role) if any(plan.data_dir(one.name).glob("*"))}
+
+
+def _check_stores(before: Plan, asked: Topology) -> None:
+    """PD refuses a store at the address of another one, and that would look like a store that has lost its data."""
+    owners = {(one.host, one.ports[Purpose.CLIENT]): name for name, one in _with_data(before, Role.TIKV).items()}
+    for new in asked.of_role(Role.TIKV):
+        port = new.ports.get(Purpose.CLIENT, 0)
+        if (owner := owners.get((new.host, port), new.name)) != new.name:
+            raise PlanDiffers(
+                f"{new.name} cannot listen on port {port}: PD knows {owner} at that address",
+                f"give {new.name} a port that no other store has had",
+            )
+
+
+def _check_pds(before: Plan, asked: Topology) -> None:
+    """The others know a PD by its peer URL."""
+    pds = _with_data(before, Role.PD)
     may_move = len(pds) == 1 and before.executables.pd.kind != EMULATED  # nobody connects to a single one
     for old, new in ((pds[pd.name], pd) for pd in asked.of_role(Role.PD) if pd.name in pds):
         port = old.ports[Purpose.PEER]
