@@ -57,3 +57,11 @@ def test_version_2(bounds):
 )
 def test_the_usual_regions_of_version_2_have_room(start, end):
     assert empty_write(start and keys.encode(start), end and keys.encode(end), NONCE, is_version_2=True)
+
+
+@pytest.mark.parametrize("is_version_2", [False, True])
+def test_a_long_start_key_gives_a_key_that_a_store_takes(is_version_2):
+    start = b"r" + b"k" * 8180
+    _, request = empty_write(keys.encode(start), keys.encode(b"s"), NONCE, is_version_2=is_version_2)
+    assert len(request.key) < 4096
+    assert (keys.encode(request.key) if is_version_2 else request.key) > keys.encode(start)
