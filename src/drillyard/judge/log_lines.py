@@ -24,10 +24,12 @@ _PANICS = (
     re.compile(r'^\{(?=.*"level":"FATAL")(?=.*"backtrace":).*?"message":"(.*?)","'),
     re.compile(r"^(thread '.*' panicked at .*?):?$"),  # TiKV before its log is open
     re.compile(r"^(?:panic|fatal error): (.*)"),  # PD
+    re.compile(r"^(SIG[A-Z]+: .*)"),  # PD after a signal such as SIGABRT; it exits with code 2
     re.compile(r"\[FATAL\] \[[^\]]*\] \[panic\] \[recover=(.*)"),
     re.compile(r'\[PANIC\] \[[^\]]*\] \["?(.*)'),
     re.compile(r'\[FATAL\] \[[^\]]*\] \["the member broke"\] \[error=(.*)'),  # emulated members
 )
+_GO_STACK = re.compile(r"goroutine \d+ .*\[.*\]:$")
 
 
 def logged_at(line: str, otherwise: float) -> float:
@@ -65,8 +67,14 @@ def find(pattern: str, lines: Iterable[str]) -> str | None:
 
 
 def panic_in(lines: Iterable[str]) -> str | None:
-    """The message of the first panic."""
-    return next((quoted(found[1]) for line in lines for panic in _PANICS if (found := panic.search(line))), None)
+    """The message of the first panic. PD may print thousands of lines of stacks after it, so they count alone too."""
+    otherwise = None
+    for line in lines:
+        if found := next(filter(None, (panic.search(line) for panic in _PANICS)), None):
+            return quoted(found[1])
+        if _GO_STACK.match(line):
+            otherwise = "it printed the stacks of its goroutines"
+    return otherwise
 
 
 def quoted(words: str) -> str:

@@ -44,6 +44,8 @@ ENDS = [
     ("damaged Raft log (exit code 1; cut later)", 1, "data-corrupted", "doesn't exist, may lose data"),
     ("PD loses its quorum, then SIGTERM", 0, "killed", "was ended by an outside signal"),
     ("PD restarted, then SIGTERM", 0, "killed", "was ended by an outside signal"),
+    ("PD after SIGABRT (the first of 5,122 lines)", 2, "crashed", "m crashed: SIGABRT: abort"),
+    ("PD after SIGABRT (some of the last lines)", 2, "crashed", "it printed the stacks of its goroutines"),
     ("PD port taken", 1, "port-taken", "cannot listen: address already in use"),
     ("PD bad flag", 1, "bad-flag", "unknown flag: --no-such"),
     ("PD bad setting", 0, "bad-config", "of type string into a Go integer"),
