@@ -9,6 +9,7 @@ import contextlib
 import ssl
 from collections.abc import Collection, Iterable
 from functools import cache
+from itertools import product
 from pathlib import Path
 
 from drillyard.topology import Member
@@ -25,10 +26,13 @@ def certificate_problems(members: Iterable[Member], real: Collection[str] = ()) 
     problems = {member.name: why for member, files in secured if (why := unusable(files))}
     if problems:
         return problems
-    for member, files in secured:
-        for other, trusted in secured:
+    # Each with its own authority first: one wrong authority refuses the certificates of all.
+    for pairs in (zip(secured, secured, strict=True), product(secured, secured)):
+        for (member, files), (other, trusted) in pairs:
             if why := refusal(files, trusted.authority, member.host if other.name in real else None):
                 problems.setdefault(member.name, f"{files.certificate}, checked with {trusted.authority}: {why}")
+        if problems:
+            break
     return problems
 
 

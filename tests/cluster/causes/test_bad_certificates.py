@@ -79,6 +79,12 @@ def test_what_is_wrong_with_the_files(tmp_path, words):
     assert bool(files.problems(real=())) == (words != "mismatch")
 
 
+def test_a_wrong_authority_is_named_for_its_member_alone(tmp_path):
+    files = Files(tmp_path)
+    files.topology.write_text(files.topology.read_text().replace("/ca.pem", "/other.pem", 1))
+    assert list(files.problems()) == ["pd0"]
+
+
 @provokes("bad-certificate")
 def test_a_certificate_that_expires_and_is_renewed(drillyard, tmp_path):
     files = Files(tmp_path)
