@@ -147,10 +147,12 @@ def store_at(stores: Iterable[StoreSeen], address: str) -> StoreSeen | None:
 
 @dataclass(frozen=True, slots=True)
 class CountSeen:
-    """A number PD gave: its regions, its replica setting, or how many regions a check endpoint lists."""
+    """A number PD gave: its regions, its replica setting, or how many regions a check endpoint lists. `stores` have
+    the pending or down peers of the first `regions`."""
 
     count: int
     regions: tuple[int, ...] = ()
+    stores: tuple[int, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)

@@ -27,6 +27,6 @@ async def check_quorum(site: Site, kind: FaultKind, fault: Fault) -> None:
         loss = next((one for one in margin.critical if one.member == name), None)
         if loss is not None:
             raise FaultRefused(f"{fault.kind} of {name} would take the quorum of {whose}: {loss.breaks.because}", FORCE)
-        if margin.may_fail is None:
+        if margin.may_fail is None or (margin.unknown and not found.is_complete):
             why = "; ".join(margin.unknown) or "PD does not say"
             raise FaultRefused(f"it is not known whether {whose} can do without {name}: {why}", FORCE)

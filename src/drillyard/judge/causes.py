@@ -22,7 +22,15 @@ from drillyard.judge.ends import DISK_FULL, KEPT, MORE_FILES, OPEN_FILES, TOMBST
 from drillyard.judge.facts import Facts
 from drillyard.judge.log_lines import STAMP, find, logged_at, of_last_run
 from drillyard.judge.readiness import CLOCK_SKEW_S, DISCONNECTED_S, PD_PROBES, Gate, has_too_few_replicas
-from drillyard.judge.replicas import cut_links, failed_writes, full_leaders, full_stores, lagging, link_text
+from drillyard.judge.replicas import (
+    cut_links,
+    failed_writes,
+    full_in_effect,
+    full_stores,
+    lagging,
+    late_by_pd,
+    link_text,
+)
 from drillyard.judge.survivability import survivability_of
 from drillyard.observation import (
     BAD_CERTIFICATE,
@@ -356,12 +364,18 @@ def _full(facts: Facts) -> Found | None:
     verdict names the store that has no room for them, so each is heard."""
     seen = facts.observation
     is_refused = any(isinstance(one.answer, DataPathSeen) and one.answer.is_disk_full for one in failed_writes(seen))
-    behind = {name for _, name in lagging(seen)}  # a real leader sends no entries to a full follower
-    in_effect = behind | full_leaders(seen).keys()
+    # A real leader sends no entries to a full follower.
+    behind = {name for _, name in lagging(seen)} | late_by_pd(seen).keys()
+    in_effect = behind | full_in_effect(seen).keys()
     if full := {name: why for name, why in full_stores(seen).items() if is_refused or name in in_effect}:
         return Found(tuple(full), next(iter(full.values())))
     closed = facts.readiness.first_closed
     return _by_words(_DISK_FULL, everywhere=closed is not None and closed.gate is Gate.REPLICATED)(facts)
+
+
+def _slow_disk(facts: Facts) -> Found | None:
+    """A slow sync explains no cut link."""
+    return None if cut_links(facts.observation) else _by_words(_SLOW_DISK, everywhere=True)(facts)
 
 
 def _store_is(state: str) -> Callable[[Facts], Found | None]:
@@ -422,7 +436,9 @@ def _link_cut(facts: Facts) -> Found | None:
 
 def _replica_behind(facts: Facts) -> Found | None:
     lags = lagging(facts.observation).items()
-    behind = {link[1]: text for link, text in lags if min(map(facts.age_s, link)) >= ELECTION_S}
+    behind = {name: text for name, text in late_by_pd(facts.observation).items() if facts.age_s(name) >= ELECTION_S}
+    behind |= {link[1]: text for link, text in lags if min(map(facts.age_s, link)) >= ELECTION_S}
+    behind = {name: text for name, text in behind.items() if not _own_failures(facts, name)}
     return Found(tuple(behind), ", ".join(behind.values())) if behind else None
 
 
@@ -557,7 +573,7 @@ NOTHING_LOST = "nothing acknowledged is lost"
 _CERTIFICATE = CatalogueEntry(
     "bad-certificate",
     "A member's TLS files cannot be read or do not belong together, or its certificate is refused: it has expired, is "
-    "not valid yet, is from another authority, or is for another address or purpose.",
+    "not valid yet, is from another authority, or is for another purpose or (real servers only) address.",
     _bad_certificate,
     "TLS fails for {who}: {found}",
     f"{NOTHING_LOST}; open connections go on, and new ones fail",
@@ -727,7 +743,7 @@ CATALOGUE: tuple[CatalogueEntry, ...] = (
     CatalogueEntry(
         "slow-disk",
         "A member reports syncs that take far too long, while a gate is closed.",
-        _by_words(_SLOW_DISK, everywhere=True),
+        _slow_disk,
         "the disk of {who} is slow: {found}",
         f"{NOTHING_LOST}: a write is acknowledged when it is synced, however long that takes",
         "see what else writes to that disk (`iostat -x 1`), or put the data directory on a faster one",

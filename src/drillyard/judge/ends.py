@@ -136,6 +136,13 @@ KINDS: tuple[EndKind, ...] = (
         EndedBy.NOT_STARTED,
     ),
     EndKind(
+        "other-release",
+        r"another release of drillyard started this cluster",
+        "{member} does not start: {found}",
+        UNTOUCHED,
+        "`drillyard down{option}`, then `drillyard up{option}`; the data is kept",
+    ),
+    EndKind(
         "bad-flag",
         r"unknown (?:shorthand )?flag:? .*|Found argument .* which wasn't expected.*|flag provided but not defined: .*"
         r"|parse cmd flags error.*|unknown argument .*|invalid (?:capacity|label): .*",

@@ -18,7 +18,7 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field, replace
 from enum import StrEnum
 
-from drillyard.judge.replicas import failed_writes, full_leaders, lagging
+from drillyard.judge.replicas import failed_writes, full_in_effect, lagging
 from drillyard.member import DeployedMember
 from drillyard.observation import (
     REGION_CHECKS,
@@ -213,7 +213,7 @@ def _of_writes(observation: Observation) -> Iterable[Finding]:
     writes = observation.each(Probe.DATA_PATH, Probe.LEADER_WRITE)
     if failed_writes(observation):
         yield Finding(Symptom.WRITES_FAIL, "a write of the watcher failed")
-    elif full_leaders(observation):
+    elif full_in_effect(observation):
         yield Finding(Symptom.WRITES_FAIL, "a store refuses transactions")
     elif any(write.answered_at - write.asked_at > SLOW_S for write in writes):
         yield Finding(Symptom.SLOW_REQUESTS, "writes of the watcher are slow")

@@ -20,7 +20,7 @@ from dataclasses import dataclass, replace
 from enum import StrEnum
 
 from drillyard.judge.ends import how_ended
-from drillyard.judge.replicas import cut_links, full_leaders, lagging, link_text
+from drillyard.judge.replicas import cut_links, full_in_effect, lagging, link_text
 from drillyard.member import DeployedMember
 from drillyard.observation import (
     LOW_SPACE,
@@ -385,9 +385,8 @@ def _data_path(observation: Observation) -> Iterable[Lack]:
             if reading.probe is Probe.LEADER_WRITE:
                 text = f"{reading.member} leads regions and took no write: {reading.failure.text}"
                 yield Lack(text, (reading.member,), False, reading)
-    for name, space in full_leaders(observation).items():
+    for name, text in full_in_effect(observation).items():
         if name not in named:
-            text = f"{name} leads regions and has no space for transactions: {space}"
             yield Lack(text, (name,), reading=observation.reading(Probe.SPACE, name))
 
 

@@ -6,15 +6,19 @@ Gates, survivability, causes and incidents all read these.
 from __future__ import annotations
 
 from drillyard.observation import (
+    CountSeen,
     DataPathSeen,
     LinksSeen,
     Observation,
+    PeerRole,
     Probe,
     ProgressSeen,
     Reading,
+    RegionsSeen,
     SpaceSeen,
     StoresSeen,
 )
+from drillyard.topology import quorum
 
 Link = tuple[str, str]  # from one member to another
 
@@ -42,6 +46,29 @@ def lagging(seen: Observation) -> dict[Link, str]:
     }
 
 
+def late_by_pd(seen: Observation) -> dict[str, str]:
+    """The members of which PD lists a pending or a down replica, each with a sentence."""
+    names = seen.store_names()
+    checks = filter(None, (seen.answer_once(check, CountSeen) for check in (Probe.PENDING_PEER, Probe.DOWN_PEER)))
+    late = sorted({names[store_id] for check in checks for store_id in check.stores if store_id in names})
+    return {name: f"PD lists replicas on {name} that do not keep up" for name in late}
+
+
+def unread_holders(seen: Observation) -> set[str]:
+    """The members that may have replicas of regions that were not read."""
+    regions = seen.answer_once(Probe.REGIONS, RegionsSeen)
+    stores = seen.answer_once(Probe.STORES, StoresSeen)
+    if regions is None or regions.is_complete or stores is None:
+        return set()
+    return {seen.started.name_at(store.address) for store in stores.stores if store.region_count}
+
+
+def spare_voters(seen: Observation) -> int:
+    """How many voters a region with all its replicas can lose; 0 when PD has not said how many it keeps."""
+    replicas = (seen.answer_once(Probe.MAX_REPLICAS, CountSeen) or CountSeen(1)).count
+    return replicas - quorum(replicas)
+
+
 def full_stores(seen: Observation) -> dict[str, str]:
     """Each with the evidence. A real leader also refuses writes when its followers are full, so a refusal counts
     against the leader only when no store shows too little space."""
@@ -50,12 +77,34 @@ def full_stores(seen: Observation) -> dict[str, str]:
     return full or {one.store: one.reason for one in answers if isinstance(one, DataPathSeen) and one.is_disk_full}
 
 
-def full_leaders(seen: Observation) -> dict[str, str]:
-    """The stores that lead regions and have too little space for a transaction, each with the evidence."""
+def full_in_effect(seen: Observation) -> dict[str, str]:
+    """The full stores that keep a region from taking transactions, each with a sentence: they lead it, or its other
+    voters are no majority."""
+    full = {name: space.text for name, space in seen.answers(Probe.SPACE, SpaceSeen).items() if space.is_full}
+    if not full:
+        return {}
     stores = (seen.answer_once(Probe.STORES, StoresSeen) or StoresSeen(())).stores
     leading = {seen.started.name_at(store.address) for store in stores if store.leader_count}
-    spaces = seen.answers(Probe.SPACE, SpaceSeen)
-    return {name: space.text for name, space in spaces.items() if space.is_full and name in leading}
+    roles = dict.fromkeys(_needed_together(seen, set(full)), "is needed for a majority")
+    roles |= dict.fromkeys(leading, "leads regions")
+    return {
+        name: f"{name} {roles[name]} and has no space for transactions: {space}"
+        for name, space in full.items()
+        if name in roles
+    }
+
+
+def _needed_together(seen: Observation, members: set[str]) -> set[str]:
+    """Those of the members without which, together, a region has no majority. An unread region may have any of them."""
+    unread = members & unread_holders(seen)
+    needed = unread if len(unread) > spare_voters(seen) else set()
+    names = seen.store_names()
+    for region in (seen.answer_once(Probe.REGIONS, RegionsSeen) or RegionsSeen(())).regions:
+        voters = [names.get(peer.store_id) for peer in region.peers if peer.role is not PeerRole.LEARNER]
+        among = members.intersection(voters)
+        if len(voters) - len(among) < quorum(len(voters)):
+            needed |= among
+    return needed
 
 
 def failed_writes(seen: Observation) -> list[Reading]:

@@ -15,7 +15,7 @@ What is not known is taken once for good and once for bad. Where both come to th
 differ, the number is not known. A quorum that is reported as missing, or as lost with one member, is so even in the
 good case: it is certain, but need not be all.
 
-The regions that were read are bounded: where there are more, this speaks of the first ones, and says so.
+The regions that are read are bounded. The others are judged by the stores and by PD's counts.
 
 Not here: asking, and what to do about it.
 """
@@ -26,10 +26,21 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from enum import Enum
 
-from drillyard.judge.readiness import CLOCK_SKEW_S, DISCONNECTED_S
-from drillyard.judge.replicas import Link, cut_links, failed_writes, full_stores, lagging, link_text
+from drillyard.judge.readiness import CLOCK_SKEW_S, DISCONNECTED_S, has_too_few_replicas
+from drillyard.judge.replicas import (
+    Link,
+    cut_links,
+    failed_writes,
+    full_stores,
+    lagging,
+    link_text,
+    spare_voters,
+    unread_holders,
+)
 from drillyard.member import DeployedMember
 from drillyard.observation import (
+    REGION_CHECKS,
+    CountSeen,
     LinksSeen,
     Observation,
     PdMembersSeen,
@@ -49,6 +60,7 @@ OLD_HALF = {PeerRole.VOTER, PeerRole.DEMOTING_VOTER}
 NEW_HALF = {PeerRole.VOTER, PeerRole.INCOMING_VOTER}
 SERVING = {"Up", "Offline"}  # PD calls a store Offline that it is emptying; its replicas vote until they are moved
 NO_PD_ANSWERS = "no PD answers"
+UNREAD = "regions that were not checked may have no replica to spare"
 
 
 @dataclass(frozen=True, slots=True)
@@ -333,7 +345,27 @@ def _margin_of_tikv(observation: Observation) -> Margin:
     groups = [group.with_cuts(cuts) for group in _groups_of(regions.regions, stores, lagging(observation))]
     voters = {name for group in groups for half in group.halves for name in half}
     running = {name for name in voters if _unusable_process(observation, name) is None}
-    return _with_doubts(_margin_of(Role.TIKV, groups, there, tuple(unknown)), _doubts(observation, running))
+    margin = _margin_of(Role.TIKV, groups, there, tuple(unknown))
+    if not regions.is_complete:
+        margin = _with_unread(margin, observation, stores.values())
+    return _with_doubts(margin, _doubts(observation, running | (unread_holders(observation) & set(there))))
+
+
+def _with_unread(margin: Margin, observation: Observation, stores: Collection[_Store]) -> Margin:
+    """A region that was not read may have its replicas on any stores. It is like the others only while all stores with
+    replicas count, all links work, and PD's counts show no region with a missing or a late replica."""
+    holders = unread_holders(observation)
+    away = [one for one in stores if one.unusable is _Unusable.REPLACED or (one.unusable and one.name in holders)]
+    checks = [observation.answer_once(check, CountSeen) for check in REGION_CHECKS]
+    is_plain = (
+        all(check is not None and not check.count for check in checks)
+        and all(one.is_known for one in stores)
+        and not (has_too_few_replicas(observation) or cut_links(observation) or lagging(observation))
+    )
+    if (is_plain and not away) or not (margin.may_fail or margin.others):
+        return margin
+    is_none_spare = margin.may_fail == 0 or (bool(away) and len(away) == spare_voters(observation))
+    return replace(margin, may_fail=0 if is_none_spare else None, others=(), unknown=(*margin.unknown, UNREAD))
 
 
 def _doubts(observation: Observation, stores: Collection[str]) -> Iterable[str]:

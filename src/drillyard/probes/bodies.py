@@ -43,6 +43,12 @@ def region(entry: Any) -> RegionSeen:
     )
 
 
+def late_stores(entry: Any) -> set[int]:
+    """The stores of a region's pending and down peers."""
+    peers = [*items(entry.get("pending_peers")), *(field(down, "peer") for down in items(entry.get("down_peers")))]
+    return {number(field(peer, "store_id")) for peer in peers}
+
+
 def leader_store(entry: Any) -> int:
     leader = entry.get("leader") if isinstance(entry, dict) else None
     return number(leader.get("store_id", 0)) if isinstance(leader, dict) else 0

@@ -154,11 +154,14 @@ class Prober:
     # --- the questions of survivability ------------------------------------------------------------------------------
 
     async def replicas(self, seen: Observation, write_s: float | None = None) -> tuple[Reading, ...]:
-        """The regions, and what PD does not know of them. Without `write_s` nothing is written."""
+        """The regions, and what PD does not know of them. PD's counts stand for the regions that are not read.
+        Without `write_s` nothing is written."""
         (regions,) = await _all(self._by_leader(seen, {Probe.REGIONS: self._regions_by}))
         seen = seen.with_readings([regions])
+        is_cut = isinstance(regions.answer, RegionsSeen) and not regions.answer.is_complete
+        counts = await self.replicated(seen) if is_cut and not seen.once(Probe.REGION_COUNT) else ()
         leaders, others = await asyncio.gather(self._at_leaders(seen, regions, write_s), self.links_and_space(seen))
-        return *leaders, *others
+        return *counts, *leaders, *others
 
     async def _at_leaders(self, seen: Observation, regions: Reading, write_s: float | None) -> list[Reading]:
         """With the reading of the regions, which fails when PD does not answer a later question about them."""
@@ -275,6 +278,7 @@ class Prober:
         return CountSeen(
             bodies.number(bodies.field(body, "count")),
             tuple(bodies.number(bodies.field(region, "id")) for region in named),
+            tuple(sorted({store_id for region in named for store_id in bodies.late_stores(region)})),
         )
 
     async def _regions_by(self, pd: PdClient) -> Answer:

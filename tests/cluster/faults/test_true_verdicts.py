@@ -67,6 +67,8 @@ def test_a_full_store_as_leader_and_as_follower(cluster):
     report = cluster.prove([ALMOST_FULL], random.Random(0))
     assert report.is_ready
     assert critical(report.survivability.tikv) == {"tikv0", "tikv2"}
+    report = cluster.prove([Fault("low-space", name, {"left_mb": 1}) for name in ("tikv1", "tikv2")], random.Random(0))
+    assert cause_in(report) == ("disk-full", {"tikv1", "tikv2"})
 
 
 @pytest.mark.parametrize(

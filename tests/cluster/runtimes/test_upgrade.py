@@ -37,6 +37,7 @@ TLS = """
 """
 
 
+@pytest.mark.provokes("other-release")
 @pytest.mark.timeout(300)
 def test_after_an_upgrade_commands_work_or_name_down_and_up(drillyard: Shell, tmp_path: Path) -> None:
     installed = shutil.copytree(release.ROOT, tmp_path / "installed" / "drillyard")
@@ -55,7 +56,7 @@ def test_after_an_upgrade_commands_work_or_name_down_and_up(drillyard: Shell, tm
     assert {name: (directory / name).read_text() for name in before} == before
 
     asyncio.run(keeper_link.ask(keeper_link.socket_path(directory), "start", "tikv2"))  # as an old program does
-    wait_until("tikv2 refuses to run", lambda: "another release" in (directory / "logs" / "tikv2.out").read_text())
+    wait_until("tikv2 refuses to run", lambda: "cause: other-release" in drillyard("verify").err)
 
     for command in ("down", "up", "restart tikv1"):
         assert drillyard(*command.split()).code == exits.OK, command
@@ -88,3 +89,17 @@ def test_a_pd_with_data_keeps_its_peer_port(runtime: LocalRuntime) -> None:
     (plan.data_dir("pd0") / "member").mkdir(parents=True)
     with pytest.raises(PlanDiffers, match="peer address"):
         asyncio.run(runtime.plan(parse_topology("[[pd]]\npeer-port = 3999\n[[tikv]]")))
+
+
+def test_a_store_with_data_moves_only_to_an_address_that_no_other_has(runtime: LocalRuntime) -> None:
+    def with_ports(*ports: int):
+        stores = "".join(f"[[tikv]]\nclient-port = {port}\n" for port in ports)
+        return asyncio.run(runtime.plan(parse_topology(f"[[pd]]\n{stores}")))
+
+    plan = with_ports(3996, 3997, 3998)
+    for name in ("tikv0", "tikv1"):
+        (plan.data_dir(name) / "db").mkdir(parents=True)
+    with pytest.raises(PlanDiffers, match="tikv0 cannot listen on port 3997: PD knows tikv1"):
+        with_ports(3997, 3996, 3998)
+    assert runtime.remembered() == plan
+    assert with_ports(3995, 3997, 3998) != plan

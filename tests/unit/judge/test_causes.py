@@ -131,11 +131,20 @@ class Case:
 
 
 BEHIND = also("tikv0", Probe.PROGRESS, ProgressSeen(2, ("tikv2",), ("tikv1",)))
+PENDING = saying(Probe.PENDING_PEER, CountSeen(1, (2,), stores=(2,)))
 CASES = [
     # what PD does not know
     Case("link-cut", ("tikv1",), (BEHIND, also("tikv1", Probe.LINKS, LinksSeen(("tikv0", "tikv2"))))),
     Case("replica-behind", ("tikv1",), (BEHIND,), "tikv1 is behind its leader tikv0 in region 2"),
     Case("disk-full", ("tikv1",), (BEHIND, also("tikv1", Probe.SPACE, SpaceSeen(1 << 20, 64 << 20))), "1 MiB are free"),
+    Case("replica-behind", ("tikv1",), (PENDING,), "PD lists replicas on tikv1 that do not keep up"),
+    Case("disk-full", ("tikv1",), (PENDING, also("tikv1", Probe.SPACE, SpaceSeen(1 << 20, 64 << 20)))),
+    Case(
+        "link-cut",
+        ("tikv1",),
+        (also("tikv1", Probe.LINKS, LinksSeen(("tikv0", "tikv2"))),),
+        logs={"pd0": (line("slow fdatasync"),)},
+    ),
     Case("bad-certificate", ("pd1",), (also("pd1", Probe.PD_SELF, Failure("bad-certificate", "expired")),), "expired"),
     Case(
         "not-serving",
@@ -535,7 +544,7 @@ def test_which_lines_the_catalogue_knows(text: str, is_telling: bool) -> None:
 
 def test_every_cause_is_brought_about_for_real_by_some_test() -> None:
     tests = Path(__file__).parents[2]
-    sources = [path.read_text() for room in ("cluster/causes", "real") for path in (tests / room).glob("test_*.py")]
+    sources = [path.read_text() for room in ("cluster", "real") for path in (tests / room).rglob("test_*.py")]
     provoked = {
         name
         for source in sources

@@ -209,6 +209,11 @@ WORDS: list[tuple[EndedMember, str, str]] = [
         "tikv1 does not know the format of its data: has on-disk format 3; this version reads up to 2",
     ),
     (
+        tikv("another release of drillyard started this cluster; restart all of it with `down`, then `up`"),
+        "other-release",
+        "tikv1 does not start: another release of drillyard started this cluster",
+    ),
+    (
         tikv(f'{STAMP} [FATAL] ["/data/tikv1 cannot be opened (corrupted): MANIFEST-000005 is damaged"]'),
         "data-corrupted",
         "tikv1 finds its data damaged, and serves none of it: cannot be opened (corrupted): MANIFEST-000005 is damaged",

@@ -63,6 +63,13 @@ CASES = {  # the first closed gate; how many PD and TiKV may fail; who must not
     "progress is not known": ((also("tikv0", Probe.PROGRESS, SILENT),), REPLICATED, 1, None, ""),
     "a follower is full": ((also("tikv1", Probe.SPACE, FULL),), None, 1, 0, "tikv0 tikv2"),
     "a leader is full": ((WRITTEN, also("tikv0", Probe.SPACE, FULL)), DATA_PATH, 1, 0, "tikv1 tikv2"),
+    "both followers are full": (
+        (WRITTEN, also("tikv1", Probe.SPACE, FULL), also("tikv2", Probe.SPACE, FULL)),
+        DATA_PATH,
+        1,
+        0,
+        "",
+    ),
     "a write is not answered": ((also("tikv1", Probe.LEADER_WRITE, SILENT),), DATA_PATH, 1, None, ""),
     "a write is refused": (
         (also("tikv1", Probe.LEADER_WRITE, DataPathSeen(3, "tikv1", "write", "busy")),),
@@ -98,3 +105,10 @@ def test_a_replaced_store_counts_for_nothing_in_any_order_of_the_list():
         closed = judge(seen).first_closed
         assert (closed.gate, closed.members) == (REPLICATED, ("tikv2",))
         assert [loss.member for loss in survivability_of(seen).tikv.critical] == ["tikv0", "tikv1"]
+
+
+@pytest.mark.parametrize(("full", "is_ready"), [(("tikv1",), True), (("tikv1", "tikv2"), False)])
+def test_full_followers_may_share_a_region_that_was_not_read(full, is_ready):
+    elsewhere = RegionSeen(2, tuple(PeerSeen(10 + at, at, PeerRole.VOTER) for at in (1, 4, 5)), 1)
+    unread = saying(Probe.REGIONS, RegionsSeen((elsewhere,), is_complete=False))
+    assert judge(scene(unread, *(also(name, Probe.SPACE, FULL) for name in full))).is_ready == is_ready

@@ -9,10 +9,11 @@ from dataclasses import dataclass, replace
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from readiness_scenes import NOW, PDS, failing, healthy, members_seen, process, saying, started, store
+from readiness_scenes import NOW, PDS, failing, healthy, members_seen, process, saying, started, store, stores_seen
 
-from drillyard.judge.survivability import MOST_NAMED, Margin, Quorums, Survivability, survivability_of
+from drillyard.judge.survivability import MOST_NAMED, UNREAD, Margin, Quorums, Survivability, survivability_of
 from drillyard.observation import (
+    CountSeen,
     Failure,
     Observation,
     PdMemberSeen,
@@ -33,6 +34,7 @@ from drillyard.topology import Role
 Change = Callable[[Observation], Observation]
 VOTER, LEARNER = PeerRole.VOTER, PeerRole.LEARNER
 INCOMING, DEMOTING = PeerRole.INCOMING_VOTER, PeerRole.DEMOTING_VOTER
+FIRST_ONLY = "only the first 1 regions were checked"
 NO_ANSWER = Failure("timed-out", "no answer within 500 ms")
 NO_LEADER = Failure("no-leader", "no PD member names a leader to ask")
 
@@ -49,6 +51,11 @@ def region(region_id: int, *stores: int, **changes: object) -> RegionSeen:
 def with_regions(*regions: RegionSeen, is_complete: bool = True) -> Change:
     answer = RegionsSeen(regions, is_complete)
     return lambda scene: scene.with_readings([Reading("pd0", Probe.REGIONS, NOW - 0.01, NOW, answer)])
+
+
+def with_a_fourth_store(state: str) -> Change:
+    fourth = StoreSeen(4, "10.0.0.4:20160", state, NOW - 0.5, 0, 1)
+    return saying(Probe.STORES, StoresSeen((*stores_seen().stores, fourth)))
 
 
 def down(name: str) -> Change:
@@ -252,7 +259,19 @@ CASES: dict[str, tuple[tuple[Change, ...], list[str]]] = {
     ),
     "more regions than were read": (
         (with_regions(region(2, 1, 2, 3), is_complete=False),),
-        [ANY_ONE, "only the first 1 regions were checked"],
+        [ANY_ONE, FIRST_ONLY],
+    ),
+    "a store is down that has only regions that were not read": (
+        (with_regions(region(2, 1, 2, 3), is_complete=False), with_a_fourth_store("Down")),
+        ["tolerates 1 PD failure", f"unknown for the other TiKV: {UNREAD}", FIRST_ONLY],
+    ),
+    "a region that was not read lacks a replica": (
+        (with_regions(region(2, 1, 2, 3), is_complete=False), saying(Probe.MISS_PEER, CountSeen(1, (9,)))),
+        ["tolerates 1 PD failure", f"unknown for TiKV: {UNREAD}", FIRST_ONLY],
+    ),
+    "PD's counts of the regions that were not read are not known": (
+        (with_regions(region(2, 1, 2, 3), is_complete=False), silent(Probe.DOWN_PEER)),
+        ["tolerates 1 PD failure", f"unknown for TiKV: {UNREAD}", FIRST_ONLY],
     ),
     "regions not asked for": (
         (),

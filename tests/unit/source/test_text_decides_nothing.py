@@ -135,7 +135,7 @@ def sources() -> Iterator[Path]:
             yield path
 
 
-@pytest.mark.parametrize("path", sources(), ids=lambda path: path.relative_to(SOURCE).as_posix())
+@pytest.mark.parametrize("path", list(sources()), ids=lambda path: path.relative_to(SOURCE).as_posix())
 def test_no_decision_reads_text(path: Path) -> None:
     assert decisions(path.read_text()) == []
 
