@@ -20,7 +20,7 @@ from dataclasses import dataclass, replace
 from enum import StrEnum
 
 from drillyard.judge.ends import how_ended
-from drillyard.judge.replicas import cut_links, full_in_effect, lagging, link_text
+from drillyard.judge.replicas import cut_links, full_in_effect, lagging, late_by_pd, link_text
 from drillyard.member import DeployedMember
 from drillyard.observation import (
     LOW_SPACE,
@@ -329,12 +329,17 @@ def _replicated(observation: Observation) -> Iterable[Lack]:
         if peers < wanted:
             yield Lack(f"{_regions(regions.count)} with {peers} of {wanted} replicas", reading=reading)
             yield from _said_by(reading, _space_problems(observation, stores))
+    is_counted = False
     for check in REGION_CHECKS:
         listed = observation.answer_once(check, CountSeen)
         if listed is not None and listed.count:
+            is_counted = True
             which = f" ({_join([str(region) for region in listed.regions])})" if listed.regions else ""
             text = f"{_regions(listed.count)}{which} with {_CHECK_WORDS[check]}"
             yield Lack(text, reading=observation.once(check))
+    if not is_counted:  # the regions are read after the counts, and may show more
+        late = late_by_pd(observation).items()
+        yield from (Lack(text, (name,), reading=observation.once(Probe.REGIONS)) for name, text in late)
     yield from _replica_problems(observation)
 
 

@@ -50,7 +50,10 @@ def late_by_pd(seen: Observation) -> dict[str, str]:
     """The members of which PD lists a pending or a down replica, each with a sentence."""
     names = seen.store_names()
     checks = filter(None, (seen.answer_once(check, CountSeen) for check in (Probe.PENDING_PEER, Probe.DOWN_PEER)))
-    late = sorted({names[store_id] for check in checks for store_id in check.stores if store_id in names})
+    store_ids = {store_id for check in checks for store_id in check.stores}
+    for region in (seen.answer_once(Probe.REGIONS, RegionsSeen) or RegionsSeen(())).regions:
+        store_ids |= {peer.store_id for peer in region.peers if peer.peer_id in (*region.pending, *region.down)}
+    late = sorted(names[store_id] for store_id in store_ids if store_id in names)
     return {name: f"PD lists replicas on {name} that do not keep up" for name in late}
 
 

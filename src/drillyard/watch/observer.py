@@ -23,6 +23,7 @@ from types import TracebackType
 from drillyard.clients import calls
 from drillyard.judge.facts import WaitTiming
 from drillyard.judge.readiness import Gate, Status, judge, judge_gate
+from drillyard.judge.survivability import survivability_of
 from drillyard.observation import (
     DataPathSeen,
     Failure,
@@ -59,6 +60,7 @@ STALE_PATIENCES = 4  # a picture that is older than so many answers may take is 
 FRESH_HEARTBEATS = 5  # a heartbeat is fresh for so many of its intervals, at most as long as PD says Up
 MOST_FRESH_S = 20.0
 BEAT_S = 0.5
+SETTLE_S = 3.0
 
 Stage = Callable[[Observation], Awaitable[tuple[Reading, ...]]]
 
@@ -123,11 +125,18 @@ class Observer:
         return picture
 
     async def until(self, is_over: Callable[[Picture], bool], timeout_s: float) -> tuple[Picture, bool]:
-        """Look until a picture is over; the last picture, and whether it is. Ready is always over."""
+        """Look until a picture is over; the last picture, and whether it is. Ready is over once it is known who may
+        fail, or `SETTLE_S` later: one slow answer makes that unknown."""
+        settled: Deadline | None = None
 
         async def look() -> Picture | None:
+            nonlocal settled
             picture = await self.look(to_the_end=False)
-            return picture if picture.readiness.is_ready or is_over(picture) else None
+            if not picture.readiness.is_ready:
+                return picture if is_over(picture) else None
+            settled = settled or Deadline.after(self._scope.clock, SETTLE_S)
+            margins = survivability_of(picture.observation)
+            return picture if None not in (margins.pd.may_fail, margins.tikv.may_fail) or not settled.left_s else None
 
         found = await until(look, Deadline.after(self._scope.clock, timeout_s), wake=self._wake)
         if found is not None:

@@ -94,7 +94,7 @@ class ProvenCluster(ClientCluster):
     def check_healthy(self) -> None:
         report = self.cluster.verify(wait_s=HEAL_S)
         assert report.is_ready, report.trouble
-        assert report.survivability.text == ("tolerates 1 PD failure and 1 TiKV failure",)
+        assert report.survivability.text == ("tolerates 1 PD failure and 1 TiKV failure",), report.survivability.text
 
     def check_writes(self, said: str) -> None:
         try:

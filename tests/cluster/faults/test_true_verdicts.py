@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import os
 import random
+from dataclasses import replace
 
 import pytest
 from verdict_proofs import PDS, FalseVerdict, many_regions, random_faults
 
 from drillyard.faults.fault import Fault
+from drillyard.observation import LinksSeen
 from drillyard.probes.links import LinkProbe
 from drillyard.probes.space import SpaceProbe
 
@@ -69,6 +71,22 @@ def test_a_full_store_as_leader_and_as_follower(cluster):
     assert critical(report.survivability.tikv) == {"tikv0", "tikv2"}
     report = cluster.prove([Fault("low-space", name, {"left_mb": 1}) for name in ("tikv1", "tikv2")], random.Random(0))
     assert cause_in(report) == ("disk-full", {"tikv1", "tikv2"})
+
+
+@pytest.mark.parametrize(("slow_looks", "may_fail"), [(1, 1), (1_000_000, None)], ids=["once", "always"])
+def test_a_wait_looks_again_after_a_slow_link(cluster, monkeypatch, slow_looks, may_fail):
+    readings, left = LinkProbe.readings, iter(range(slow_looks))
+
+    async def slowed(*arguments):
+        found = await readings(*arguments)
+        if next(left, None) is None:
+            return found
+        return [replace(one, answer=LinksSeen(slow=("tikv1",))) if one.member == "tikv0" else one for one in found]
+
+    monkeypatch.setattr(LinkProbe, "readings", slowed)
+    report = cluster.cluster.verify(wait_s=120)
+    assert report.is_ready
+    assert report.survivability.tikv.may_fail == may_fail
 
 
 @pytest.mark.parametrize(

@@ -38,8 +38,12 @@ from drillyard.observation import (
     Observation,
     PdMemberSeen,
     PdMembersSeen,
+    PeerRole,
+    PeerSeen,
     Probe,
     ProgressSeen,
+    RegionSeen,
+    RegionsSeen,
     SelfSeen,
     SpaceSeen,
     TimestampsSeen,
@@ -312,6 +316,13 @@ def test_a_busy_machine_hides_no_lasting_cause(case: Case) -> None:
     busy = replace(case.pace, cpu_waits=dict.fromkeys((*PDS, *TIKVS), 0.9))
     cause = cause_of(replace(case, pace=busy).facts())
     assert (cause.name, cause.members) == (case.name, case.members)
+
+
+@pytest.mark.parametrize("late", [{"pending": (12,)}, {"down": (12,)}])
+def test_a_late_replica_that_was_not_counted_a_moment_before_closes_the_gate(late) -> None:
+    region = RegionSeen(2, tuple(PeerSeen(10 + at, at, PeerRole.VOTER) for at in (1, 2, 3)), 1, **late)
+    cause = cause_of(Case("", (), (also("pd0", Probe.REGIONS, RegionsSeen((region,))),)).facts())
+    assert (cause.name, cause.members) == ("replica-behind", ("tikv1",))
 
 
 def test_every_entry_of_the_catalogue_has_a_scene_here() -> None:
