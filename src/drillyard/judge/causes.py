@@ -17,7 +17,7 @@ import re
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, replace
 
-from drillyard.judge import ends
+from drillyard.judge import data_advice, ends
 from drillyard.judge.ends import DISK_FULL, KEPT, MORE_FILES, OPEN_FILES, TOMBSTONE, Cause
 from drillyard.judge.facts import Facts
 from drillyard.judge.log_lines import STAMP, find, logged_at, of_last_run
@@ -85,8 +85,11 @@ class CatalogueEntry:
 
 def cause_of(facts: Facts) -> Cause | None:
     """The cause of what is wrong; None when every gate holds, or nothing runs because somebody asked for that."""
-    if facts.readiness.is_ready:
-        return None
+    cause = None if facts.readiness.is_ready else _first_fit(facts)
+    return data_advice.corrected(cause, facts) if cause else None
+
+
+def _first_fit(facts: Facts) -> Cause | None:
     if (facts.unasked or not facts.is_down) and (found := _bad_certificate(facts)):
         return _filled(_CERTIFICATE, found, facts)  # members end over it in many different words
     causes = _cause_of_an_end(facts)
@@ -335,6 +338,8 @@ def _signalled(facts: Facts, name: str) -> Found | None:
 def _unexplained(facts: Facts) -> Found | None:
     unasked = [one for one in facts.ends if not one.end.asked and ends.cause_of(one) is None]
     how = [f"{one.name} {ends.how_ended(one.end)}" for one in unasked]
+    if any(one.member.role is Role.TIKV and one.member.kind == "real" and one.end.code == 1 for one in unasked):
+        how[-1] += " (a real TiKV often exits before it has logged why; another start may show it)"
     return Found(tuple(one.name for one in unasked), "; ".join(how)) if unasked else None
 
 
@@ -718,7 +723,8 @@ CATALOGUE: tuple[CatalogueEntry, ...] = (
     ),
     CatalogueEntry(
         UNKNOWN,
-        "A member ended unexpectedly, and no known cause fits.",
+        "A member ended unexpectedly, and no known cause fits. A real TiKV that cannot start often loses its fatal "
+        "line. If every start ends so, check its settings, and that its data directory is whole and its own.",
         _unexplained,
         "{found}, and nothing known fits",
         KEPT,

@@ -19,6 +19,7 @@ from drillyard.member import DeployedMember, EndedBy, Exit
 
 CRASHES = {4, 5, 6, 7, 8, 11, 31}  # SIGILL, TRAP, ABRT, BUS, FPE, SEGV, SYS: what a program brings upon itself
 TIMESTAMP_RACE = "timestamp-race"
+DUPLICATE_ADDRESS = "duplicate-store-address"
 LAST_WORDS_S = 60.0  # what was said longer before an end is about something else
 START_NOTED_S = 2.0  # a start is noted a moment after the process has begun
 LINES = 500  # how much of a log is worth looking at: a real PD writes about 200 lines while it stops
@@ -82,7 +83,8 @@ class EndKind:
         return self.is_replaced or self.is_emptied
 
 
-KEPT = "what it acknowledged is on its disk and on the other replicas"
+ON_ITS_DISK = "what it acknowledged is on its disk"
+KEPT = f"{ON_ITS_DISK} and on the other replicas"
 UNTOUCHED = "its data was not touched: it ended before it served"
 
 
@@ -94,6 +96,8 @@ MORE_FILES = (
     "raise the limit (TIKV_OPEN_FILES for containers, `ulimit -n` elsewhere), or lower rocksdb.max-open-files and "
     "raftdb.max-open-files"
 )
+# `pd-ctl store delete` cannot force, and PD refuses without it while too few other stores are left.
+FORCED_DELETE = "`DELETE /pd/api/v1/store/ID?force=true`"
 
 # Read from the top: the first that fits is the cause.
 KINDS: tuple[EndKind, ...] = (
@@ -179,11 +183,11 @@ KINDS: tuple[EndKind, ...] = (
         is_replaced=True,
     ),
     EndKind(
-        "duplicate-store-address",
+        DUPLICATE_ADDRESS,
         r"duplicated store address.*",
         "{member} has the address of another store: {found}",
         "nothing was written; the old store's replicas count as lost until it is back or removed",
-        "give it an address of its own, or delete the old store in PD (`pd-ctl store delete`)",
+        f"if the old store's data is gone, delete that store in PD ({FORCED_DELETE}) and start this one again",
         is_replaced=True,
     ),
     EndKind(
@@ -233,8 +237,8 @@ KINDS: tuple[EndKind, ...] = (
         r"|Page expected to be: \d+, but self identifies as \d+",
         "{member} finds its data damaged, and serves none of it: {found}",
         "what it acknowledged is on the other replicas; its own copy is not to be trusted",
-        "move its data away and let it come back empty: a store is deleted in PD first, a PD member removed and joined "
-        "again",
+        f"move its data away and let it come back empty: a store is deleted in PD first ({FORCED_DELETE}), a PD "
+        "member removed and joined again",
         is_replaced=True,
     ),
     EndKind(
@@ -320,6 +324,12 @@ def is_known(line: str) -> bool:
     """Whether the line can be the evidence for a row of the table."""
     is_fatal = level_of(line) in ("", *FATAL)
     return any(find(kind.pattern, [line]) for kind in KINDS if kind.pattern and (is_fatal or not kind.destroys_data))
+
+
+def refused_store_id(ended: EndedMember) -> int | None:
+    """The id with which a store asked PD for the address of another one."""
+    found = find(r"duplicated store address: id:(?P<found>\d{1,20})", _last_words(ended))
+    return int(found) if found else None
 
 
 def _fix(kind: EndKind, ended: EndedMember) -> str:

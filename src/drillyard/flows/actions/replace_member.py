@@ -59,6 +59,7 @@ async def replace_member(scope: Scope, name: str, member: str) -> Report:
 
 async def _check(scope: Scope, deployment: Deployment, member: str) -> None:
     from drillyard.errors import Misuse, NotSupported
+    from drillyard.judge.ends import FORCED_DELETE
     from drillyard.judge.survivability import survivability_of
     from drillyard.report import name_option
     from drillyard.runtimes.changes import check_release
@@ -69,7 +70,9 @@ async def _check(scope: Scope, deployment: Deployment, member: str) -> None:
     one = deployment.member(member)
     check_release(deployment)
     if one.files is None:
-        raise NotSupported(f"{member} is a container, and its volume is not touched", "remove its volume yourself")
+        removal = "`pd-ctl member delete name`" if one.role is Role.PD else FORCED_DELETE
+        fix = f"stop it, delete it in PD ({removal}) and empty its volume yourself"
+        raise NotSupported(f"{member} is a container, and its volume is not touched", fix)
     if len(deployment.of_role(one.role)) == 1:
         wrong = f"{member} is the only {one.role.title}: no other has its data"
         option = name_option(deployment.name)
