@@ -105,27 +105,29 @@ class OpenIncidents:
         return tuple(incident for incident in self.incidents.values() if incident.is_open)
 
     def after(self, observation: Observation) -> tuple[OpenIncidents, tuple[IncidentEvent, ...]]:
-        """The book with one more observation, and what changed by it."""
+        """The book with one more observation, and what changed by it. Openings come before closings: whoever reads
+        them one by one must not see a moment without an incident that never was."""
         at = observation.at
         findings = {finding.key: finding for finding in findings_of(observation)}
         cleared = set(cleared_by(observation))
         incidents: dict[str, Incident] = {}
-        events: list[IncidentEvent] = []
+        opened: list[IncidentEvent] = []
+        closed: list[IncidentEvent] = []
         for key, known in self.incidents.items():
             if key in findings:
                 incidents[key] = replace(known, finding=findings[key], last=at)
             elif key not in cleared or at <= known.last:
                 incidents[key] = known
             elif known.is_open:
-                events.append(IncidentEvent(at, Change.CLOSED, replace(known, last=at)))
+                closed.append(IncidentEvent(at, Change.CLOSED, replace(known, last=at)))
         for key, finding in findings.items():
             known = incidents.get(key) or Incident(finding, at, at)
             lasts = at - known.first >= _patience_s(finding)
             if lasts and not known.is_open:
                 known = replace(known, is_open=True)
-                events.append(IncidentEvent(at, Change.OPENED, known))
+                opened.append(IncidentEvent(at, Change.OPENED, known))
             incidents[key] = known
-        return OpenIncidents(incidents), tuple(events)
+        return OpenIncidents(incidents), (*opened, *closed)
 
 
 def _patience_s(finding: Finding) -> float:

@@ -114,3 +114,8 @@ def test_low_space_and_pd_without_timestamps() -> None:
     full = StoresSeen((StoreSeen(1, "b:1", "Up", 1.0, 1, 200, capacity=100 << 30, available=1 << 30),))
     watch = Watch().see(1, STORES=full, TIMESTAMPS=SILENT).see(11, STORES=full, TIMESTAMPS=SILENT)
     assert {key for _, change, key in watch.events if change == Change.OPENED} == {"low-space/tikv0", "pd-unavailable"}
+
+
+def test_an_incident_opens_before_another_closes_in_the_same_look() -> None:
+    watch = Watch().see(1, PROCESS_tikv0=GONE, STORE_SELF=None, DATA_PATH=SILENT).see(3, DATA_PATH=SILENT)
+    assert watch.events[1:] == [(3, "opened", "writes-fail"), (3, "closed", "store-down/tikv0")]
