@@ -103,6 +103,7 @@ def test_a_port_taken_since_is_named_at_the_start(runtime: LocalRuntime) -> None
         plan = await runtime.plan(Topology.of(1, 1), "a", STAND_INS)
         port = plan.topology.member("tikv0").ports[Purpose.STATUS]
         with socket.socket() as stranger:
+            stranger.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)  # connections of earlier tests may linger
             stranger.bind(("0.0.0.0", port))  # a wildcard listener counts as well
             stranger.listen()
             with pytest.raises(PortTaken) as caught:
