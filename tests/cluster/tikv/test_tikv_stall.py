@@ -14,7 +14,8 @@ from drillyard.wire.services import TIKV
 
 VALUE = b"x" * (512 << 10)
 WRITES = 160  # 80 MiB: more than a log keeps for a peer that is silent, and than a queue to it holds
-MOST_GROWTH = 160 << 20
+MOST_GROWTH = 128 << 20  # right after the writes, while memtables wait for their flush
+MOST_KEPT = 64 << 20  # afterwards: a full queue to the peer, the log, and the memtables
 
 
 def put(place: Place, key: bytes, value: bytes) -> bool:
@@ -23,7 +24,8 @@ def put(place: Place, key: bytes, value: bytes) -> bool:
 
 
 @pytest.mark.timeout(120)
-def test_a_store_that_stands_still(fragile: Cluster) -> None:
+def test_a_store_that_stands_still(fragile: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("MALLOC_MMAP_THRESHOLD_", "131072")  # else glibc keeps some 100 MiB that were freed
     for member in fragile.members:
         member.start()
     fragile.wait_replicated()
@@ -45,6 +47,7 @@ def _a_follower(place: Place, leader: TikvProcess, stalled: TikvProcess) -> None
             assert put(place, b"stall %d" % (number % 8), VALUE)  # each within the time for a call
         grown = process.memory_info().rss - before
         assert grown < MOST_GROWTH, f"{grown >> 20} MiB are kept for a store that does not read"
+        wait_until("less is kept than was written", lambda: process.memory_info().rss - before < MOST_KEPT)
     finally:
         stalled.send(signal.SIGCONT)
 
