@@ -18,7 +18,7 @@ def endpoints(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
     servers = PdProcesses(tmp_path_factory.mktemp("pd"))
     servers.start()
     try:
-        servers.wait_for_leader()
+        servers.wait_until_whole()
         yield ",".join(f"127.0.0.1:{port}" for port in servers.client_ports)
     finally:
         servers.close()

@@ -19,7 +19,7 @@ def three_members(home: Path) -> Iterator[PdProcesses]:
     servers = PdProcesses(home)
     servers.start()
     try:
-        servers.wait_for_leader()
+        servers.wait_until_whole()
         yield servers
     finally:
         servers.close()
@@ -46,7 +46,6 @@ def whole(tmp_path_factory: pytest.TempPathFactory) -> Iterator[PdProcesses]:
     async def fill(servers: PdProcesses) -> None:
         stores = FakeStores(servers.client_ports, [f"127.0.0.1:3{place}160" for place in range(3)])
         try:
-            await until(servers.are_introduced, "all members know one another")
             await stores.pd.find_leader()
             await stores.join()
             stores.start()

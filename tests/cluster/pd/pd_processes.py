@@ -141,6 +141,16 @@ class PdProcesses:
         name = names.pop() if len(names) == 1 else None
         return None if name is None else self.names.index(name)
 
+    def wait_until_whole(self) -> None:
+        """A majority elects the leader. The last member may still be starting, or have told its addresses to nobody."""
+        self.wait_for_leader()
+
+        def sees_all(place: int) -> bool:
+            health = self.ask(place, "/pd/api/v1/health") or []
+            return [each["health"] for each in health] == [True] * len(self.processes)
+
+        until(lambda: all(sees_all(place) for place in self.processes), "each member calls all members healthy")
+
     def wait_for_leader(self, within_s: float = 20.0) -> int:
         deadline = time.monotonic() + within_s
         while time.monotonic() < deadline:

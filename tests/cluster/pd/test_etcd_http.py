@@ -57,7 +57,7 @@ def test_a_value_of_20_mb_is_replicated(tmp_path: Path) -> None:
     (tmp_path / "pd.toml").write_text('election-interval = "10s"')
     try:
         servers.start()
-        servers.wait_for_leader()
+        servers.wait_until_whole()
         post(servers, "kv/put", json.dumps(put(20_000_000)).encode()).close()
         run(servers, read)
     finally:

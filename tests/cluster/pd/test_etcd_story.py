@@ -16,6 +16,7 @@ def test_requests_are_answered_as_by_a_real_etcd(tmp_path: Path, whom: str) -> N
     (tmp_path / "pd.toml").write_text("")  # with PD's own timings, from which the shortest lease follows
     servers.start()
     try:
+        servers.wait_until_whole()
         leader = servers.wait_for_leader()
         told = asyncio.run(etcd_story.tell(servers.client_ports[(leader + 1) % len(servers.names)]))
     finally:

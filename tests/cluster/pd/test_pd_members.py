@@ -285,10 +285,6 @@ def test_a_clean_stop(servers: PdProcesses) -> None:
 def test_a_member_that_lost_its_data_directory_is_refused(servers: PdProcesses) -> None:
     leader = servers.wait_for_leader()
     lost = (leader + 1) % 3
-    deadline = time.monotonic() + 20
-    while not all(each.get("client_urls") for each in servers.told(leader, f"{V1}/members")["members"]):
-        assert time.monotonic() < deadline
-        time.sleep(0.02)
     servers.kill(lost)
     shutil.rmtree(servers.home / servers.names[lost])
     code, said = servers.run_to_its_end(lost)
@@ -300,10 +296,6 @@ def test_a_lost_data_directory_is_noticed_before_the_member_votes(servers: PdPro
     """Everything is down; one of the two that come back has lost its data, and must not elect the other."""
     leader = servers.wait_for_leader()
     lost, other = (leader + 1) % 3, (leader + 2) % 3
-    deadline = time.monotonic() + 20
-    while not all(each.get("client_urls") for each in servers.told(leader, f"{V1}/members")["members"]):
-        assert time.monotonic() < deadline
-        time.sleep(0.02)
     servers.kill(0, 1, 2)
     shutil.rmtree(servers.home / servers.names[lost])
     servers.start(lost)

@@ -30,7 +30,6 @@ def test_the_lead_moves_on_request(servers: PdProcesses) -> None:
     leader = servers.wait_for_leader()
     other, third = (place for place in range(3) if place != leader)
     assert servers.send(third, "POST", f"{V1}/leader/transfer/nope") == (500, "no valid pd to transfer etcd leader")
-    until(servers.are_introduced, "all members know one another")
     path = f"{V1}/leader/transfer/{servers.names[other]}"
     assert servers.send(third, "POST", path) == (200, "The transfer command is submitted.")
     until(lambda: servers.leader() == other, "the named one leads")
