@@ -39,8 +39,8 @@ def plain_project() -> Iterator[str]:
     ports = {"PD_PORT": "14379", "TIKV_PORT": "14160", "TIKV_STATUS_PORT": "14180"}
     images = {"PD_IMAGE": EMULATED.pd or "", "TIKV_IMAGE": EMULATED.tikv or ""}
     command = ["docker", "compose", "-p", project, "-f", str(FILE), "up", "-d"]
-    subprocess.run(command, env={**os.environ, **ports, **images}, check=True, capture_output=True, timeout=120)
     try:
+        subprocess.run(command, env={**os.environ, **ports, **images}, check=True, timeout=120)
         yield project
     finally:
         remove_project(project)
