@@ -22,7 +22,7 @@ from typing import Any
 import psutil
 
 from bench.plan import BenchFailed
-from drillyard.runtimes import ports
+from drillyard.system import ports
 
 COMMAND = Path(sys.executable).with_name("drillyard")
 LIMIT_S = 120.0

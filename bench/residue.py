@@ -27,9 +27,9 @@ import psutil
 from bench.deployment import standing
 from bench.figures import Figure, Results
 from bench.plan import BenchFailed
-from drillyard.ledger import FaultState, opened
+from drillyard.faults.ledger import FaultState, opened
+from drillyard.model.topology import Role
 from drillyard.runtimes.choice import Runtimes
-from drillyard.topology import Role
 from drillyard.wire import kvrpcpb, metapb, services
 
 RESIDUE = Figure("residue", "faults left behind after 1,000 SIGKILLs at random moments", "", 0.0)
@@ -227,7 +227,7 @@ class Killer:
         wanted = str(self.home / "deployments" / "default")
         for process in psutil.process_iter(["cmdline"]):
             words = process.info["cmdline"] or []
-            if "drillyard.runtimes.keeper" in words and wanted in words:
+            if "drillyard.runtimes.local.keeper" in words and wanted in words:
                 return int(process.pid)
         return None
 

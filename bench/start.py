@@ -31,7 +31,7 @@ from bench.figures import Figure, Results
 from bench.plan import BenchFailed
 from drillyard.clients.tikv import RawClient
 from drillyard.faces.api import ClusterOptions, Yard
-from drillyard.report import Ending
+from drillyard.judge.report import Ending
 
 MEMBER, SERVER = "tikv0", "drillyard.emulator.tikv.server"
 COMMANDS = ("list", "connect", "logs", "verify", "diagnose", f"restart {MEMBER}", f"kill {MEMBER}", f"start {MEMBER}")

@@ -16,6 +16,7 @@ from typing import Any
 
 from drillyard import errors
 from drillyard.drills.run import GradedTrial
+from drillyard.drills.tape import TapeEvent
 from drillyard.faces import api
 from drillyard.faults.fault import Injected
 from drillyard.flows.conformance.table import ConformanceReport
@@ -23,10 +24,9 @@ from drillyard.flows.measure import OutageReport
 from drillyard.judge.ends import Cause
 from drillyard.judge.incidents import IncidentEvent
 from drillyard.load import Line, LoadEnd, LoadPlan, Running
+from drillyard.model.topology import TopologyError
 from drillyard.operators.door import Door, Policy
 from drillyard.operators.table import Operate, Operator
-from drillyard.tape import TapeEvent
-from drillyard.topology import TopologyError
 from drillyard.watch.watcher import Health
 
 INTRODUCTION = """\

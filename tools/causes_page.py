@@ -10,8 +10,8 @@ import re
 
 from drillyard.judge import causes, ends
 from drillyard.judge.ends import Cause, EndedMember
-from drillyard.member import DeployedMember, EndedBy, Exit
-from drillyard.topology import Role
+from drillyard.model.member import DeployedMember, EndedBy, Exit
+from drillyard.model.topology import Role
 
 INTRODUCTION = """\
 # Causes

@@ -8,7 +8,7 @@ from drillyard.monitoring import grafana
 from drillyard.monitoring.panels import CLUSTER
 from drillyard.monitoring.rules import alert_rules
 from drillyard.monitoring.scraping import PURPOSE, scrape_config
-from drillyard.runtimes.compose_file import default_topology, in_containers
+from drillyard.runtimes.compose.compose_file import default_topology, in_containers
 
 FOLDER = Path("subjects/tikv/monitoring")
 PROJECT = "tikv"  # as Compose calls it: by the folder of its file

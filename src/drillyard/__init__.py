@@ -6,6 +6,7 @@ members pay for every import.
 
 from __future__ import annotations
 
+import sys
 from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
@@ -21,3 +22,14 @@ def __getattr__(name: str) -> Any:
         # By name, so that nobody who imports this package is taken to know its faces.
         return getattr(import_module("drillyard.faces.api"), name)
     raise AttributeError(f"module 'drillyard' has no attribute {name!r}")
+
+
+class _MovedModules:
+    """Asked last, so only for modules that do not exist."""
+
+    @staticmethod
+    def find_spec(name: str, path: object = None, target: object = None) -> Any:
+        return import_module("drillyard.released").spec_of(name) if name.startswith("drillyard.") else None
+
+
+sys.meta_path.append(_MovedModules)

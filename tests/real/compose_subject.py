@@ -16,10 +16,11 @@ from typing import Any
 
 from suite import NAME, Subject
 
-from drillyard.runtimes.compose import ComposeRuntime
-from drillyard.runtimes.compose_plans import Images
-from drillyard.runtimes.contract import DeployedMember, Deployment, StopReport
-from drillyard.topology import Topology
+from drillyard.model.deployment import Deployment, StopReport
+from drillyard.model.member import DeployedMember
+from drillyard.model.topology import Topology
+from drillyard.runtimes.compose.plans import Images
+from drillyard.runtimes.compose.runtime import ComposeRuntime
 
 REAL_PD = Images(
     os.environ.get("DRILLYARD_TEST_PD_IMAGE", "drillyard/pd-source:local"),

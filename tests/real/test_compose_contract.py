@@ -12,8 +12,8 @@ from compose_subject import REAL_PD, ComposeSubject, objects_of
 from suite import SCENARIOS, Subject, run
 
 from drillyard.faces.api import Ending, Wanted, Yard
-from drillyard.runtimes.compose import ComposeRuntime
-from drillyard.runtimes.compose_file import default_topology
+from drillyard.runtimes.compose.compose_file import default_topology
+from drillyard.runtimes.compose.runtime import ComposeRuntime
 
 
 @pytest.mark.timeout(300)

@@ -21,7 +21,7 @@ from compose_subject import EMULATED, REAL_PD, docker, inspect, objects_of, remo
 from shell import Ran, Shell
 
 from drillyard.faces import exits
-from drillyard.runtimes.docker import refusal_of
+from drillyard.runtimes.compose.docker import refusal_of
 
 NAME = "broken"
 PROJECT = f"drillyard-{NAME}"

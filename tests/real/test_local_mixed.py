@@ -13,9 +13,9 @@ from suite import SCENARIOS, LocalSubject, Subject, run, settled, until
 
 import drillyard
 from drillyard.faces.api import Cluster, Ending, Wanted, Yard
-from drillyard.runtimes.local import LocalRuntime
-from drillyard.runtimes.plans import Executable, Executables
-from drillyard.topology import Topology
+from drillyard.model.topology import Topology
+from drillyard.runtimes.local.plans import Executable, Executables
+from drillyard.runtimes.local.runtime import LocalRuntime
 
 ANY_ONE = "tolerates 1 PD failure and 1 TiKV failure"
 

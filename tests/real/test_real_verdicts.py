@@ -10,7 +10,7 @@ from verdict_proofs import many_regions, random_faults
 
 import drillyard
 from drillyard.faces.api import NotReady
-from drillyard.topology_file import parse_topology
+from drillyard.inputs.topology_file import parse_topology
 
 pytestmark = pytest.mark.timeout(900)
 

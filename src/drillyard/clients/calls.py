@@ -9,7 +9,7 @@ from __future__ import annotations
 import ssl
 from collections.abc import Callable
 
-from drillyard.observation import BAD_CERTIFICATE
+from drillyard.model.observation import BAD_CERTIFICATE
 
 Dial = Callable[[str], str]  # where to connect for an address, host:port both; raises OSError when there is no way
 

@@ -15,7 +15,7 @@ from drillyard.clients import pd_elections
 from drillyard.clients.calls import CallFailed, Dial
 from drillyard.clients.http import HttpAnswer, HttpClient
 from drillyard.errors import RuntimeRefusal
-from drillyard.waiting import Clock, Deadline, until
+from drillyard.system.waiting import Clock, Deadline, until
 
 PD = "/pd/api/v1"
 CALL_S = 5.0

@@ -13,7 +13,7 @@ from typing import Any, TypeVar
 
 from drillyard.clients.calls import NO_LEADER, CallFailed
 from drillyard.clients.http import HttpAnswer
-from drillyard.waiting import Clock, Deadline, until
+from drillyard.system.waiting import Clock, Deadline, until
 
 T = TypeVar("T")
 Get = Callable[[str], Awaitable[Any]]  # the JSON at a path under /pd/api/v1; raises for anything but success

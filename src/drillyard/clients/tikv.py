@@ -23,7 +23,7 @@ from drillyard.clients.calls import CallFailed, Dial, directly
 from drillyard.clients.pd import ask, channel_to
 from drillyard.clients.pd_group import PdGroup
 from drillyard.clients.raw_keys import KeyspaceKeys, RawKeys
-from drillyard.observation import AttemptResult as AttemptResult
+from drillyard.model.observation import AttemptResult as AttemptResult
 from drillyard.wire import errorpb, kvrpcpb, metapb, services
 from drillyard.wire.method import Method
 from drillyard.wire.rpc import Channel

@@ -13,28 +13,29 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any
 
+from drillyard.access import Scope
 from drillyard.drills.drill import Drill, PlannedFault
 from drillyard.drills.outside import MemberChanges, action_fields, pd_changes
 from drillyard.drills.secrecy import hiding_faults
+from drillyard.drills.tape import Kind
 from drillyard.drills.trial import Data, FaultEffect, TrialBroken
 from drillyard.errors import DrillyardError
 from drillyard.faults import inject
 from drillyard.faults.fault import Fault
 from drillyard.faults.kinds import kind_of
+from drillyard.faults.ledger import By, FaultEntry, opened
 from drillyard.faults.site import visit
 from drillyard.flows import operate
 from drillyard.flows.loading import loading
-from drillyard.flows.up import Scope, UpRequest, up
-from drillyard.ledger import By, FaultEntry, opened
+from drillyard.flows.up import UpRequest, up
+from drillyard.judge.report import Ending
 from drillyard.load.control import Running
 from drillyard.load.plan import LoadPlan
+from drillyard.model.topology import Topology
 from drillyard.operators.actions import Failed
 from drillyard.operators.cluster import ClusterHands, hands_on
 from drillyard.operators.door import Door
-from drillyard.report import Ending
-from drillyard.tape import Kind
-from drillyard.topology import Topology
-from drillyard.waiting import Deadline, to_its_end, until
+from drillyard.system.waiting import Deadline, to_its_end, until
 from drillyard.watch.watcher import Health, Watcher, watching
 
 MOST_LATE = 64  # operations that may be under way at once

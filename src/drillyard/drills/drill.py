@@ -16,11 +16,11 @@ from pathlib import Path
 from typing import Any
 
 from drillyard.drills.fields import problems_in
+from drillyard.drills.grading import Limits
 from drillyard.errors import Misuse
-from drillyard.judge.grading import Limits
+from drillyard.model.topology import Topology
 from drillyard.operators.actions import ACTIONS
 from drillyard.operators.causes import CAUSES
-from drillyard.topology import Topology
 
 CATALOGUE = Path(__file__).with_name("catalogue")
 FIX = "compare it with one that works: `drillyard drill show store-lost`"

@@ -11,8 +11,8 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any
 
 from drillyard.drills.drill import PlannedFault
-from drillyard.member import EndedBy
-from drillyard.runtimes.contract import EventKind, MemberEvent, Operation
+from drillyard.model.deployment import EventKind, MemberEvent, Operation
+from drillyard.model.member import EndedBy
 
 _ENDS = {EndedBy.STOP: Operation.STOP, EndedBy.KILL: Operation.KILL, EndedBy.RESTART: Operation.RESTART}
 _TAKE_AWAY = (Operation.STOP, Operation.KILL, Operation.RESTART, Operation.PAUSE, "remove-store")

@@ -11,14 +11,14 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from itertools import pairwise
 
+from drillyard.drills.campaigns import CLOCKS, Times, campaign_of
+from drillyard.drills.grading import Grade, GradeResult, action_words, grade, harm_of, is_right, truth_of
 from drillyard.drills.plots import STYLE, Axis, Curve
 from drillyard.drills.story import data_words
 from drillyard.drills.summary import rate_words, times_words
-from drillyard.evidence.pages.markup import Html, el, facts, link, page, table
+from drillyard.drills.tape import IN_EFFECT, Kind, TapeEvent
 from drillyard.evidence.pages.parts import step
-from drillyard.judge.campaigns import CLOCKS, Times, campaign_of
-from drillyard.judge.grading import Grade, GradeResult, action_words, grade, harm_of, is_right, truth_of
-from drillyard.tape import IN_EFFECT, Kind, TapeEvent
+from drillyard.html.markup import Html, el, facts, link, page, table
 
 MOST_ROWS = 500  # of a table
 _TONES = {GradeResult.PASSED: "good", GradeResult.FAILED: "bad", GradeResult.VOID: "warn"}

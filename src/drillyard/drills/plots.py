@@ -9,7 +9,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from itertools import groupby
 
-from drillyard.evidence.pages.markup import Html, el
+from drillyard.html.markup import Html, el
 
 WIDTH, HEIGHT = 1000, 100  # of the drawing, which the page stretches
 STYLE = """

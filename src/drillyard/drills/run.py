@@ -10,19 +10,19 @@ from dataclasses import dataclass
 from itertools import chain, count
 from pathlib import Path
 
+from drillyard.access import Scope
 from drillyard.drills import drill as drills
 from drillyard.drills.cluster import ClusterParts
+from drillyard.drills.grading import Grade, grade
 from drillyard.drills.recording import Recorder, read
+from drillyard.drills.tape import NotATape, OtherFormat, TapeEvent
 from drillyard.drills.trial import TrialPlan, run
 from drillyard.errors import Misuse
 from drillyard.faults import inject
 from drillyard.faults.fault import check_runtime, options_of
 from drillyard.faults.kinds import kind_of
 from drillyard.flows import operate
-from drillyard.flows.up import Scope
-from drillyard.judge.grading import Grade, grade
 from drillyard.operators.table import Operator
-from drillyard.tape import NotATape, OtherFormat, TapeEvent
 
 NAME = "drill"  # of the cluster
 

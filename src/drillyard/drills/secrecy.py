@@ -10,9 +10,9 @@ from __future__ import annotations
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-from drillyard.ledger import FaultEntry, Ledger
+from drillyard.faults.ledger import FaultEntry, Ledger
 from drillyard.runtimes.home import Home
-from drillyard.runtimes.locks import holding, is_held
+from drillyard.system.locks import holding, is_held
 
 FILE = "trial.lock"
 

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from drillyard.judge.grading import Clocks, Grade, GradeResult, Truth, action_words, is_right, truth_of
-from drillyard.tape import Kind, TapeEvent
+from drillyard.drills.grading import Clocks, Grade, GradeResult, Truth, action_words, is_right, truth_of
+from drillyard.drills.tape import Kind, TapeEvent
 
 
 class TapePrinter:

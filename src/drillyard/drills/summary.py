@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 
-from drillyard.judge.campaigns import CONFIDENCE, Campaign, Times
+from drillyard.drills.campaigns import CONFIDENCE, Campaign, Times
 
 SURE = f"{100 * CONFIDENCE:.0f} %"
 _TIMES = ("detected", "diagnosed", "restored")

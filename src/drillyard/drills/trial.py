@@ -21,14 +21,14 @@ from typing import Any, Protocol
 
 from drillyard import __version__
 from drillyard.drills.drill import Drill, PlannedFault
+from drillyard.drills.grading import Grade, grade
 from drillyard.drills.recording import Recorder
-from drillyard.judge.grading import Grade, grade
+from drillyard.drills.tape import FORMAT, IN_EFFECT, Kind
+from drillyard.model.topology import Topology
 from drillyard.operators.causes import CAUSES
 from drillyard.operators.desk import Desk
 from drillyard.operators.door import Door, Policy
 from drillyard.operators.table import Operator
-from drillyard.tape import FORMAT, IN_EFFECT, Kind
-from drillyard.topology import Topology
 
 TICK_S = 0.2
 SERVED_S = 2.0  # before clients believe that it is over

@@ -16,7 +16,7 @@ from collections.abc import Iterator, Mapping
 from pathlib import Path
 
 from drillyard.evidence.exhibits import Kept
-from drillyard.evidence.redaction import redact
+from drillyard.html.redaction import redact
 from drillyard.runtimes import logs
 
 FILE_BYTES = 1 << 20  # a record or an answer that is longer is of no cluster that runs on one machine

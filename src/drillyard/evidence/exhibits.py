@@ -10,9 +10,9 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 
 from drillyard.judge.ends import Cause
-from drillyard.observation import Reading
-from drillyard.report import Entry, Picture, Report, Trouble
-from drillyard.runtimes.contract import Deployment
+from drillyard.judge.report import Entry, Picture, Report, Trouble
+from drillyard.model.deployment import Deployment
+from drillyard.model.observation import Reading
 
 
 @dataclass(frozen=True, slots=True)

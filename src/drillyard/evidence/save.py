@@ -26,11 +26,13 @@ from drillyard.evidence.exhibits import Exhibits, PdAnswer
 from drillyard.evidence.exhibits import Subject as Subject
 from drillyard.judge import ends
 from drillyard.judge.ends import Cause, EndedMember
-from drillyard.observation import Observation
-from drillyard.report import Ending, Entry, Saved, Trouble, cause_record, name_option
-from drillyard.report import clock_text as clock_text
-from drillyard.runtimes.contract import DeployedMember, Deployment, Reach, Runtime
-from drillyard.topology import Role
+from drillyard.judge.report import Ending, Entry, Saved, Trouble, cause_record
+from drillyard.judge.report import clock_text as clock_text
+from drillyard.model.deployment import Deployment, name_option
+from drillyard.model.member import DeployedMember
+from drillyard.model.observation import Observation
+from drillyard.model.topology import Role
+from drillyard.runtimes.contract import Reach, Runtime
 
 if TYPE_CHECKING:
     from drillyard.evidence.bundle import Bundle

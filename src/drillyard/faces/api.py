@@ -32,25 +32,26 @@ from functools import update_wrapper
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, TypedDict, TypeVar, Unpack
 
+from drillyard.access import Scope
 from drillyard.errors import DrillyardError, EvidenceLost, Misuse, NotServed, RuntimeRefusal
 from drillyard.flows import inspect, operate, up
 from drillyard.flows.actions import actions
 from drillyard.flows.inspect import Connection, Listing, LogLine, Standing
-from drillyard.flows.operate import Operation
 from drillyard.flows.prove import prove
 from drillyard.flows.reset import reset
-from drillyard.flows.up import TIMEOUT_S, Scope, UpRequest
+from drillyard.flows.up import TIMEOUT_S, UpRequest
+from drillyard.judge.report import Diagnosis, DownReport, Ending, Listener, MemberRow, ProofReport, Report, ResetReport
 from drillyard.judge.survivability import Survivability
-from drillyard.report import Diagnosis, DownReport, Ending, Listener, MemberRow, ProofReport, Report, ResetReport
+from drillyard.model.deployment import DEFAULT_NAME, Operation
+from drillyard.model.topology import Problem, Profile, Role, Topology, TopologyError
 from drillyard.runtimes.changes import check_start
 from drillyard.runtimes.choice import COMPOSE
-from drillyard.runtimes.compose_plans import Images
-from drillyard.runtimes.contract import DEFAULT_NAME
-from drillyard.topology import Problem, Profile, Role, Topology, TopologyError
-from drillyard.waiting import to_its_end
+from drillyard.runtimes.compose.plans import Images
+from drillyard.system.waiting import to_its_end
 
 if TYPE_CHECKING:  # what few programs ask for is imported when they do: every command pays for imports
     from drillyard.drills.run import GradedTrial
+    from drillyard.drills.tape import TapeEvent
     from drillyard.faults.fault import Injected
     from drillyard.flows.conformance.table import ConformanceReport
     from drillyard.flows.measure import OutageReport
@@ -58,7 +59,6 @@ if TYPE_CHECKING:  # what few programs ask for is imported when they do: every c
     from drillyard.load import Line, LoadEnd, LoadPlan, Running
     from drillyard.operators.door import Door, Policy
     from drillyard.operators.table import Operate, Operator
-    from drillyard.tape import TapeEvent
     from drillyard.watch.watcher import Health
 
 P = ParamSpec("P")
@@ -530,7 +530,7 @@ class Cluster:
         """Add members to the running cluster, or remove them; it keeps its data and goes on serving. `timeout_s` is how
         long a step may go on without progress. Raises `WrongState` when the cluster cannot have this size now."""
         from drillyard.flows.scale import scale
-        from drillyard.resize import Size
+        from drillyard.model.resize import Size
 
         self.report = await scale(self._scope, self.name, Size(pd, tikv), timeout_s)
         return self.report
@@ -766,7 +766,7 @@ def new_name(stem: str) -> str:
 
 
 def _read_topology(path: Path, usual: Profile) -> Topology:
-    from drillyard.topology_file import parse_topology
+    from drillyard.inputs.topology_file import parse_topology
 
     try:
         text = path.read_text(encoding="utf-8")
@@ -783,7 +783,7 @@ def usual_profile(runtime: str | None) -> Profile:
 
 def render_compose(wanted: Wanted) -> str:
     """The Compose file of the topology that is wanted; the usual one is subjects/tikv/docker-compose.yaml."""
-    from drillyard.runtimes import compose_file
+    from drillyard.runtimes.compose import compose_file
 
     topology = wanted.request(DEFAULT_NAME).topology
     return compose_file.render(topology or compose_file.default_topology())

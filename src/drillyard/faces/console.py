@@ -17,8 +17,7 @@ from typing import TYPE_CHECKING, Any
 
 from drillyard.flows.hosts_file import block_of
 from drillyard.flows.inspect import Connection, Standing
-from drillyard.judge.survivability import Survivability
-from drillyard.report import (
+from drillyard.judge.report import (
     Diagnosis,
     DownReport,
     Ending,
@@ -32,8 +31,9 @@ from drillyard.report import (
     Trouble,
     gate_rows,
     member_rows,
-    name_option,
 )
+from drillyard.judge.survivability import Survivability
+from drillyard.model.deployment import name_option
 
 if TYPE_CHECKING:
     from rich.live import Live

@@ -9,9 +9,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-from drillyard.judge.survivability import Margin, Quorums, Survivability
-from drillyard.observation import PdChange
-from drillyard.report import (
+from drillyard.judge.report import (
     Diagnosis,
     DownReport,
     Entry,
@@ -23,6 +21,8 @@ from drillyard.report import (
     Trouble,
     cause_record,
 )
+from drillyard.judge.survivability import Margin, Quorums, Survivability
+from drillyard.model.observation import PdChange
 
 if TYPE_CHECKING:
     from drillyard.flows.conformance.table import ConformanceReport

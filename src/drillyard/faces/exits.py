@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from drillyard.report import Ending
+from drillyard.judge.report import Ending
 
 OK = 0
 FAULT = 1  # ours: a bug

@@ -22,8 +22,9 @@ import pytest
 from drillyard.errors import EvidenceLost, NoSuchDeployment, RuntimeRefusal
 from drillyard.faces import console
 from drillyard.faces.api import NotReady, SyncCluster, Wanted, cluster_sync, down_orphans_sync, new_name
-from drillyard.report import Ending, Report, Silence, Trouble, name_option
-from drillyard.topology import TopologyError
+from drillyard.judge.report import Ending, Report, Silence, Trouble
+from drillyard.model.deployment import name_option
+from drillyard.model.topology import TopologyError
 
 TAIL_LINES = 6
 LINE_LENGTH = 240

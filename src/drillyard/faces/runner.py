@@ -22,8 +22,8 @@ from typing import Any
 
 from drillyard.errors import DrillyardError, Misuse, NotServed
 from drillyard.faces import console, document, exits
-from drillyard.report import Ending, Trouble
-from drillyard.topology import TopologyError
+from drillyard.judge.report import Ending, Trouble
+from drillyard.model.topology import TopologyError
 
 READER_POLL_S = 0.2
 

@@ -18,7 +18,7 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 
 from drillyard.errors import Misuse, RuntimeRefusal
-from drillyard.ledger import FaultEntry, FaultState
+from drillyard.faults.ledger import FaultEntry, FaultState
 from drillyard.runtimes.choice import COMPOSE
 
 if TYPE_CHECKING:

@@ -26,11 +26,11 @@ from drillyard.errors import NoSuchDeployment, NoSuchMember, RuntimeRefusal
 from drillyard.faults.fault import Fault, FaultKind, injected_of
 from drillyard.faults.guard_link import LOCK_FILE, LOG_FILE, announce, is_alive
 from drillyard.faults.kinds import KINDS
+from drillyard.faults.ledger import By, FaultEntry, FaultState, Ledger, LedgerUnusable
 from drillyard.faults.site import visit
-from drillyard.ledger import By, FaultEntry, FaultState, Ledger, LedgerUnusable
-from drillyard.runtimes import locks
 from drillyard.runtimes.choice import Runtimes
-from drillyard.runtimes.processes import IS_LINUX
+from drillyard.system import locks
+from drillyard.system.processes import IS_LINUX
 
 TICK_S = 0.05 if IS_LINUX else 0.5  # elsewhere a look at a process starts another
 EFFECT_EVERY_S = 0.1

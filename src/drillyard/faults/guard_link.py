@@ -7,11 +7,11 @@ import subprocess
 import sys
 from pathlib import Path
 
-from drillyard import release
 from drillyard.faults.fault import FaultFailed
-from drillyard.ledger import Owner
-from drillyard.runtimes.locks import is_held
-from drillyard.runtimes.processes import identity
+from drillyard.faults.ledger import Owner
+from drillyard.system import release
+from drillyard.system.locks import is_held
+from drillyard.system.processes import identity
 
 LOCK_FILE, LOG_FILE = "guard.lock", "guard.log"
 START_S = 30.0

@@ -15,9 +15,9 @@ from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import asynccontextmanager, contextmanager
 from dataclasses import replace
 
-from drillyard import ledger as ledgers
 from drillyard.clients.calls import CallFailed
 from drillyard.errors import Misuse, NoSuchDeployment, OtherRelease, RuntimeRefusal
+from drillyard.faults import ledger as ledgers
 from drillyard.faults.fault import (
     Fault,
     FaultFailed,
@@ -31,14 +31,14 @@ from drillyard.faults.fault import (
 )
 from drillyard.faults.guard_link import LOG_FILE, is_alive, is_guarded, is_of_other_release, last_words, launch
 from drillyard.faults.kinds import KINDS, kind_of
+from drillyard.faults.ledger import By, FaultEntry, FaultState, Intent, Ledger, Owner, Taken
 from drillyard.faults.quorum import check_quorum
 from drillyard.faults.site import Site, visit
-from drillyard.ledger import By, FaultEntry, FaultState, Intent, Ledger, Owner, Taken
+from drillyard.model.deployment import name_option
 from drillyard.runtimes.changes import check_release, check_start
 from drillyard.runtimes.choice import Runtimes
-from drillyard.runtimes.contract import name_option
-from drillyard.runtimes.processes import identity
-from drillyard.waiting import Clock, Deadline, to_its_end, until
+from drillyard.system.processes import identity
+from drillyard.system.waiting import Clock, Deadline, to_its_end, until
 
 POLL_S = 0.02
 LOOK_S = 1.0  # between two looks whether there is a guard

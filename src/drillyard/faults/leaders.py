@@ -11,8 +11,8 @@ from drillyard.clients.calls import CallFailed
 from drillyard.clients.pd_elections import EVICTION, evicted_stores, with_leader
 from drillyard.faults.fault import Fault, FaultKind, FaultRefused, Undo
 from drillyard.faults.site import Site, as_json
-from drillyard.topology import Role
-from drillyard.waiting import Clock
+from drillyard.model.topology import Role
+from drillyard.system.waiting import Clock
 
 
 async def _is_evicted(site: Site, store_id: int) -> bool:

@@ -18,7 +18,8 @@ from typing import Any
 from drillyard.clients.calls import CallFailed
 from drillyard.faults.fault import Fault, FaultKind, FaultOption, FaultRefused, Undo, Value
 from drillyard.faults.site import ANSWER_S, Site, as_json
-from drillyard.runtimes.contract import DeployedMember, name_option
+from drillyard.model.deployment import name_option
+from drillyard.model.member import DeployedMember
 
 PATH = "/drillyard/links"
 TTL_S = 6.0

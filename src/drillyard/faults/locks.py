@@ -17,7 +17,7 @@ from drillyard.clients import calls
 from drillyard.clients.calls import CallFailed
 from drillyard.faults.fault import Fault, FaultKind, FaultOption, FaultRefused, Undo
 from drillyard.faults.site import ANSWER_S, Site
-from drillyard.topology import Role
+from drillyard.model.topology import Role
 
 MOST_KEYS = 1000
 AT_ONCE = 16

@@ -13,7 +13,8 @@ import time
 from drillyard.faults.fault import Fault, FaultFailed, FaultKind, FaultOption, FaultRefused, Undo
 from drillyard.faults.runs import is_over, is_stopped, name_of, run_of, send
 from drillyard.faults.site import Site
-from drillyard.runtimes.contract import DeployedMember, Operation, name_option
+from drillyard.model.deployment import Operation, name_option
+from drillyard.model.member import DeployedMember
 
 STUTTER_S = 2.0  # then the member's process is asked for anew
 MOST_STOP_MS = 200.0  # a process that is stopped for longer is shown as paused

@@ -6,7 +6,7 @@ from drillyard.faults.fault import Fault, FaultKind, FaultRefused
 from drillyard.faults.kinds import KINDS
 from drillyard.faults.site import Site
 from drillyard.judge.survivability import survivability_of
-from drillyard.topology import Role
+from drillyard.model.topology import Role
 
 FORCE = "heal or repair that first, or insist (`--force`)"
 

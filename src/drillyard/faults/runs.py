@@ -10,13 +10,13 @@ from __future__ import annotations
 import signal
 from typing import TYPE_CHECKING
 
-from drillyard.runtimes.docker import Docker
-from drillyard.runtimes.processes import identity, signal_if_same
+from drillyard.runtimes.compose.docker import Docker
+from drillyard.system.processes import identity, signal_if_same
 
 if TYPE_CHECKING:
     from drillyard.faults.fault import Undo
     from drillyard.faults.site import Site
-    from drillyard.runtimes.contract import DeployedMember
+    from drillyard.model.member import DeployedMember
 
 COMMANDS = {signal.SIGKILL: "kill", signal.SIGSTOP: "pause", signal.SIGCONT: "unpause"}  # of Docker
 

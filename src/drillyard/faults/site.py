@@ -17,20 +17,13 @@ from drillyard.clients.calls import CallFailed, Dial
 from drillyard.clients.http import HttpAnswer, HttpClient
 from drillyard.clients.pd_elections import lacks_leader
 from drillyard.faults.fault import Fault, injected_of
-from drillyard.ledger import FaultState, Ledger
-from drillyard.observation import (
-    Observation,
-    Probe,
-    Reading,
-    Started,
-    StoreSeen,
-    StoresSeen,
-    store_at,
-)
+from drillyard.faults.ledger import FaultState, Ledger
+from drillyard.model.deployment import Deployment
+from drillyard.model.member import DeployedMember
+from drillyard.model.observation import Observation, Probe, Reading, Started, StoreSeen, StoresSeen, store_at
+from drillyard.model.topology import Role
 from drillyard.runtimes.choice import Runtimes
-from drillyard.runtimes.compose_plans import ComposePlan
-from drillyard.runtimes.contract import DeployedMember, Deployment
-from drillyard.topology import Role
+from drillyard.runtimes.compose.plans import ComposePlan
 
 ANSWER_S = 2.0  # for one answer of a member
 PD_API = "/pd/api/v1"

@@ -11,7 +11,7 @@ import time
 from drillyard.clients.calls import CallFailed
 from drillyard.faults.fault import Fault, FaultKind, FaultOption, FaultRefused, Undo
 from drillyard.faults.site import ANSWER_S, Site, as_json
-from drillyard.topology import Role
+from drillyard.model.topology import Role
 
 PATH = "/drillyard/space"
 TTL_S = 6.0

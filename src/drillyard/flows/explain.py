@@ -9,17 +9,17 @@ import asyncio
 from collections.abc import Mapping
 from dataclasses import dataclass
 
+from drillyard.access import Scope
 from drillyard.errors import RuntimeRefusal
 from drillyard.judge import causes, ends
 from drillyard.judge.ends import Cause, EndedMember
 from drillyard.judge.facts import Facts, WaitTiming
 from drillyard.judge.log_lines import cut
 from drillyard.judge.readiness import Verdict
-from drillyard.member import DeployedMember
-from drillyard.observation import Probe, Reading
-from drillyard.report import Ending, Picture, Trouble, answer_words, clock_text, name_option, state_of
-from drillyard.runtimes.contract import Deployment, LogTail
-from drillyard.scope import Scope
+from drillyard.judge.report import Ending, Picture, Trouble, answer_words, clock_text, state_of
+from drillyard.model.deployment import Deployment, LogTail, name_option
+from drillyard.model.member import DeployedMember
+from drillyard.model.observation import Probe, Reading
 
 LAST_LINES = 8
 CRASH_LOOP_S = 60.0  # a member that ended so lately and was restarted may do so again

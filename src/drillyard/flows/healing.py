@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import contextlib
 
+from drillyard.access import Scope
 from drillyard.errors import RuntimeRefusal
-from drillyard.flows.up import Scope
 
 HEAL_S = 10.0
 

@@ -12,11 +12,11 @@ import asyncio
 from collections.abc import Mapping
 from pathlib import Path
 
+from drillyard.access import Scope
 from drillyard.errors import Misuse, NotSupported, RuntimeRefusal, WrongState
 from drillyard.flows import inspect
-from drillyard.report import name_option
-from drillyard.runtimes import locks
-from drillyard.scope import Scope
+from drillyard.model.deployment import name_option
+from drillyard.system import locks
 
 BEGIN, END = "# drillyard: begin of the members in", "# drillyard: end"
 REMEMBERED = "hosts-files"  # in the deployment's directory: the paths, one a line

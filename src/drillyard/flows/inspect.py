@@ -14,13 +14,14 @@ from collections.abc import AsyncIterator
 from dataclasses import dataclass, replace
 from pathlib import Path
 
+from drillyard.access import Scope
 from drillyard.errors import PlanUnreadable, RuntimeRefusal
 from drillyard.judge.log_lines import logged_at
+from drillyard.judge.report import MemberRow, member_rows
 from drillyard.judge.survivability import Survivability, survivability_of
-from drillyard.report import MemberRow, member_rows
-from drillyard.runtimes.contract import DeployedMember, Deployment, Network
-from drillyard.runtimes.reach import dials_of, is_reachable
-from drillyard.scope import Scope
+from drillyard.model.deployment import Deployment, Network
+from drillyard.model.member import DeployedMember
+from drillyard.runtimes.compose.reach import dials_of, is_reachable
 
 MOST_LINES = 100_000  # of one log
 _ESCAPE_CODE = re.compile(r"\x1b\[[0-9;?]*[ -/]*[@-~]")

@@ -10,11 +10,11 @@ import math
 from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING
 
+from drillyard.access import Scope
 from drillyard.errors import Misuse, NotServed, WrongState
-from drillyard.observation import AttemptResult
-from drillyard.report import name_option
-from drillyard.scope import Scope
-from drillyard.waiting import Deadline, until
+from drillyard.model.deployment import name_option
+from drillyard.model.observation import AttemptResult
+from drillyard.system.waiting import Deadline, until
 
 if TYPE_CHECKING:
     from drillyard.clients.tikv import CallResult, RawClient

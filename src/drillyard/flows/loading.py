@@ -11,14 +11,14 @@ from dataclasses import replace
 from pathlib import Path
 from typing import BinaryIO
 
+from drillyard.access import Scope
 from drillyard.errors import RuntimeRefusal, WrongState
-from drillyard.flows.up import Scope
 from drillyard.load import feed
 from drillyard.load.control import Running, running
 from drillyard.load.plan import LoadPlan
-from drillyard.report import name_option
-from drillyard.runtimes import locks
-from drillyard.runtimes.contract import Deployment, EventKind, Reach
+from drillyard.model.deployment import Deployment, EventKind, name_option
+from drillyard.runtimes.contract import Reach
+from drillyard.system import locks
 from drillyard.watch.observer import recorded_cluster_id
 
 LOCK_S = 3.0  # other loads hold a lock for a moment when they look for unused files

@@ -23,22 +23,22 @@ from dataclasses import dataclass, field
 from datetime import datetime
 from typing import TYPE_CHECKING
 
+from drillyard.access import Scope
 from drillyard.errors import Misuse, RuntimeRefusal, WrongState
-from drillyard.flows.operate import Operation, operate
+from drillyard.flows.operate import operate
 from drillyard.flows.up import TIMEOUT_S
 from drillyard.judge import outage
 from drillyard.judge.outage import Outage, Strike, WatchedChanges
-from drillyard.observation import AttemptResult, PdChange, PdChangeKind
-from drillyard.report import Ending, Entry, MemberRow, Trouble, member_rows, name_option
+from drillyard.judge.report import Ending, Entry, MemberRow, Trouble, member_rows
+from drillyard.model.deployment import Deployment, Operation, name_option
+from drillyard.model.observation import AttemptResult, PdChange, PdChangeKind
+from drillyard.model.topology import Role
 from drillyard.runtimes.changes import check_start
-from drillyard.runtimes.contract import Deployment
-from drillyard.scope import Scope
-from drillyard.topology import Role
-from drillyard.waiting import Deadline, to_its_end, until
+from drillyard.system.waiting import Deadline, to_its_end, until
 
 if TYPE_CHECKING:
     from drillyard.clients.tikv import RawClient
-    from drillyard.outage_clients import PdWatch, RegionWriter, Stage, TimestampReader
+    from drillyard.probes.outage_clients import PdWatch, RegionWriter, Stage, TimestampReader
     from drillyard.wire import metapb
 
 MEASURED = (Operation.STOP, Operation.RESTART, Operation.KILL, Operation.PAUSE)
@@ -145,7 +145,7 @@ async def _ruler(scope: Scope, order: Order, deployment: Deployment, opened: Asy
     # Imported late: the RPC library costs a quarter of a second, which no other command pays for.
     from drillyard.clients.calls import CallFailed
     from drillyard.clients.tikv import RawClient, Stores
-    from drillyard.outage_clients import ATTEMPT_S, PdWatch, Stage, TimestampReader
+    from drillyard.probes.outage_clients import ATTEMPT_S, PdWatch, Stage, TimestampReader
 
     base = scope.clock.now() - scope.clock.monotonic()
 
@@ -178,7 +178,7 @@ async def _ruler(scope: Scope, order: Order, deployment: Deployment, opened: Asy
 
 
 def _writers(stage: Stage, found: Iterable[tuple[metapb.Region, int]]) -> list[RegionWriter]:
-    from drillyard.outage_clients import RegionWriter, keys_in
+    from drillyard.probes.outage_clients import RegionWriter, keys_in
 
     nonce, made = os.urandom(8), []
     for region, leader in found:
@@ -276,7 +276,7 @@ class _Measurement:
 
     async def finish(self) -> None:
         """End the clients, each with a last read where it is served, delete their keys, and look at the member."""
-        from drillyard.outage_clients import ATTEMPT_S, ROUND_S
+        from drillyard.probes.outage_clients import ATTEMPT_S, ROUND_S
 
         if self._row is not None:
             return

@@ -11,16 +11,16 @@ import asyncio
 import contextlib
 from pathlib import Path
 
+from drillyard.access import Scope
 from drillyard.errors import NoSuchDeployment, NotSupported, RuntimeRefusal, WrongState
 from drillyard.evidence import save as evidence
 from drillyard.flows import hosts_file
 from drillyard.flows.healing import heal_faults
 from drillyard.flows.inspect import Standing, standing
-from drillyard.report import DownReport, Ending, MemberRow, Trouble, member_row, name_option
-from drillyard.runtimes.contract import Deployment
-from drillyard.runtimes.contract import Operation as Operation
-from drillyard.scope import Scope
-from drillyard.waiting import to_its_end
+from drillyard.judge.report import DownReport, Ending, MemberRow, Trouble, member_row
+from drillyard.model.deployment import Deployment, name_option
+from drillyard.model.deployment import Operation as Operation
+from drillyard.system.waiting import to_its_end
 
 
 async def operate(scope: Scope, name: str, operation: Operation, member: str) -> MemberRow:

@@ -6,12 +6,12 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from typing import TYPE_CHECKING
 
-from drillyard.topology import Role
+from drillyard.model.topology import Role
 
 if TYPE_CHECKING:
+    from drillyard.access import Scope
     from drillyard.clients.pd_changes import PdChanges
-    from drillyard.runtimes.contract import Deployment
-    from drillyard.scope import Scope
+    from drillyard.model.deployment import Deployment
 
 
 @asynccontextmanager

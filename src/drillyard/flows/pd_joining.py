@@ -12,13 +12,13 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from dataclasses import replace
 
+from drillyard.access import Scope
 from drillyard.errors import WrongState
 from drillyard.flows.up import verify
-from drillyard.report import Ending, Entry, Report, Silence
-from drillyard.runtimes.contract import Operation
-from drillyard.runtimes.plans import REAL
-from drillyard.scope import Scope
-from drillyard.topology import Role
+from drillyard.judge.report import Ending, Entry, Report, Silence
+from drillyard.model.deployment import Operation
+from drillyard.model.member import REAL
+from drillyard.model.topology import Role
 
 CONNECTED_S = 5.5
 RECENT_S = 30.0

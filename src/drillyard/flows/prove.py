@@ -9,14 +9,14 @@ from __future__ import annotations
 
 from dataclasses import replace
 
+from drillyard.access import Scope
 from drillyard.errors import Misuse
 from drillyard.flows.operate import down
 from drillyard.flows.up import UpRequest, up
 from drillyard.judge.readiness import Gate, Status
-from drillyard.report import DownReport, Ending, Entry, ProofReport, Report
-from drillyard.runtimes.contract import removal_of
-from drillyard.scope import Scope
-from drillyard.waiting import to_its_end
+from drillyard.judge.report import DownReport, Ending, Entry, ProofReport, Report
+from drillyard.model.deployment import removal_of
+from drillyard.system.waiting import to_its_end
 
 
 async def prove(scope: Scope, request: UpRequest) -> ProofReport:

@@ -19,16 +19,17 @@ import contextlib
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
+from drillyard.access import Scope
 from drillyard.errors import RuntimeRefusal, WrongState
 from drillyard.evidence import save as evidence
 from drillyard.flows import up
 from drillyard.flows.healing import heal_faults
 from drillyard.flows.up import TIMEOUT_S, UpRequest
-from drillyard.report import Ending, Report, ResetReport, Trouble, name_option
+from drillyard.judge.report import Ending, Report, ResetReport, Trouble
+from drillyard.model.deployment import Deployment, Operation, name_option
+from drillyard.model.member import DeployedMember
 from drillyard.runtimes.changes import check_release
-from drillyard.runtimes.contract import DeployedMember, Deployment, Operation
-from drillyard.scope import Scope
-from drillyard.waiting import Deadline, to_its_end, until
+from drillyard.system.waiting import Deadline, to_its_end, until
 
 if TYPE_CHECKING:
     from drillyard.clients.tikv import CallResult, RawClient

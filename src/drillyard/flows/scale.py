@@ -15,23 +15,23 @@ from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import TYPE_CHECKING
 
+from drillyard.access import Scope
 from drillyard.clients.pd_changes import by_address
 from drillyard.errors import RuntimeRefusal, WrongState
 from drillyard.flows.pd_access import pd_changes
 from drillyard.flows.pd_joining import join
 from drillyard.flows.up import verify
-from drillyard.report import Ending, Entry, Report, Silence, Trouble, name_option
-from drillyard.resize import Size, leaving, replicas_of
+from drillyard.judge.report import Ending, Entry, Report, Silence, Trouble
+from drillyard.model.deployment import Operation, name_option
+from drillyard.model.resize import Size, leaving, replicas_of
+from drillyard.model.topology import Purpose, Role, quorum
 from drillyard.runtimes.changes import check_release
-from drillyard.runtimes.contract import Operation
-from drillyard.scope import Scope
-from drillyard.topology import Purpose, Role, quorum
-from drillyard.waiting import Deadline, until
+from drillyard.system.waiting import Deadline, until
 
 if TYPE_CHECKING:
     from drillyard.clients.pd_changes import PdChanges
+    from drillyard.model.topology import Member, Topology
     from drillyard.runtimes.contract import Resizing
-    from drillyard.topology import Member, Topology
 
 TIMEOUT_S = 120.0
 READY_S = 20.0  # for a cluster that was left alone: it may just have lost a leader

@@ -22,7 +22,7 @@ from typing import Any
 from drillyard import __version__
 from drillyard.errors import Misuse, RuntimeRefusal
 from drillyard.judge import consistency
-from drillyard.waiting import Clock
+from drillyard.system.waiting import Clock
 
 BATCH = 5  # seeds that a process is given at a time: in the end one waits for the last of another
 STEPS_PER_KEY = 100_000

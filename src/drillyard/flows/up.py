@@ -17,6 +17,7 @@ from dataclasses import dataclass, replace
 from functools import partial
 from typing import TYPE_CHECKING
 
+from drillyard.access import Scope as Scope
 from drillyard.errors import Misuse, RuntimeRefusal, WrongState
 from drillyard.evidence import save as evidence
 from drillyard.flows import hosts_file
@@ -24,29 +25,19 @@ from drillyard.flows.explain import explain, has_fallen, last_words, state_words
 from drillyard.judge import ends
 from drillyard.judge.ends import EndedMember
 from drillyard.judge.readiness import Gate, Status
-from drillyard.observation import Probe
-from drillyard.report import (
-    Diagnosis,
-    Ending,
-    Entry,
-    Picture,
-    Report,
-    Saved,
-    Trouble,
-    name_option,
-    report_of,
-)
-from drillyard.resize import Size, size_to_grow
+from drillyard.judge.report import Diagnosis, Ending, Entry, Picture, Report, Saved, Trouble, report_of
+from drillyard.model.deployment import Deployment, Operation, name_option
+from drillyard.model.member import DeployedMember
+from drillyard.model.observation import Probe
+from drillyard.model.resize import Size, size_to_grow
+from drillyard.model.topology import Role
 from drillyard.runtimes.changes import check_urls
 from drillyard.runtimes.choice import TIMEOUT_S as TIMEOUT_S
 from drillyard.runtimes.choice import Runtimes
 from drillyard.runtimes.choice import UpRequest as UpRequest
-from drillyard.runtimes.compose_plans import ComposePlan
-from drillyard.runtimes.contract import DeployedMember, Deployment, Operation
-from drillyard.runtimes.plans import Plan
-from drillyard.scope import Scope as Scope
-from drillyard.topology import Role
-from drillyard.waiting import Deadline, to_its_end
+from drillyard.runtimes.compose.plans import ComposePlan
+from drillyard.runtimes.local.plans import Plan
+from drillyard.system.waiting import Deadline, to_its_end
 
 if TYPE_CHECKING:
     from drillyard.watch.observer import Observer

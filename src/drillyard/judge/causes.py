@@ -32,7 +32,7 @@ from drillyard.judge.replicas import (
     link_text,
 )
 from drillyard.judge.survivability import survivability_of
-from drillyard.observation import (
+from drillyard.model.observation import (
     BAD_CERTIFICATE,
     CountSeen,
     DataPathSeen,
@@ -43,7 +43,7 @@ from drillyard.observation import (
     StoreSeen,
     TimestampsSeen,
 )
-from drillyard.topology import FULL_REPLICAS, Role, quorum
+from drillyard.model.topology import FULL_REPLICAS, Role, quorum
 
 UNKNOWN = "unknown"
 SLEPT_S = 3.0  # nobody looks for so long by chance: our own longest answer takes less

@@ -36,7 +36,7 @@ from dataclasses import dataclass, replace
 from enum import Enum
 from itertools import pairwise
 
-from drillyard.observation import AttemptResult
+from drillyard.model.observation import AttemptResult
 
 Outcome = AttemptResult
 _NONE = -1  # "observes nothing" or "writes nothing", where a number of a value is expected

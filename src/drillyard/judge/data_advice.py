@@ -10,7 +10,7 @@ from dataclasses import replace
 
 from drillyard.judge.ends import DUPLICATE_ADDRESS, KEPT, KINDS, ON_ITS_DISK, Cause, refused_store_id
 from drillyard.judge.facts import Facts
-from drillyard.observation import CountSeen, Probe, StoresSeen
+from drillyard.model.observation import CountSeen, Probe, StoresSeen
 
 _REPLACED = {kind.name for kind in KINDS if kind.is_replaced and kind.name != "store-tombstone"}
 

@@ -15,7 +15,7 @@ import re
 from dataclasses import dataclass
 
 from drillyard.judge.log_lines import FATAL, find, level_of, logged_at, of_last_run, panic_in, quoted
-from drillyard.member import DeployedMember, EndedBy, Exit
+from drillyard.model.member import DeployedMember, EndedBy, Exit
 
 CRASHES = {4, 5, 6, 7, 8, 11, 31}  # SIGILL, TRAP, ABRT, BUS, FPE, SEGV, SYS: what a program brings upon itself
 TIMESTAMP_RACE = "timestamp-race"

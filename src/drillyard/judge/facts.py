@@ -11,9 +11,9 @@ from dataclasses import dataclass, field
 from drillyard.judge.ends import EndedMember
 from drillyard.judge.log_lines import logged_at, of_last_run
 from drillyard.judge.readiness import Readiness, Status
-from drillyard.member import DeployedMember
-from drillyard.observation import Observation, Probe, StoreSeen, StoresSeen, store_at
-from drillyard.topology import Role
+from drillyard.model.member import DeployedMember
+from drillyard.model.observation import Observation, Probe, StoreSeen, StoresSeen, store_at
+from drillyard.model.topology import Role
 
 RECENT_S = 60.0  # older log lines are about something else
 

@@ -19,8 +19,8 @@ from dataclasses import dataclass, field, replace
 from enum import StrEnum
 
 from drillyard.judge.replicas import failed_writes, full_in_effect, lagging
-from drillyard.member import DeployedMember
-from drillyard.observation import (
+from drillyard.model.member import DeployedMember
+from drillyard.model.observation import (
     REGION_CHECKS,
     CountSeen,
     DataPathSeen,
@@ -30,7 +30,7 @@ from drillyard.observation import (
     StoresSeen,
     TimestampsSeen,
 )
-from drillyard.topology import Role
+from drillyard.model.topology import Role
 
 
 class Symptom(StrEnum):

@@ -29,8 +29,8 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, replace
 from itertools import pairwise
 
-from drillyard.observation import Attempt, AttemptKind, AttemptResult, PdChange, PdChangeKind
-from drillyard.topology import Role
+from drillyard.model.observation import Attempt, AttemptKind, AttemptResult, PdChange, PdChangeKind
+from drillyard.model.topology import Role
 
 STEADY_ATTEMPTS = 10
 STEADY_S = 1.0

@@ -21,8 +21,8 @@ from enum import StrEnum
 
 from drillyard.judge.ends import how_ended
 from drillyard.judge.replicas import cut_links, full_in_effect, lagging, late_by_pd, link_text
-from drillyard.member import DeployedMember
-from drillyard.observation import (
+from drillyard.model.member import DeployedMember
+from drillyard.model.observation import (
     LOW_SPACE,
     REGION_CHECKS,
     CountSeen,
@@ -39,7 +39,7 @@ from drillyard.observation import (
     TimestampsSeen,
     store_at,
 )
-from drillyard.topology import Role
+from drillyard.model.topology import Role
 
 
 class Gate(StrEnum):

@@ -5,7 +5,7 @@ Gates, survivability, causes and incidents all read these.
 
 from __future__ import annotations
 
-from drillyard.observation import (
+from drillyard.model.observation import (
     CountSeen,
     DataPathSeen,
     LinksSeen,
@@ -18,7 +18,7 @@ from drillyard.observation import (
     SpaceSeen,
     StoresSeen,
 )
-from drillyard.topology import quorum
+from drillyard.model.topology import quorum
 
 Link = tuple[str, str]  # from one member to another
 

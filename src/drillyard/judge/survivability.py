@@ -37,8 +37,8 @@ from drillyard.judge.replicas import (
     spare_voters,
     unread_holders,
 )
-from drillyard.member import DeployedMember
-from drillyard.observation import (
+from drillyard.model.member import DeployedMember
+from drillyard.model.observation import (
     REGION_CHECKS,
     CountSeen,
     LinksSeen,
@@ -53,7 +53,7 @@ from drillyard.observation import (
     StoreSeen,
     StoresSeen,
 )
-from drillyard.topology import Role
+from drillyard.model.topology import Role
 
 MOST_NAMED = 3  # regions in a sentence, and sentences about single members
 OLD_HALF = {PeerRole.VOTER, PeerRole.DEMOTING_VOTER}

@@ -29,8 +29,8 @@ from msgspec.structs import astuple
 from drillyard.errors import DrillyardError
 from drillyard.load.plan import LoadPlan
 from drillyard.load.properties import BadPlan
-from drillyard.topology import Problem
-from drillyard.waiting import to_its_end
+from drillyard.model.topology import Problem
+from drillyard.system.waiting import to_its_end
 from drillyard.wire import tls
 
 Line = Mapping[str, Any]

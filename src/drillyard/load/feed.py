@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Any
 
 from drillyard.judge.cost import LoadSecond
-from drillyard.runtimes.locks import is_held
+from drillyard.system.locks import is_held
 
 KEPT = 10  # files of a kind, beside those in use
 SUFFIX = ".lines"

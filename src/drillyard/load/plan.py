@@ -8,7 +8,7 @@ from dataclasses import asdict, dataclass, field, fields
 from typing import Any
 
 from drillyard.load.properties import BANK, WORKLOADS, BadPlan, Core, core
-from drillyard.topology import Problem
+from drillyard.model.topology import Problem
 
 MOST_ACCOUNTS = 10_000
 _PROPERTIES = {  # the fields that are another way to give a property of YCSB

@@ -15,7 +15,7 @@ from dataclasses import dataclass, fields
 from typing import Any
 
 from drillyard.errors import Misuse
-from drillyard.topology import Problem
+from drillyard.model.topology import Problem
 
 LEAST_VALUE_BYTES = 12  # room for the mark that tells each write apart
 

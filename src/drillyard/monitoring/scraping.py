@@ -6,7 +6,7 @@ import json
 from collections.abc import Mapping, Sequence
 from dataclasses import asdict, dataclass
 
-from drillyard.topology import LOOPBACK, Purpose, Role
+from drillyard.model.topology import LOOPBACK, Purpose, Role
 
 PURPOSE = {Role.PD: Purpose.CLIENT, Role.TIKV: Purpose.STATUS}  # the address at which a member serves its metrics
 Targets = Mapping[Role, Mapping[str, str]]  # addresses by the members' names

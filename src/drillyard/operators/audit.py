@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from drillyard.ledger import opened
+from drillyard.faults.ledger import opened
 from drillyard.operators.door import Answer, Record, Request
 
 

@@ -12,18 +12,19 @@ from contextlib import asynccontextmanager
 from functools import partial
 from typing import Any
 
+from drillyard.access import Scope
 from drillyard.clients.calls import NO_LEADER, REFUSED, STATUS, CallFailed
 from drillyard.clients.http import HttpClient
 from drillyard.clients.pd_elections import lacks_leader, schedulers, with_leader
 from drillyard.errors import Misuse, RuntimeRefusal
 from drillyard.flows import inspect, operate
-from drillyard.flows.up import Scope
+from drillyard.judge.report import member_row
 from drillyard.judge.survivability import Margin, survivability_of
-from drillyard.observation import Observation, Probe, StoresSeen, store_at
+from drillyard.model.deployment import Operation
+from drillyard.model.observation import Observation, Probe, StoresSeen, store_at
+from drillyard.model.topology import Role
 from drillyard.operators.actions import Failed, MemberView, View
-from drillyard.report import member_row
-from drillyard.runtimes.contract import Operation, Reach
-from drillyard.topology import Role
+from drillyard.runtimes.contract import Reach
 from drillyard.watch.observer import quick_look, recorded_cluster_id
 
 PATIENCE_S = 5.0

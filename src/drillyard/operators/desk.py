@@ -12,8 +12,8 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
+from drillyard.drills.tape import Kind
 from drillyard.operators.door import OFFERED, Answer, Door
-from drillyard.tape import Kind
 
 OnEvent = Callable[..., None]  # kind, and the event's fields
 MOST_ANSWER = 2000  # characters of an action's answer on the tape

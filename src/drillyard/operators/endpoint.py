@@ -13,9 +13,9 @@ from dataclasses import asdict
 from typing import Any
 from urllib.parse import parse_qs, urlsplit
 
-from drillyard import http_server
-from drillyard.http_server import Response, ServerRequest
 from drillyard.operators.desk import Desk, description, members_in
+from drillyard.system import http_server
+from drillyard.system.http_server import Response, ServerRequest
 
 WAIT_S = 20.0
 REQUESTS = {

@@ -20,10 +20,10 @@ from mcp.server.lowlevel import Server
 from mcp.server.stdio import stdio_server
 
 from drillyard import __version__
-from drillyard.http_server import LOOPBACK
 from drillyard.operators.actions import Action, Parameter, Type
 from drillyard.operators.desk import Desk, members_in
 from drillyard.operators.door import OFFERED, Answer, Outcome, Request
+from drillyard.system.http_server import LOOPBACK
 
 PAGER_WAIT_S = 20.0
 INSTRUCTIONS = """A TiKV cluster: PD members and TiKV stores. Look before you act, take the smallest step that helps,
@@ -69,7 +69,7 @@ async def serve_stdio(server: Server[Any]) -> None:
 
 async def serve_http(server: Server[Any], port: int, on_ready: Callable[[str], None]) -> None:
     """On loopback. `on_ready` hears the address once it can be reached."""
-    from drillyard.asgi_server import serve
+    from drillyard.system.asgi_server import serve
 
     app = server.streamable_http_app(host=LOOPBACK)
     await serve(app, port, lambda given: on_ready(f"http://{LOOPBACK}:{given}/mcp"))

@@ -16,7 +16,7 @@ from drillyard.clients.http import HttpClient
 from drillyard.errors import Misuse
 from drillyard.operators.desk import Desk
 from drillyard.operators.endpoint import serving
-from drillyard.runtimes.processes import identity
+from drillyard.system.processes import identity
 
 ANSWER_S = 5.0
 

@@ -13,9 +13,9 @@ import shutil
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 
+from drillyard.drills.tape import Kind
 from drillyard.operators.desk import Desk
 from drillyard.operators.endpoint import serving
-from drillyard.tape import Kind
 
 VARIABLE = "DRILLYARD_DESK"
 GRACE_S = 3.0

@@ -8,7 +8,7 @@ from typing import Any
 from drillyard.clients import calls
 from drillyard.clients.calls import CallFailed
 from drillyard.clients.tikv import Route
-from drillyard.observation import PdHealthSeen, PeerRole, PeerSeen, RegionSeen, StoreSeen
+from drillyard.model.observation import PdHealthSeen, PeerRole, PeerSeen, RegionSeen, StoreSeen
 from drillyard.wire import keys, metapb
 
 

@@ -12,7 +12,7 @@ from functools import cache
 from itertools import product
 from pathlib import Path
 
-from drillyard.topology import Member
+from drillyard.model.topology import Member
 from drillyard.wire.tls import TlsFiles
 
 _ROUNDS = 3  # of a handshake, until each side has checked the other

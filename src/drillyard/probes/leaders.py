@@ -17,11 +17,11 @@ from drillyard.clients.calls import CallFailed, Dial
 from drillyard.clients.http import HttpClient
 from drillyard.clients.pd import PdClient
 from drillyard.clients.tikv import OTHER_API, Route, Stores
-from drillyard.observation import DataPathSeen, Observation, Probe, ProgressSeen, Reading, StoresSeen
+from drillyard.model.observation import DataPathSeen, Observation, Probe, ProgressSeen, Reading, StoresSeen
+from drillyard.model.topology import Role
 from drillyard.probes import bodies
 from drillyard.probes.empty_writes import Write, empty_write
 from drillyard.probes.readings import answering, check_running, read, step_result
-from drillyard.topology import Role
 
 MOST_REGIONS = 1024  # of one question: PD answers from memory, in some 0.4 MB
 MOVED = "moved"  # the kind of a failure: the region is not where PD said

@@ -16,11 +16,11 @@ from functools import partial
 from drillyard.clients import calls
 from drillyard.clients.calls import CallFailed, Dial
 from drillyard.clients.pd import PdClient, channel_to
-from drillyard.member import DeployedMember
-from drillyard.observation import LinksSeen, Observation, Probe, Reading, RegionsSeen, StoresSeen
+from drillyard.model.member import DeployedMember
+from drillyard.model.observation import LinksSeen, Observation, Probe, Reading, RegionsSeen, StoresSeen
+from drillyard.model.topology import Role, quorum
 from drillyard.probes import bodies
 from drillyard.probes.readings import answering, read
-from drillyard.topology import Role, quorum
 from drillyard.wire import kvrpcpb, services, tikvpb
 from drillyard.wire.rpc import Channel, RpcError, Status
 

@@ -23,8 +23,8 @@ from drillyard.clients.calls import CallFailed, Dial
 from drillyard.clients.http import HttpClient
 from drillyard.clients.pd import PdClient
 from drillyard.clients.tikv import AttemptResult, CallResult, RawClient
-from drillyard.member import DeployedMember
-from drillyard.observation import (
+from drillyard.model.member import DeployedMember
+from drillyard.model.observation import (
     REGION_CHECKS,
     Answer,
     CountSeen,
@@ -41,12 +41,12 @@ from drillyard.observation import (
     StoresSeen,
     TimestampsSeen,
 )
+from drillyard.model.topology import Role
 from drillyard.probes import bodies
 from drillyard.probes.leaders import MOST_REGIONS, LeaderProbe, region_page
 from drillyard.probes.links import LinkProbe
 from drillyard.probes.readings import HANGS, check_running, read, step_result
 from drillyard.probes.space import SpaceProbe
-from drillyard.topology import Role
 from drillyard.wire.keys import PROBE_PREFIX
 
 MOST_REGIONS_NAMED = 5

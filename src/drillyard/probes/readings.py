@@ -7,9 +7,9 @@ from collections.abc import Awaitable, Callable
 from drillyard.clients import calls
 from drillyard.clients.calls import CallFailed
 from drillyard.clients.tikv import DISK_FULL, AttemptResult, CallResult
-from drillyard.member import DeployedMember
-from drillyard.observation import Answer, DataPathSeen, Failure, Observation, Probe, Reading
-from drillyard.topology import Role
+from drillyard.model.member import DeployedMember
+from drillyard.model.observation import Answer, DataPathSeen, Failure, Observation, Probe, Reading
+from drillyard.model.topology import Role
 
 HANGS = {calls.TIMED_OUT, calls.PAUSED}
 _TRANSPORT = {calls.REFUSED, calls.TIMED_OUT, calls.BROKEN, calls.STATUS, calls.MALFORMED, calls.NO_LEADER}

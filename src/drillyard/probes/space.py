@@ -13,11 +13,20 @@ from collections.abc import Callable, Mapping
 from functools import partial
 
 from drillyard.clients.http import HttpClient
-from drillyard.member import DeployedMember
-from drillyard.observation import EMULATOR_MARK, Observation, Probe, Reading, SpaceSeen, StoreSeen, StoresSeen, store_at
+from drillyard.model.member import DeployedMember
+from drillyard.model.observation import (
+    EMULATOR_MARK,
+    Observation,
+    Probe,
+    Reading,
+    SpaceSeen,
+    StoreSeen,
+    StoresSeen,
+    store_at,
+)
+from drillyard.model.topology import Role
 from drillyard.probes import bodies
 from drillyard.probes.readings import answering, read
-from drillyard.topology import Role
 
 LEAST_REAL_RESERVE = 0.05
 _AVAILABLE = re.compile(rb'^tikv_store_size_bytes\{type="available"\} (\d+(?:\.\d+)?(?:e\+?\d\d?)?)$', re.MULTILINE)

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from drillyard import release
 from drillyard.errors import OtherRelease, PlanDiffers
-from drillyard.runtimes.contract import Deployment, name_option, removal_of
-from drillyard.runtimes.plans import EMULATED, Plan
-from drillyard.topology import Member, Purpose, Role, Topology
+from drillyard.model.deployment import Deployment, name_option, removal_of
+from drillyard.model.member import EMULATED
+from drillyard.model.topology import Member, Purpose, Role, Topology
+from drillyard.runtimes.local.plans import Plan
+from drillyard.system import release
 
 
 def check_release(deployment: Deployment) -> None:

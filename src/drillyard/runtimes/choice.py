@@ -15,28 +15,19 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from drillyard.errors import Misuse, PlanDiffers, RuntimeRefusal
-from drillyard.runtimes import compose_plans
-from drillyard.runtimes.compose_plans import ComposePlan, Images
-from drillyard.runtimes.contract import (
-    DEFAULT_NAME,
-    DeployedMember,
-    Deployment,
-    LogTail,
-    MemberEvent,
-    Operation,
-    Reach,
-    Resizing,
-    StopReport,
-    removal_of,
-)
+from drillyard.model.deployment import DEFAULT_NAME, Deployment, LogTail, MemberEvent, Operation, StopReport, removal_of
+from drillyard.model.member import DeployedMember
+from drillyard.model.topology import Topology
+from drillyard.runtimes.compose import plans as compose_plans
+from drillyard.runtimes.compose.plans import ComposePlan, Images
+from drillyard.runtimes.contract import Reach, Resizing
 from drillyard.runtimes.home import Home
-from drillyard.runtimes.local import LocalRuntime
+from drillyard.runtimes.local.plans import Executable, Executables, Plan
+from drillyard.runtimes.local.runtime import LocalRuntime
 from drillyard.runtimes.owners import Orphan
-from drillyard.runtimes.plans import Executable, Executables, Plan
-from drillyard.topology import Topology
 
 if TYPE_CHECKING:
-    from drillyard.runtimes.compose import ComposeRuntime
+    from drillyard.runtimes.compose.runtime import ComposeRuntime
 
 LOCAL, COMPOSE = "local", "compose"
 NAMES = (LOCAL, COMPOSE)
@@ -74,7 +65,7 @@ class Runtimes:
 
     @cached_property
     def _compose(self) -> ComposeRuntime:
-        from drillyard.runtimes.compose import ComposeRuntime  # late: most commands are about local members
+        from drillyard.runtimes.compose.runtime import ComposeRuntime  # late: most commands are about local members
 
         return ComposeRuntime(self.home)
 
@@ -120,7 +111,7 @@ class Runtimes:
         topology = request.topology or (before.asked if before is not None else None)
         if runtime == LOCAL:
             return (topology or Topology.of()).with_pd_ports(request.port)
-        from drillyard.runtimes.compose_file import default_topology
+        from drillyard.runtimes.compose.compose_file import default_topology
 
         return (topology or default_topology()).with_pd_ports(request.port, count=1)  # the others are not published
 

@@ -17,9 +17,12 @@ from dataclasses import replace
 from pathlib import Path
 
 from drillyard.errors import Busy, Misuse, PlanUnreadable
-from drillyard.runtimes import compose_plans, locks, owners, plans, ports
-from drillyard.runtimes.contract import StopReport
+from drillyard.model.deployment import StopReport
+from drillyard.runtimes import owners
+from drillyard.runtimes.compose import plans as compose_plans
+from drillyard.runtimes.local import plans
 from drillyard.runtimes.owners import Orphan, Ownership
+from drillyard.system import locks, ports
 
 DEPLOYMENT_NAME = re.compile(r"[a-z0-9][a-z0-9_-]{0,31}")
 PLAN_FILES = (plans.FILE, compose_plans.FILE)

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Sequence
 from pathlib import Path
 
-from drillyard.waiting import Clock, Deadline, until
+from drillyard.system.waiting import Clock, Deadline, until
 
 TAIL_BYTES = 1 << 20
 HEAD_BYTES = 64 << 10  # a server tells its version and its configuration there, and why it could not start

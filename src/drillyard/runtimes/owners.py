@@ -16,7 +16,7 @@ import os
 from pathlib import Path
 
 from drillyard.errors import Busy
-from drillyard.runtimes import locks
+from drillyard.system import locks
 
 FILE = "owner.lock"
 

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import re
 
-from drillyard.topology import Config, Topology
+from drillyard.model.topology import Config, Topology
 
 KV_FILES, RAFT_FILES = "rocksdb.max-open-files", "raftdb.max-open-files"
 LEADER_WAIT = "server.graceful-shutdown-timeout"

@@ -14,7 +14,7 @@ from dataclasses import replace
 from types import TracebackType
 
 from drillyard.judge.incidents import Change, IncidentEvent
-from drillyard.waiting import Clock
+from drillyard.system.waiting import Clock
 from drillyard.watch.alerts import posted
 from drillyard.watch.receiver import NotAccepted, Receiver
 from drillyard.watch.watcher import Health

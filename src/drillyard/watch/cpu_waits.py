@@ -10,8 +10,8 @@ import contextlib
 from collections.abc import Iterable
 from pathlib import Path
 
-from drillyard.member import DeployedMember
-from drillyard.waiting import Clock
+from drillyard.model.member import DeployedMember
+from drillyard.system.waiting import Clock
 
 SHORTEST_S = 1.0  # less says nothing
 

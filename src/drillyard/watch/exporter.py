@@ -9,10 +9,10 @@ import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
-from drillyard import ledger
-from drillyard.http_server import LOOPBACK, Response, ServerRequest, serving
+from drillyard.faults import ledger
 from drillyard.judge.incidents import IncidentEvent
 from drillyard.runtimes.home import Home
+from drillyard.system.http_server import LOOPBACK, Response, ServerRequest, serving
 from drillyard.watch.metrics import CONTENT_TYPE, Seen
 from drillyard.watch.watcher import Health
 

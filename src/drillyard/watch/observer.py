@@ -20,11 +20,14 @@ from dataclasses import replace
 from pathlib import Path
 from types import TracebackType
 
+from drillyard.access import Scope
 from drillyard.clients import calls
 from drillyard.judge.facts import WaitTiming
 from drillyard.judge.readiness import Gate, Status, judge, judge_gate
+from drillyard.judge.report import Entry, Happened, Picture, cluster_id_of, ended_entry, pid_words, started_entry
 from drillyard.judge.survivability import survivability_of
-from drillyard.observation import (
+from drillyard.model.deployment import Deployment, EventKind, MemberEvent
+from drillyard.model.observation import (
     DataPathSeen,
     Failure,
     Observation,
@@ -36,21 +39,11 @@ from drillyard.observation import (
     StoresSeen,
     TimestampsSeen,
 )
+from drillyard.model.topology import Config, Role
 from drillyard.probes import Prober
-from drillyard.report import (
-    Entry,
-    Happened,
-    Picture,
-    cluster_id_of,
-    ended_entry,
-    pid_words,
-    started_entry,
-)
-from drillyard.runtimes.contract import Deployment, EventKind, MemberEvent, Reach
-from drillyard.runtimes.reach import ByAddress, dials_of, is_reachable
-from drillyard.scope import Scope
-from drillyard.topology import Config, Role
-from drillyard.waiting import Clock, Deadline, Wake, until
+from drillyard.runtimes.compose.reach import ByAddress, dials_of, is_reachable
+from drillyard.runtimes.contract import Reach
+from drillyard.system.waiting import Clock, Deadline, Wake, until
 from drillyard.watch.cpu_waits import CpuWaits
 
 PATIENCE_S = 1.0  # for one answer while waiting: a member that hangs must not hide the others for long

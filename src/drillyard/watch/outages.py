@@ -15,15 +15,16 @@ from collections import deque
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
 
+from drillyard.access import Scope
 from drillyard.clients.calls import CallFailed
 from drillyard.clients.tikv import RawClient, Stores
 from drillyard.errors import RuntimeRefusal
 from drillyard.judge.outage import Gap, interruptions, is_service
-from drillyard.outage_clients import ATTEMPT_S, ROUND_S, PdWatch, RegionWriter, Stage, keys_in
-from drillyard.runtimes.contract import Deployment, Reach
-from drillyard.scope import Scope
-from drillyard.topology import Role
-from drillyard.waiting import Clock, to_its_end
+from drillyard.model.deployment import Deployment
+from drillyard.model.topology import Role
+from drillyard.probes.outage_clients import ATTEMPT_S, ROUND_S, PdWatch, RegionWriter, Stage, keys_in
+from drillyard.runtimes.contract import Reach
+from drillyard.system.waiting import Clock, to_its_end
 from drillyard.wire import metapb
 
 PACE_S = 0.1  # a client rests so long between two writes

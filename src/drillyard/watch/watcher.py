@@ -12,13 +12,13 @@ from collections.abc import AsyncIterator, Mapping
 from dataclasses import dataclass, field
 from types import TracebackType
 
+from drillyard.access import Scope
 from drillyard.judge.incidents import IncidentEvent, OpenIncidents
 from drillyard.judge.readiness import Gate, Status, judge
+from drillyard.judge.report import Picture
 from drillyard.judge.survivability import Margin, survivability_of
-from drillyard.observation import Observation, Probe
-from drillyard.report import Picture
-from drillyard.runtimes.contract import Deployment
-from drillyard.scope import Scope
+from drillyard.model.deployment import Deployment
+from drillyard.model.observation import Observation, Probe
 from drillyard.watch.observer import Observer, process_readings
 
 EVERY_S = 1.0

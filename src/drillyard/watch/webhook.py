@@ -11,7 +11,7 @@ from collections.abc import Callable
 from types import TracebackType
 
 from drillyard.judge.incidents import IncidentEvent
-from drillyard.waiting import Clock, Deadline, until
+from drillyard.system.waiting import Clock, Deadline, until
 from drillyard.watch.alerts import message
 from drillyard.watch.receiver import NotAccepted, Receiver
 from drillyard.watch.watcher import Health

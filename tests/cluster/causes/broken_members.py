@@ -5,7 +5,7 @@ from __future__ import annotations
 import sys
 from pathlib import Path
 
-from drillyard.topology import Role
+from drillyard.model.topology import Role
 
 
 def broken(directory: Path, role: Role, how: str, *, only: str = "") -> str:

@@ -15,8 +15,8 @@ from typing import Any, TypeVar
 
 import drillyard
 from drillyard.faces.api import SyncCluster
-from drillyard.report import Ending
-from drillyard.topology import PURPOSES, Topology
+from drillyard.judge.report import Ending
+from drillyard.model.topology import PURPOSES, Topology
 from ports import free_port
 
 T = TypeVar("T")

@@ -21,8 +21,8 @@ import drillyard
 from drillyard.clients.calls import CallFailed
 from drillyard.clients.region_requests import RegionRequests, RequestEffect
 from drillyard.faults.fault import Fault, FaultRefused
-from drillyard.report import Report
-from drillyard.topology import Topology
+from drillyard.judge.report import Report
+from drillyard.model.topology import Topology
 from drillyard.wire import keys, kvrpcpb
 
 REGIONS = 24

@@ -69,6 +69,10 @@ def test_commands_and_names_of_ba2a10a() -> None:
     run(sys.executable, SECOND / "surface.py")
 
 
+def test_imports_of_ba2a10a() -> None:
+    run(sys.executable, SECOND / "imports.py")
+
+
 def test_home_tapes_and_operators_of_ba2a10a(tmp_path: Path) -> None:
     release, home = shutil.copytree(SECOND, tmp_path / "release"), tmp_path / "home"
     with tarfile.open(release / "home.tar.xz") as archive:

@@ -19,19 +19,13 @@ from typing import Any
 
 from drillyard.clients.calls import CallFailed
 from drillyard.clients.pd import PdClient
-from drillyard.runtimes.contract import (
-    DeployedMember,
-    Deployment,
-    EventKind,
-    MemberEvent,
-    Operation,
-    Runtime,
-    StopReport,
-)
-from drillyard.runtimes.local import LocalRuntime
-from drillyard.runtimes.plans import Executables
-from drillyard.runtimes.processes import identity
-from drillyard.topology import PURPOSES, Role, Topology
+from drillyard.model.deployment import Deployment, EventKind, MemberEvent, Operation, StopReport
+from drillyard.model.member import DeployedMember
+from drillyard.model.topology import PURPOSES, Role, Topology
+from drillyard.runtimes.contract import Runtime
+from drillyard.runtimes.local.plans import Executables
+from drillyard.runtimes.local.runtime import LocalRuntime
+from drillyard.system.processes import identity
 from ports import free_port
 
 SERVING_S = 60.0  # what the slowest real server may take on a busy machine

@@ -9,9 +9,9 @@ from typing import Any
 import pytest
 from suite import SCENARIOS, LocalSubject, Subject, run, settled
 
-from drillyard.runtimes.local import LocalRuntime
-from drillyard.runtimes.plans import Executables
-from drillyard.topology import Topology
+from drillyard.model.topology import Topology
+from drillyard.runtimes.local.plans import Executables
+from drillyard.runtimes.local.runtime import LocalRuntime
 
 
 @pytest.mark.parametrize("scenario", SCENARIOS, ids=lambda scenario: scenario.__name__)

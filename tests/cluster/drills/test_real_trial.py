@@ -8,10 +8,10 @@ from pathlib import Path
 import pytest
 
 from drillyard.drills import drill as drills
+from drillyard.drills.grading import GradeResult
 from drillyard.drills.run import grade_tape
 from drillyard.faces.api import Yard
-from drillyard.judge.grading import GradeResult
-from drillyard.ledger import FaultState
+from drillyard.faults.ledger import FaultState
 from drillyard.operators import rules
 from drillyard.operators.desk import Desk
 

@@ -12,7 +12,7 @@ import drillyard
 from drillyard.clients.tikv import RawClient
 from drillyard.errors import Misuse, NoSuchMember
 from drillyard.faces.api import NotReady, Wanted, Yard
-from drillyard.topology import TopologyError
+from drillyard.model.topology import TopologyError
 
 
 @pytest.fixture

@@ -19,7 +19,7 @@ from drillyard.faces import api, cli, exits
 from drillyard.faces.commands import keys
 from drillyard.faces.console import is_read, show_members
 from drillyard.faces.options import WANTED
-from drillyard.report import Ending, MemberRow
+from drillyard.judge.report import Ending, MemberRow
 
 SOURCE = Path(exits.__file__).parent
 DOCS = Path(__file__).parents[3] / "docs"

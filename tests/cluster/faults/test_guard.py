@@ -12,9 +12,9 @@ from tikv_members import wait_until
 from drillyard.errors import OtherRelease
 from drillyard.faults import guard_link, inject
 from drillyard.faults.fault import Fault, FaultFailed
-from drillyard.ledger import By, FaultState, Intent, opened
-from drillyard.runtimes import locks
+from drillyard.faults.ledger import By, FaultState, Intent, opened
 from drillyard.runtimes.choice import Runtimes
+from drillyard.system import locks
 
 PAUSE = Fault("pause", "tikv0")
 

@@ -12,7 +12,7 @@ from client_cluster import eventually
 from tikv_members import call
 
 from drillyard.faults.kinds import KINDS
-from drillyard.ledger import FaultState
+from drillyard.faults.ledger import FaultState
 from drillyard.wire import kvrpcpb, metapb
 from drillyard.wire.services import TIKV
 

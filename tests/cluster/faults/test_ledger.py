@@ -11,7 +11,18 @@ from pathlib import Path
 
 import pytest
 
-from drillyard.ledger import FILE, OPEN_FILE, By, FaultState, Intent, Ledger, LedgerUnusable, Owner, Taken, opened
+from drillyard.faults.ledger import (
+    FILE,
+    OPEN_FILE,
+    By,
+    FaultState,
+    Intent,
+    Ledger,
+    LedgerUnusable,
+    Owner,
+    Taken,
+    opened,
+)
 
 INTENT = Intent("a", "pause", "tikv1", {"x": 1.5}, 60.0, ("the process of tikv1",), {"pid": 7}, Owner(1, "one"))
 
@@ -90,7 +101,7 @@ def test_a_damaged_file_is_refused_by_name(tmp_path: Path) -> None:
 def test_a_second_connection_does_not_drop_the_locks_of_the_first(ledger: Ledger) -> None:
     def faults_seen_by_another_process() -> int:
         program = (
-            "import pathlib, sys; from drillyard.ledger import opened\n"
+            "import pathlib, sys; from drillyard.faults.ledger import opened\n"
             "with opened(pathlib.Path(sys.argv[1])) as ledger: print(len(ledger.open_faults()))"
         )
         return int(subprocess.check_output([sys.executable, "-c", program, ledger.path.parent], timeout=60))

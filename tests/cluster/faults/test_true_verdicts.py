@@ -10,7 +10,7 @@ import pytest
 from verdict_proofs import PDS, FalseVerdict, many_regions, random_faults
 
 from drillyard.faults.fault import Fault
-from drillyard.observation import LinksSeen
+from drillyard.model.observation import LinksSeen
 from drillyard.probes.links import LinkProbe
 from drillyard.probes.space import SpaceProbe
 

@@ -16,30 +16,21 @@ from itertools import pairwise
 from pathlib import Path
 from typing import Any, cast
 
+from drillyard.access import Scope
 from drillyard.emulator.host.http import HttpRequest, HttpResponse, Router, json_response, text_response
 from drillyard.emulator.host.logs import open_log
 from drillyard.emulator.host.member import PortListener
 from drillyard.errors import RuntimeRefusal
-from drillyard.flows.up import Scope
-from drillyard.report import Entry, Picture, Trouble
+from drillyard.judge.report import Entry, Picture, Trouble
+from drillyard.model.deployment import Deployment, EventKind, LogTail, MemberEvent, Network, Operation
+from drillyard.model.member import DeployedMember, Exit, MemberFiles
+from drillyard.model.topology import Purpose, Role, Topology
 from drillyard.runtimes import logs
 from drillyard.runtimes.choice import Runtimes, UpRequest
-from drillyard.runtimes.contract import (
-    DeployedMember,
-    Deployment,
-    EventKind,
-    Exit,
-    LogTail,
-    MemberEvent,
-    MemberFiles,
-    Network,
-    Operation,
-    Reach,
-)
+from drillyard.runtimes.contract import Reach
 from drillyard.runtimes.home import Home
-from drillyard.runtimes.local import ABILITIES
-from drillyard.topology import Purpose, Role, Topology
-from drillyard.waiting import Clock
+from drillyard.runtimes.local.runtime import ABILITIES
+from drillyard.system.waiting import Clock
 from drillyard.wire import errorpb, kvrpcpb, metapb, pdpb, services
 from drillyard.wire.rpc import Handlers, ServerStream
 

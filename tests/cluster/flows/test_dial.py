@@ -16,10 +16,10 @@ from drillyard.clients.calls import CallFailed, Dial
 from drillyard.clients.http import HttpClient
 from drillyard.clients.pd import PdClient
 from drillyard.clients.tikv import AttemptResult, RawClient
-from drillyard.member import DeployedMember
-from drillyard.observation import Observation, Probe, Reading, Started
+from drillyard.model.member import DeployedMember
+from drillyard.model.observation import Observation, Probe, Reading, Started
+from drillyard.model.topology import Role
 from drillyard.probes import Prober
-from drillyard.topology import Role
 
 PATIENCE_S = 60.0
 NONCE = b"dial"

@@ -16,9 +16,9 @@ from stub_cluster import StubCluster
 from drillyard.errors import RuntimeRefusal
 from drillyard.evidence import save as evidence
 from drillyard.flows.up import diagnose
-from drillyard.report import Diagnosis
-from drillyard.runtimes.contract import Exit
-from drillyard.topology import Role
+from drillyard.judge.report import Diagnosis
+from drillyard.model.member import Exit
+from drillyard.model.topology import Role
 
 T = TypeVar("T")
 

@@ -8,13 +8,13 @@ from pathlib import Path
 import pytest
 from stub_cluster import StubCluster
 
+from drillyard.access import Scope
 from drillyard.errors import Misuse, NotSupported, RuntimeRefusal
 from drillyard.flows import hosts_file, operate
 from drillyard.flows.hosts_file import BEGIN, END, block_of, without_blocks
-from drillyard.report import DownReport
+from drillyard.judge.report import DownReport
+from drillyard.model.deployment import Network
 from drillyard.runtimes.choice import UpRequest
-from drillyard.runtimes.contract import Network
-from drillyard.scope import Scope
 
 OWN = "127.0.0.1 localhost\r\n# mine: \udcff\n"
 A, B = Path("/home/a"), Path("/home/b")

@@ -13,9 +13,10 @@ from stub_cluster import PDS, TIKVS, Heard, StubCluster, World
 from drillyard.flows import inspect
 from drillyard.flows.inspect import Standing
 from drillyard.flows.up import verify
-from drillyard.observation import Probe
-from drillyard.report import Ending, Picture, Report
-from drillyard.runtimes.contract import Exit, Network
+from drillyard.judge.report import Ending, Picture, Report
+from drillyard.model.deployment import Network
+from drillyard.model.member import Exit
+from drillyard.model.observation import Probe
 from drillyard.watch import observer
 
 Change = Callable[[StubCluster], object]

@@ -13,11 +13,11 @@ from stub_cluster import PDS, Heard, StubCluster, regions_of
 from drillyard.errors import Misuse, NoSuchMember, RuntimeRefusal
 from drillyard.flows import measure
 from drillyard.flows.measure import Order, OutageReport, lines_of
-from drillyard.flows.operate import Operation
-from drillyard.observation import PdChangeKind
-from drillyard.outage_clients import keys_in
-from drillyard.report import Ending
-from drillyard.waiting import Clock, Deadline, until
+from drillyard.judge.report import Ending
+from drillyard.model.deployment import Operation
+from drillyard.model.observation import PdChangeKind
+from drillyard.probes.outage_clients import keys_in
+from drillyard.system.waiting import Clock, Deadline, until
 from drillyard.wire import errorpb
 from drillyard.wire.keys import PROBE_PREFIX
 

@@ -9,7 +9,8 @@ import pytest
 from stub_cluster import StubCluster
 
 from drillyard.errors import NotSupported
-from drillyard.flows.operate import Operation, operate
+from drillyard.flows.operate import operate
+from drillyard.model.deployment import Operation
 
 
 def test_what_the_runtime_cannot_do_is_refused_before_it_is_tried(tmp_path: Path) -> None:

@@ -12,8 +12,8 @@ from stub_cluster import StubCluster, World
 
 from drillyard.errors import RuntimeRefusal
 from drillyard.flows.reset import reset
-from drillyard.report import Ending, ResetReport
-from drillyard.runtimes.contract import Exit
+from drillyard.judge.report import Ending, ResetReport
+from drillyard.model.member import Exit
 
 Arrange = Callable[[StubCluster], object]
 PATIENCE_S = 30.0

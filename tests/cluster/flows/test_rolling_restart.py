@@ -16,7 +16,7 @@ from drillyard.clients.pd_changes import PdChanges
 from drillyard.clients.tikv import RawClient
 from drillyard.errors import WrongState
 from drillyard.runtimes import journal
-from drillyard.waiting import Clock
+from drillyard.system.waiting import Clock
 
 
 async def write_until(done: asyncio.Event, endpoints: tuple[str, ...]) -> list[bytes]:

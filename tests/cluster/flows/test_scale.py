@@ -13,8 +13,8 @@ import drillyard
 from drillyard import load
 from drillyard.errors import WrongState
 from drillyard.faces.api import Wanted, Yard
+from drillyard.judge.report import Entry, Silence
 from drillyard.load import LoadPlan
-from drillyard.report import Entry, Silence
 
 PATIENCE_S = 110
 

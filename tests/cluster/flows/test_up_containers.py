@@ -15,10 +15,9 @@ from stub_cluster import TIKVS, Heard, StubCluster
 
 from drillyard.flows.up import UpRequest, up
 from drillyard.judge.readiness import Gate, Status
-from drillyard.member import EndedBy
-from drillyard.report import Ending, Picture, Report, Trouble
-from drillyard.runtimes.contract import Exit
-from drillyard.runtimes.docker import DockerRefused
+from drillyard.judge.report import Ending, Picture, Report, Trouble
+from drillyard.model.member import EndedBy, Exit
+from drillyard.runtimes.compose.docker import DockerRefused
 
 RACE = (
     '[FATAL] [lib.rs:465] ["failed to get timestamp from PD: '

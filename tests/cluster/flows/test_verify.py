@@ -16,9 +16,9 @@ from stub_cluster import CLUSTER, PDS, Heard, StubCluster, World
 from drillyard.evidence import save as evidence
 from drillyard.flows.up import verify
 from drillyard.judge.readiness import Gate, Status
-from drillyard.observation import Probe
-from drillyard.report import Ending, MemberRow, Picture, Report, proven_words
-from drillyard.runtimes.contract import Exit
+from drillyard.judge.report import Ending, MemberRow, Picture, Report, proven_words
+from drillyard.model.member import Exit
+from drillyard.model.observation import Probe
 from drillyard.watch import observer
 from drillyard.wire import errorpb
 

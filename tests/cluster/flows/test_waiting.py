@@ -6,7 +6,7 @@ import asyncio
 
 import pytest
 
-from drillyard.waiting import Clock, Deadline, Wake, to_its_end, until
+from drillyard.system.waiting import Clock, Deadline, Wake, to_its_end, until
 
 FOREVER_S = 3600.0
 

@@ -5,11 +5,11 @@ from __future__ import annotations
 import asyncio
 
 from drillyard import SyncCluster
-from drillyard.flows.up import Scope
+from drillyard.access import Scope
 from drillyard.judge.incidents import Change
+from drillyard.model.deployment import Operation
 from drillyard.operators.cluster import hands_on
 from drillyard.operators.door import Door, Outcome, Policy
-from drillyard.runtimes.contract import Operation
 from drillyard.watch.watcher import Health, Watcher
 
 

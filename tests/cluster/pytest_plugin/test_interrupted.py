@@ -10,7 +10,7 @@ from collections.abc import Callable
 
 from users_suite import PATIENCE_S, Ran, Suite
 
-from drillyard.runtimes import keeper_link
+from drillyard.runtimes.local import keeper_link
 
 HANGS = """
 def test_that_hangs(tikv_cluster, fresh_tikv_cluster):

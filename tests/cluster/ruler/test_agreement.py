@@ -15,7 +15,7 @@ from client_cluster import ClientCluster, started
 
 from bench.independent import Independent
 from drillyard.flows.measure import OutageReport
-from drillyard.report import Ending
+from drillyard.judge.report import Ending
 
 AGREED_S = 0.05
 ROUNDS = {"kill": 8, "pause": 4}

@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from drillyard.runtimes.local import LocalRuntime
-from drillyard.topology import PREFERRED_PORTS
+from drillyard.model.topology import PREFERRED_PORTS
+from drillyard.runtimes.local.runtime import LocalRuntime
 
 
 @pytest.fixture(autouse=True)
@@ -18,7 +18,7 @@ def _own_ports(monkeypatch: pytest.MonkeyPatch) -> None:
     """Tests that run side by side start looking at different places, and never at the real servers' ports."""
     base = 21000 + os.getpid() % 97 * 100
     starts = {key: (base + at * 20, 1) for at, key in enumerate(PREFERRED_PORTS)}
-    monkeypatch.setattr("drillyard.runtimes.ports.PREFERRED_PORTS", starts)
+    monkeypatch.setattr("drillyard.system.ports.PREFERRED_PORTS", starts)
 
 
 @pytest.fixture

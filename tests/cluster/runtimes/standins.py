@@ -9,10 +9,10 @@ from collections.abc import Callable, Coroutine, Mapping
 from pathlib import Path
 from typing import Any
 
-from drillyard.runtimes.contract import Deployment
-from drillyard.runtimes.local import LocalRuntime
-from drillyard.runtimes.plans import Executable, Executables
-from drillyard.topology import Member, Topology
+from drillyard.model.deployment import Deployment
+from drillyard.model.topology import Member, Topology
+from drillyard.runtimes.local.plans import Executable, Executables
+from drillyard.runtimes.local.runtime import LocalRuntime
 
 STAND_IN = Executable("emulated", (sys.executable, "-S", "-E", str(Path(__file__).with_name("standin.py"))))
 STAND_INS = Executables(STAND_IN, STAND_IN)

@@ -9,8 +9,8 @@ import pytest
 from standins import STAND_INS
 from suite import SCENARIOS, LocalSubject, Subject, run, settled
 
-from drillyard.runtimes.local import LocalRuntime
-from drillyard.topology import Topology
+from drillyard.model.topology import Topology
+from drillyard.runtimes.local.runtime import LocalRuntime
 
 
 @pytest.mark.parametrize("scenario", SCENARIOS, ids=lambda scenario: scenario.__name__)

@@ -11,10 +11,10 @@ from pathlib import Path
 import pytest
 from standins import run, until
 
-from drillyard.runtimes import fork_server, keeper_link
-from drillyard.runtimes.local import LocalRuntime
-from drillyard.runtimes.processes import identity
-from drillyard.topology import Topology
+from drillyard.model.topology import Topology
+from drillyard.runtimes.local import fork_server, keeper_link
+from drillyard.runtimes.local.runtime import LocalRuntime
+from drillyard.system.processes import identity
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="the fork server needs Linux")
 

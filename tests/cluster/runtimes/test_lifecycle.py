@@ -13,12 +13,12 @@ import pytest
 from standins import STAND_INS, has_served, run, until, up
 
 from drillyard.errors import NoSuchDeployment, NoSuchMember, WrongState
+from drillyard.model.deployment import Deployment, EventKind, Operation
+from drillyard.model.topology import Topology
 from drillyard.runtimes import journal
-from drillyard.runtimes.contract import Deployment, EventKind, Operation
-from drillyard.runtimes.keeper import Keeper
-from drillyard.runtimes.local import LocalRuntime
-from drillyard.runtimes.processes import identity
-from drillyard.topology import Topology
+from drillyard.runtimes.local.keeper import Keeper
+from drillyard.runtimes.local.runtime import LocalRuntime
+from drillyard.system.processes import identity
 
 
 def pid_of(deployment: Deployment, member: str) -> int:
@@ -165,7 +165,7 @@ def test_a_pause_by_somebody_else_is_seen(runtime: LocalRuntime) -> None:
 
 def test_only_a_stop_that_lasts_is_a_pause(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     now = 0.0
-    monkeypatch.setattr("drillyard.runtimes.keeper.time.monotonic", lambda: now)
+    monkeypatch.setattr("drillyard.runtimes.local.keeper.time.monotonic", lambda: now)
     book = journal.Journal(tmp_path / "journal.jsonl")
     keeper = Keeper({"members": [], "guard": "pdeathsig"}, book, -1)
     keeper.record(journal.STARTED, "tikv0", pid=1, identity="1")
@@ -205,8 +205,8 @@ def test_a_paused_member_can_be_stopped_restarted_and_killed(runtime: LocalRunti
 def test_a_member_that_ignores_the_request_is_killed_after_its_grace(
     runtime: LocalRuntime, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    from drillyard.runtimes import plans
-    from drillyard.topology import Role
+    from drillyard.model.topology import Role
+    from drillyard.runtimes.local import plans
 
     monkeypatch.setitem(plans.GRACE_S, Role.TIKV, 0.3)
 
@@ -242,7 +242,7 @@ def test_an_executable_that_cannot_run_is_an_exit_with_words(runtime: LocalRunti
     broken.chmod(0o755)
 
     async def scenario() -> None:
-        from drillyard.runtimes.plans import Executable, Executables
+        from drillyard.runtimes.local.plans import Executable, Executables
 
         executables = Executables(STAND_INS.pd, Executable.real(broken))
         await runtime.start(await runtime.plan(Topology.of(1, 1), "a", executables))

@@ -6,8 +6,8 @@ from typing import Any
 
 import pytest
 
-from drillyard.member import EndedBy
-from drillyard.runtimes.local import exit_in
+from drillyard.model.member import EndedBy
+from drillyard.runtimes.local.runtime import exit_in
 
 OLD: dict[str, Any] = {"code": None, "signal": 9, "asked": True, "at": 5.0}
 

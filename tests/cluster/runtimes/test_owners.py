@@ -13,18 +13,19 @@ from pathlib import Path
 import pytest
 from standins import STAND_INS, run, until, up
 
+from drillyard.access import Scope
 from drillyard.errors import Busy, NoSuchDeployment
 from drillyard.flows.operate import down_orphans
-from drillyard.flows.up import Scope
-from drillyard.runtimes import keeper_link, owners
-from drillyard.runtimes.local import LocalRuntime
-from drillyard.topology import Topology
+from drillyard.model.topology import Topology
+from drillyard.runtimes import owners
+from drillyard.runtimes.local import keeper_link
+from drillyard.runtimes.local.runtime import LocalRuntime
 
 OWNER = f"""
 import asyncio, signal, sys
 sys.path.insert(0, {str(Path(__file__).parent)!r})
 from standins import up
-from drillyard.runtimes.local import LocalRuntime
+from drillyard.runtimes.local.runtime import LocalRuntime
 
 runtime = LocalRuntime()
 with runtime.home.own("a"):

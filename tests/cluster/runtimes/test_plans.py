@@ -14,12 +14,13 @@ import pytest
 from standins import STAND_INS, run, up
 
 from drillyard.errors import ExecutableUnusable, Misuse, PlanDiffers, PlanUnreadable, PortTaken, StartRefused
-from drillyard.runtimes import keeper_link, plans, ports
-from drillyard.runtimes.contract import Operation
+from drillyard.model.deployment import Operation
+from drillyard.model.topology import PREFERRED_PORTS, Member, Profile, Purpose, Role, Topology
 from drillyard.runtimes.home import default_home
-from drillyard.runtimes.local import LocalRuntime
-from drillyard.runtimes.plans import Executable, Executables
-from drillyard.topology import PREFERRED_PORTS, Member, Profile, Purpose, Role, Topology
+from drillyard.runtimes.local import keeper_link, plans
+from drillyard.runtimes.local.plans import Executable, Executables
+from drillyard.runtimes.local.runtime import LocalRuntime
+from drillyard.system import ports
 
 
 @pytest.fixture
@@ -35,7 +36,7 @@ def ports_of(topology: Topology) -> list[tuple[int, ...]]:
 
 
 def test_the_well_known_ports_are_preferred(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("drillyard.runtimes.ports.PREFERRED_PORTS", PREFERRED_PORTS)
+    monkeypatch.setattr("drillyard.system.ports.PREFERRED_PORTS", PREFERRED_PORTS)
     monkeypatch.delenv(ports.OFFSET, raising=False)
     monkeypatch.setattr(ports, "is_free", lambda host, port: True)
     monkeypatch.setattr(ports.Hold, "take", lambda hold, host, port: True)
@@ -50,7 +51,7 @@ def test_the_well_known_ports_are_preferred(monkeypatch: pytest.MonkeyPatch) -> 
 
 
 def test_another_home_can_begin_elsewhere(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("drillyard.runtimes.ports.PREFERRED_PORTS", PREFERRED_PORTS)
+    monkeypatch.setattr("drillyard.system.ports.PREFERRED_PORTS", PREFERRED_PORTS)
     monkeypatch.setattr(ports, "is_free", lambda host, port: True)
     monkeypatch.setattr(ports.Hold, "take", lambda hold, host, port: True)
     monkeypatch.setenv(ports.OFFSET, "1000")
@@ -66,7 +67,7 @@ def test_an_offset_that_leaves_no_ports_is_refused(monkeypatch: pytest.MonkeyPat
 
 
 def test_taken_and_reserved_ports_are_passed_over(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("drillyard.runtimes.ports.PREFERRED_PORTS", PREFERRED_PORTS)
+    monkeypatch.setattr("drillyard.system.ports.PREFERRED_PORTS", PREFERRED_PORTS)
     monkeypatch.delenv(ports.OFFSET, raising=False)
     monkeypatch.setattr(ports, "is_free", lambda host, port: port != 20160)
     monkeypatch.setattr(ports.Hold, "take", lambda hold, host, port: True)

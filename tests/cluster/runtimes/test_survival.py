@@ -16,11 +16,13 @@ import pytest
 from standins import STAND_INS, has_served, run, until, up
 
 from drillyard.errors import Busy, KeeperFailed, WrongState
-from drillyard.runtimes import journal, keeper_link, plans
-from drillyard.runtimes.contract import Deployment, EventKind, Operation
-from drillyard.runtimes.local import LocalRuntime
-from drillyard.runtimes.processes import identity, signal_if_same
-from drillyard.topology import Role, Topology
+from drillyard.model.deployment import Deployment, EventKind, Operation
+from drillyard.model.topology import Role, Topology
+from drillyard.runtimes import journal
+from drillyard.runtimes.local import keeper_link, plans
+from drillyard.runtimes.local.runtime import LocalRuntime
+from drillyard.system.locks import command_lock
+from drillyard.system.processes import identity, signal_if_same
 
 
 def members_of(deployment: Deployment) -> list[tuple[int, str | None]]:
@@ -133,7 +135,7 @@ COMMAND = """
 import asyncio, pathlib, sys
 sys.path.insert(0, {tests!r})
 from standins import STAND_INS
-from drillyard.runtimes.local import LocalRuntime
+from drillyard.runtimes.local.runtime import LocalRuntime
 async def main():
     runtime = LocalRuntime(pathlib.Path({home!r}))
     plan = await runtime.plan(name="a")
@@ -184,7 +186,7 @@ def test_a_command_killed_while_it_starts_leaves_something_to_work_with(runtime:
 
 def is_unlocked(directory: Path) -> bool:
     try:
-        with keeper_link.command_lock(directory, "look"):
+        with command_lock(directory, "look"):
             return True
     except Busy:
         return False
@@ -196,9 +198,16 @@ def test_a_keeper_that_nobody_waits_for_any_more_serves(runtime: LocalRuntime) -
         plan.write_files(keeper_link.socket_path(plan.directory), "pdeathsig")
         reader, writer = os.pipe()
         os.close(reader)
-        with keeper_link.command_lock(plan.directory, "start") as lock:
+        with command_lock(plan.directory, "start") as lock:
             handles = [lock, writer]
-            command = [sys.executable, "-P", "-m", "drillyard.runtimes.keeper", str(plan.directory), *map(str, handles)]
+            command = [
+                sys.executable,
+                "-P",
+                "-m",
+                "drillyard.runtimes.local.keeper",
+                str(plan.directory),
+                *map(str, handles),
+            ]
             await asyncio.to_thread(subprocess.run, command, pass_fds=handles, check=True, timeout=30)
         os.close(writer)
         await until(lambda: keeper_link.socket_path(plan.directory).exists())
@@ -243,7 +252,7 @@ def test_a_keeper_that_hangs_is_named_and_down_ends_it(runtime: LocalRuntime, mo
         known = members_of(deployment)
         assert deployment.keeper_pid is not None
         monkeypatch.setattr(keeper_link, "ANSWER_S", 0.2)
-        monkeypatch.setattr("drillyard.runtimes.local.STOP_MARGIN_S", -29.5)
+        monkeypatch.setattr("drillyard.runtimes.local.runtime.STOP_MARGIN_S", -29.5)
         os.kill(deployment.keeper_pid, signal.SIGSTOP)
         with pytest.raises(KeeperFailed, match="does not answer"):
             await runtime.deployment("a")
@@ -305,7 +314,7 @@ def test_members_that_a_lost_keeper_left_running_are_swept(runtime: LocalRuntime
 def test_the_guard_ends_the_members_where_the_kernel_does_not(
     runtime: LocalRuntime, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("drillyard.runtimes.local.GUARD", "pipe")
+    monkeypatch.setattr("drillyard.runtimes.local.runtime.GUARD", "pipe")
 
     async def scenario() -> None:
         deployment = await up(runtime, tikv=2)
@@ -330,13 +339,13 @@ def test_a_second_command_is_told_who_is_at_work(runtime: LocalRuntime) -> None:
     async def scenario() -> None:
         plan = await runtime.plan(Topology.of(1, 1), "a", STAND_INS)
         with (
-            keeper_link.command_lock(plan.directory, "start"),
+            command_lock(plan.directory, "start"),
             pytest.raises(Busy, match=rf"start \(pid {os.getpid()}\)"),
         ):
             await runtime.start(plan)
         assert not (await runtime.deployment("a")).is_up
         await runtime.start(plan)
-        with keeper_link.command_lock(plan.directory, "stop"), pytest.raises(Busy, match=r"stop \(pid"):
+        with command_lock(plan.directory, "stop"), pytest.raises(Busy, match=r"stop \(pid"):
             await runtime.stop("a")
 
     run(scenario())
@@ -404,7 +413,7 @@ def test_a_reader_that_sleeps_does_not_hold_the_keeper_up(runtime: LocalRuntime)
 
 
 def test_the_keeper_loads_little() -> None:
-    code = "import sys, drillyard.runtimes.keeper; print(*sys.modules)"
+    code = "import sys, drillyard.runtimes.local.keeper; print(*sys.modules)"
     loaded = set(subprocess.check_output([sys.executable, "-P", "-c", code], text=True).split())
     assert "drillyard.runtimes.journal" in loaded
     assert not loaded & {"asyncio", "h2", "rocksdict", "psutil", "pydantic", "dataclasses", "subprocess"}

@@ -12,9 +12,9 @@ import grpc
 import pytest
 
 from drillyard import cluster_sync
-from drillyard.report import Ending
-from drillyard.topology import Role
-from drillyard.topology_file import parse_topology
+from drillyard.inputs.topology_file import parse_topology
+from drillyard.judge.report import Ending
+from drillyard.model.topology import Role
 from drillyard.wire import kvrpcpb, pdpb, services, tls
 from drillyard.wire.method import Method
 from tls_files import security, write_certificate

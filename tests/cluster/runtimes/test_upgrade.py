@@ -13,13 +13,13 @@ from shell import Shell
 from shell import drillyard as drillyard
 from tikv_members import wait_until
 
-from drillyard import release
 from drillyard.errors import PlanDiffers
 from drillyard.faces import exits
 from drillyard.faces.api import Wanted, Yard
-from drillyard.runtimes import keeper_link
-from drillyard.runtimes.local import LocalRuntime
-from drillyard.topology_file import parse_topology
+from drillyard.inputs.topology_file import parse_topology
+from drillyard.runtimes.local import keeper_link
+from drillyard.runtimes.local.runtime import LocalRuntime
+from drillyard.system import release
 
 REFUSED = (
     "start tikv2",
@@ -43,7 +43,7 @@ def test_after_an_upgrade_commands_work_or_name_down_and_up(drillyard: Shell, tm
     installed = shutil.copytree(release.ROOT, tmp_path / "installed" / "drillyard")
     drillyard.env["PYTHONPATH"] = str(installed.parent)
     directory = drillyard.home / "deployments" / "default"
-    assert drillyard("up", "--topology", str(drillyard.topology(pd=1))).code == exits.OK
+    assert drillyard("up", "--topology", str(drillyard.model.topology(pd=1))).code == exits.OK
     assert drillyard("fault", "add", "kill", "tikv2", "--force").code == exits.OK
     (installed / "emulator" / "more.py").write_text("IS_NEW = True\n")
 

@@ -18,7 +18,7 @@ from typing import Any
 from recordings import Step, differing_fields
 
 import drillyard
-from drillyard.topology_file import parse_topology
+from drillyard.inputs.topology_file import parse_topology
 from drillyard.wire import kvrpcpb, pdpb
 from drillyard.wire.rpc import Channel, RpcError
 from drillyard.wire.services import PD, TIKV

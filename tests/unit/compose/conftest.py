@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from drillyard.runtimes import compose_file
+from drillyard.runtimes.compose import compose_file
 
 
 @pytest.fixture(autouse=True)

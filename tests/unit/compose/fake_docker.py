@@ -13,7 +13,7 @@ from typing import Any
 
 import psutil
 
-from drillyard.runtimes.docker import PROJECT, SERVICE, Container, Docker
+from drillyard.runtimes.compose.docker import PROJECT, SERVICE, Container, Docker
 
 ID = "4f8c3e2ab1d09c7de5f60718293a4b5c6d7e8f90a1b2c3d4e5f60718293a4b5c"
 STARTED = "2026-09-20T08:15:30.123456789Z"

@@ -12,10 +12,13 @@ import pytest
 from fake_docker import ID, STARTED, ZERO, FakeDocker, container, record
 from fake_docker import NOW as THE_TIME
 
-from drillyard.member import EndedBy
-from drillyard.runtimes import compose_down, compose_file, compose_plans, compose_records
-from drillyard.runtimes.compose import ComposeRuntime
-from drillyard.runtimes.compose_exits import (
+from drillyard.model.deployment import Deployment, EventKind, MemberEvent
+from drillyard.model.member import EndedBy, Exit
+from drillyard.model.topology import Member, Profile, Purpose, Role, Topology
+from drillyard.runtimes.compose import compose_file, down, records
+from drillyard.runtimes.compose import plans as compose_plans
+from drillyard.runtimes.compose.docker import Container, DockerEvent
+from drillyard.runtimes.compose.exits import (
     ContainerWatcher,
     JournalSummary,
     RecentEnd,
@@ -23,12 +26,10 @@ from drillyard.runtimes.compose_exits import (
     is_worth_asking,
     recent_ends,
 )
-from drillyard.runtimes.compose_plans import ComposePlan
-from drillyard.runtimes.contract import Deployment, EventKind, Exit, MemberEvent
-from drillyard.runtimes.docker import Container, DockerEvent
+from drillyard.runtimes.compose.plans import ComposePlan
+from drillyard.runtimes.compose.runtime import ComposeRuntime
 from drillyard.runtimes.home import Home
 from drillyard.runtimes.journal import Journal
-from drillyard.topology import Member, Profile, Purpose, Role, Topology
 
 RUN = f"{ID[:12]}@{STARTED}"
 NEXT_STARTED = "2026-09-20T09:00:00.5Z"
@@ -195,7 +196,7 @@ def write(plan: ComposePlan, *records: tuple[str, str, dict[str, object]]) -> No
 
 def deployed(plan: ComposePlan, *containers: Container, ends: dict[str, RecentEnd] | None = None) -> Deployment:
     by_service = {one.service: one for one in containers}
-    return compose_records.deployment_of(plan, by_service, JournalSummary.read(plan.directory), ends or {})
+    return records.deployment_of(plan, by_service, JournalSummary.read(plan.directory), ends or {})
 
 
 def test_nothing_is_there_before_the_first_start(plan: ComposePlan) -> None:
@@ -434,7 +435,7 @@ def test_an_end_that_nobody_watched_is_told_with_the_signal_that_the_daemon_reme
     runtime = ComposeRuntime(Home(tmp_path), fake.docker)
     found = asyncio.run(runtime.deployment("default")).member("tikv0")
     assert found.exit == Exit(0, None, False, 1789892130.0, "signal 15 through Docker", by=EndedBy.DOCKER)
-    assert compose_down.STOP_S == 70.0
+    assert down.STOP_S == 70.0
     assert f"--since 1789892060.000 --until {THE_TIME}" in fake.calls[-1], "from before a `docker stop` of it began"
     write(plan, ("stopping", "tikv0", {"by": "stop", "run": RUN}))
     asked = len(fake.calls)

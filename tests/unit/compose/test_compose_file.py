@@ -12,10 +12,10 @@ import pytest
 
 from drillyard.errors import Misuse
 from drillyard.faces.api import Wanted, render_compose
-from drillyard.runtimes import compose_file
-from drillyard.runtimes.compose_checks import CONFIGS_SINCE
-from drillyard.topology import Config, Files, Member, Profile, Purpose, Role, Topology, flatten
-from drillyard.topology_file import parse_topology
+from drillyard.inputs.topology_file import parse_topology
+from drillyard.model.topology import Config, Files, Member, Profile, Purpose, Role, Topology, flatten
+from drillyard.runtimes.compose import compose_file
+from drillyard.runtimes.compose.checks import CONFIGS_SINCE
 
 SUBJECT = Path(__file__).parents[3] / "subjects" / "tikv"
 PD_FLAGS = [

@@ -12,21 +12,24 @@ from typing import Any
 import pytest
 from fake_docker import FakeDocker, record
 
+from drillyard.access import Scope
 from drillyard.errors import Misuse, NoSuchDeployment, NotSupported, PlanDiffers, PlanUnreadable, PortTaken
 from drillyard.flows.scale import scale
 from drillyard.flows.up import up
-from drillyard.report import Silence
-from drillyard.resize import Size
-from drillyard.runtimes import compose_file, compose_plans, plans, ports
+from drillyard.judge.report import Silence
+from drillyard.model.resize import Size
+from drillyard.model.topology import PREFERRED_PORTS, Member, Profile, Purpose, Role, Topology
 from drillyard.runtimes.choice import Runtimes, UpRequest
-from drillyard.runtimes.compose import ComposeRuntime
-from drillyard.runtimes.compose_plans import ComposePlan, Images
+from drillyard.runtimes.compose import compose_file
+from drillyard.runtimes.compose import plans as compose_plans
+from drillyard.runtimes.compose.plans import ComposePlan, Images
+from drillyard.runtimes.compose.runtime import ComposeRuntime
 from drillyard.runtimes.home import Home
-from drillyard.runtimes.local import LocalRuntime
-from drillyard.runtimes.plans import Plan
-from drillyard.scope import Scope
-from drillyard.topology import PREFERRED_PORTS, Member, Profile, Purpose, Role, Topology
-from drillyard.waiting import Clock
+from drillyard.runtimes.local import plans
+from drillyard.runtimes.local.plans import Plan
+from drillyard.runtimes.local.runtime import LocalRuntime
+from drillyard.system import ports
+from drillyard.system.waiting import Clock
 
 FIX = "restore the file, or remove the deployment with its data (`drillyard down --delete-data --name {}`)"
 PUBLISHED = {("pd0", Purpose.CLIENT): 12379, ("tikv0", Purpose.CLIENT): 30160, ("tikv0", Purpose.STATUS): 30180}
@@ -37,7 +40,7 @@ def home(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     """A home on a machine whose ports are all free: only what is reserved stands in the way."""
     monkeypatch.setattr(ports, "is_free", lambda host, port: True)
     monkeypatch.setattr(ports.Hold, "take", lambda hold, host, port: True)
-    monkeypatch.setattr("drillyard.runtimes.ports.PREFERRED_PORTS", PREFERRED_PORTS)
+    monkeypatch.setattr("drillyard.system.ports.PREFERRED_PORTS", PREFERRED_PORTS)
     monkeypatch.delenv(ports.OFFSET, raising=False)
     return tmp_path / "home"
 

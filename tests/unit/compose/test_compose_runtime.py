@@ -14,15 +14,18 @@ import pytest
 from fake_docker import STARTED, ZERO, FakeDocker, record
 
 from drillyard.errors import Misuse, PlanDiffers, WrongState
-from drillyard.member import EndedBy
-from drillyard.runtimes import compose_file, compose_plans, journal, ports
-from drillyard.runtimes.compose import ComposeRuntime
-from drillyard.runtimes.compose_plans import ComposePlan
-from drillyard.runtimes.contract import Exit, Operation
-from drillyard.runtimes.docker import DockerRefused
+from drillyard.model.deployment import Operation
+from drillyard.model.member import EndedBy, Exit
+from drillyard.model.topology import Member, Profile, Purpose, Role, Topology
+from drillyard.runtimes import journal
+from drillyard.runtimes.compose import compose_file
+from drillyard.runtimes.compose import plans as compose_plans
+from drillyard.runtimes.compose.docker import DockerRefused
+from drillyard.runtimes.compose.plans import ComposePlan
+from drillyard.runtimes.compose.runtime import ComposeRuntime
 from drillyard.runtimes.home import Home
-from drillyard.topology import Member, Profile, Purpose, Role, Topology
-from drillyard.waiting import Clock, Deadline, until
+from drillyard.system import ports
+from drillyard.system.waiting import Clock, Deadline, until
 
 FOREVER_S = 60.0
 ENDED = "2026-09-20T08:45:00Z"

@@ -14,8 +14,8 @@ from fake_docker import FakeDocker
 from drillyard.faces.api import Yard
 from drillyard.faults import runs
 from drillyard.faults.fault import FaultRefused
-from drillyard.member import DeployedMember, MemberContainer
-from drillyard.topology import Role
+from drillyard.model.member import DeployedMember, MemberContainer
+from drillyard.model.topology import Role
 
 KILL, STOP, CONTINUE = signal.SIGKILL, signal.SIGSTOP, signal.SIGCONT
 

@@ -14,9 +14,9 @@ from typing import Any
 import pytest
 from fake_docker import ID, NOW, STARTED, ZERO, FakeDocker, is_gone, record
 
-from drillyard.runtimes import docker
-from drillyard.runtimes.docker import Docker, DockerEvent, DockerRefused, refusal_of
-from drillyard.waiting import Clock, Deadline, until
+from drillyard.runtimes.compose import docker
+from drillyard.runtimes.compose.docker import Docker, DockerEvent, DockerRefused, refusal_of
+from drillyard.system.waiting import Clock, Deadline, until
 
 FOREVER_S, GONE_S = 60.0, 10.0
 SOCKET = "unix:///var/run/docker.sock"

@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from drillyard.runtimes.compose_file import WAS_UP, health_check, store_health_check
-from drillyard.topology import Role
+from drillyard.model.topology import Role
+from drillyard.runtimes.compose.compose_file import WAS_UP, health_check, store_health_check
 
 CURL, LOCALHOST, NUMERIC = "curl", "wget localhost", "wget 127.0.0.1"
 PATHS = {Role.PD: ":2379/pd/api/v1/health", Role.TIKV: ":20180/status"}

@@ -9,8 +9,8 @@ from http.server import BaseHTTPRequestHandler, HTTPServer
 
 import pytest
 
-from drillyard.runtimes.compose_file import health_check
-from drillyard.topology import Role
+from drillyard.model.topology import Role
+from drillyard.runtimes.compose.compose_file import health_check
 
 
 class _Handler(BaseHTTPRequestHandler):

@@ -17,14 +17,14 @@ import pytest
 from fake_docker import FakeDocker, container, is_gone
 
 from drillyard.errors import Misuse
-from drillyard.runtimes import compose_file, compose_records, reach
-from drillyard.runtimes.compose import ComposeRuntime
-from drillyard.runtimes.compose_exits import JournalSummary
-from drillyard.runtimes.compose_plans import ComposePlan
-from drillyard.runtimes.contract import Deployment, Network
-from drillyard.runtimes.docker import Docker, DockerRefused
+from drillyard.model.deployment import Deployment, Network
+from drillyard.runtimes.compose import compose_file, reach, records
+from drillyard.runtimes.compose.docker import Docker, DockerRefused
+from drillyard.runtimes.compose.exits import JournalSummary
+from drillyard.runtimes.compose.plans import ComposePlan
+from drillyard.runtimes.compose.runtime import ComposeRuntime
 from drillyard.runtimes.home import Home
-from drillyard.waiting import Clock, Deadline, until
+from drillyard.system.waiting import Clock, Deadline, until
 
 PATIENCE_S = 60.0
 Talk = tuple[asyncio.StreamReader, asyncio.StreamWriter]
@@ -262,7 +262,7 @@ def deployment(tmp_path: Path, **hosts: str) -> Deployment:
         name: container(name, "running" if name in hosts else "exited", hosts={"net": hosts.get(name, "")})
         for name in ("pd0", "tikv0")
     }
-    return compose_records.deployment_of(plan, found, JournalSummary(), {})
+    return records.deployment_of(plan, found, JournalSummary(), {})
 
 
 def test_members_are_dialled_where_their_containers_are_now(tmp_path: Path) -> None:

@@ -13,11 +13,11 @@ from schema_check import problems
 from trial_tapes import tape
 
 from drillyard.drills.drill import names
+from drillyard.drills.grading import grade
 from drillyard.drills.run import GradedTrial
+from drillyard.drills.tape import Kind
 from drillyard.faces import cli
 from drillyard.faces.api import Yard
-from drillyard.judge.grading import grade
-from drillyard.tape import Kind
 
 Ran = list[tuple[str, int]]
 ENDS_AT = 20  # trials: then somebody presses Ctrl-C

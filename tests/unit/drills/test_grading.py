@@ -8,8 +8,8 @@ from typing import Any
 
 import pytest
 
-from drillyard.judge.grading import GradeResult, grade
-from drillyard.tape import Kind, NotATape, TapeEvent, parse
+from drillyard.drills.grading import GradeResult, grade
+from drillyard.drills.tape import Kind, NotATape, TapeEvent, parse
 
 TRIAL = {
     "format": 1,

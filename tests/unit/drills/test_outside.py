@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from drillyard.drills.drill import PlannedFault
 from drillyard.drills.outside import MemberChanges, pd_changes
-from drillyard.member import EndedBy, Exit
-from drillyard.runtimes.contract import EventKind, MemberEvent
+from drillyard.model.deployment import EventKind, MemberEvent
+from drillyard.model.member import EndedBy, Exit
 
 
 def _operations(events: list[tuple[str, EventKind | EndedBy]], *faults: PlannedFault) -> list[str]:

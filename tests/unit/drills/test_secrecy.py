@@ -5,7 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 
 from drillyard.drills.secrecy import hides_faults, hiding_faults, shown_faults
-from drillyard.ledger import Intent, opened
+from drillyard.faults.ledger import Intent, opened
 from drillyard.runtimes.home import Home
 
 

@@ -13,18 +13,18 @@ import pytest
 
 from drillyard.drills import drill as drills
 from drillyard.drills.drill import BadDrill, Drill, PlannedFault
+from drillyard.drills.grading import Grade, GradeResult, grade
 from drillyard.drills.outside import action_fields
 from drillyard.drills.recording import Recorder
+from drillyard.drills.tape import Kind, TapeEvent, parse
 from drillyard.drills.trial import Data, FaultEffect, TrialBroken, TrialPlan, run
 from drillyard.emulator.simulation.event_loop import Process
 from drillyard.emulator.simulation.world import SECOND_US, World
-from drillyard.judge.grading import Grade, GradeResult, grade
 from drillyard.operators import rules
 from drillyard.operators.actions import MemberView, View
 from drillyard.operators.desk import Desk
 from drillyard.operators.door import Door
 from drillyard.operators.table import Operator, operator_of
-from drillyard.tape import Kind, TapeEvent, parse
 
 SEED = 7
 EVICTING = "evict-leader-scheduler"

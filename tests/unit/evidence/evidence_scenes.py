@@ -11,10 +11,11 @@ from typing import Any
 from drillyard.evidence.exhibits import Disk, Exhibits, Host, Kept, PdAnswer, Subject
 from drillyard.judge.ends import Cause
 from drillyard.judge.readiness import judge
-from drillyard.observation import Failure, Observation, Probe, Reading, SelfSeen, Started
-from drillyard.report import Ending, Entry, Happened, Picture, Trouble, report_of
-from drillyard.runtimes.contract import DeployedMember, Deployment, Exit, MemberContainer, MemberFiles
-from drillyard.topology import PURPOSES, Role, Topology
+from drillyard.judge.report import Ending, Entry, Happened, Picture, Trouble, report_of
+from drillyard.model.deployment import Deployment
+from drillyard.model.member import DeployedMember, Exit, MemberContainer, MemberFiles
+from drillyard.model.observation import Failure, Observation, Probe, Reading, SelfSeen, Started
+from drillyard.model.topology import PURPOSES, Role, Topology
 
 AT = 1_700_000_000.25
 TOPOLOGY = Topology.of(1, 2).settle(

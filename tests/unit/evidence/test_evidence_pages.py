@@ -13,10 +13,10 @@ from html_page import Page
 from drillyard.evidence.exhibits import Exhibits, PdAnswer, Subject
 from drillyard.evidence.pages.index import pages_of
 from drillyard.evidence.pages.log_marks import HEAD_LINES, Mark, mark_of, marked
-from drillyard.evidence.pages.markup import el, text
 from drillyard.evidence.pages.parts import bytes_text, time_line
-from drillyard.report import Entry, ended_entry
-from drillyard.runtimes.contract import Exit
+from drillyard.html.markup import el, text
+from drillyard.judge.report import Entry, ended_entry
+from drillyard.model.member import Exit
 
 
 def pages(made: Exhibits) -> dict[str, Page]:

@@ -6,7 +6,7 @@ import json
 
 import pytest
 
-from drillyard.evidence.redaction import MARK, redact
+from drillyard.html.redaction import MARK, redact
 
 BEGIN, END = "-----BEGIN RSA PRIVATE KEY-----", "-----END RSA PRIVATE KEY-----"
 PEM = "MIIEowIBAAKCAQEAwJ0\nq8Xc5+RrQkq3t6K1pZ/a==\n"

@@ -11,7 +11,7 @@ import pytest
 from drillyard.clients.calls import CallFailed
 from drillyard.clients.pd_changes import ListedStore, by_address
 from drillyard.clients.pd_elections import EVICTION, evicted_stores, with_leader
-from drillyard.waiting import Clock
+from drillyard.system.waiting import Clock
 
 HOT = "balance-hot-region-scheduler"
 

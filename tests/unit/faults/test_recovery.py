@@ -10,8 +10,7 @@ from typing import Any
 
 import pytest
 
-from drillyard import ledger
-from drillyard.faults import inject
+from drillyard.faults import inject, ledger
 
 
 def test_a_fault_that_is_being_added_was_not_left_behind(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -6,8 +6,8 @@ from collections.abc import Callable
 from dataclasses import replace
 from typing import Any
 
-from drillyard.member import DeployedMember, EndedBy, Exit
-from drillyard.observation import (
+from drillyard.model.member import DeployedMember, EndedBy, Exit
+from drillyard.model.observation import (
     REGION_CHECKS,
     Answer,
     CountSeen,
@@ -25,7 +25,7 @@ from drillyard.observation import (
     StoresSeen,
     TimestampsSeen,
 )
-from drillyard.topology import Role
+from drillyard.model.topology import Role
 
 NOW = 1_000_000.0
 CLUSTER = 7711284821453302416

@@ -7,8 +7,8 @@ from itertools import product
 
 import pytest
 
-from drillyard.judge.campaigns import Times, campaign_of, wilson
-from drillyard.judge.grading import Clocks, Grade, GradeResult
+from drillyard.drills.campaigns import Times, campaign_of, wilson
+from drillyard.drills.grading import Clocks, Grade, GradeResult
 
 
 @pytest.mark.parametrize(

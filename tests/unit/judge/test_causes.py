@@ -29,8 +29,8 @@ from drillyard.judge.causes import cause_of
 from drillyard.judge.ends import EndedMember
 from drillyard.judge.facts import Facts, WaitTiming
 from drillyard.judge.readiness import judge
-from drillyard.member import DeployedMember, EndedBy, Exit
-from drillyard.observation import (
+from drillyard.model.member import DeployedMember, EndedBy, Exit
+from drillyard.model.observation import (
     CountSeen,
     DataPathSeen,
     Failure,
@@ -48,7 +48,7 @@ from drillyard.observation import (
     SpaceSeen,
     TimestampsSeen,
 )
-from drillyard.topology import Role
+from drillyard.model.topology import Role
 
 Change = Callable[[Observation], Observation]
 NO_WAIT = WaitTiming()

@@ -10,7 +10,7 @@ from test_causes import Case, end, gone
 from test_real_logs import DAMAGE, LOGS
 
 from drillyard.judge.causes import cause_of
-from drillyard.observation import CountSeen, Probe
+from drillyard.model.observation import CountSeen, Probe
 
 ONE_REPLICA = saying(Probe.MAX_REPLICAS, CountSeen(1))
 (DUPLICATE,) = (text for text in LOGS["started again without its data"] if "duplicated" in text)

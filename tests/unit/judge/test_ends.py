@@ -9,8 +9,8 @@ import pytest
 
 from drillyard.judge import ends
 from drillyard.judge.ends import EndedMember, cause_of
-from drillyard.member import DeployedMember, EndedBy, Exit, MemberContainer
-from drillyard.topology import Role
+from drillyard.model.member import DeployedMember, EndedBy, Exit, MemberContainer
+from drillyard.model.topology import Role
 
 
 def tikv(

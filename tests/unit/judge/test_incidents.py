@@ -6,8 +6,8 @@ import pytest
 from readiness_scenes import process, started
 
 from drillyard.judge.incidents import SILENT_S, Change, OpenIncidents
-from drillyard.member import DeployedMember
-from drillyard.observation import (
+from drillyard.model.member import DeployedMember
+from drillyard.model.observation import (
     REGION_CHECKS,
     Answer,
     CountSeen,
@@ -22,7 +22,7 @@ from drillyard.observation import (
     StoresSeen,
     TimestampsSeen,
 )
-from drillyard.topology import Role
+from drillyard.model.topology import Role
 
 STARTED = Started((started("pd0", Role.PD, "a:1"), started("tikv0", Role.TIKV, "b:1")))
 SILENT = Failure("timed-out", "no answer")

@@ -8,8 +8,8 @@ import pytest
 
 from drillyard.judge import outage
 from drillyard.judge.outage import Outage, Strike, WatchedChanges
-from drillyard.observation import Attempt, AttemptKind, AttemptResult, PdChange, PdChangeKind
-from drillyard.topology import Role
+from drillyard.model.observation import Attempt, AttemptKind, AttemptResult, PdChange, PdChangeKind
+from drillyard.model.topology import Role
 
 ASKED, DONE, STEP = 100.0, 100.05, 0.01
 STRIKE = Strike("tikv1", Role.TIKV, ASKED, DONE)

@@ -23,7 +23,7 @@ from readiness_scenes import (
 )
 
 from drillyard.judge.readiness import PROBES_OF, Gate, Status, judge
-from drillyard.observation import (
+from drillyard.model.observation import (
     CountSeen,
     DataPathSeen,
     Failure,

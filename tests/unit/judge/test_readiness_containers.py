@@ -8,8 +8,8 @@ import pytest
 from readiness_scenes import NOW, TIKVS, healthy, process, saying, store_address, stores_seen
 
 from drillyard.judge.readiness import Gate, Readiness, Status, judge
-from drillyard.member import DeployedMember
-from drillyard.observation import Observation, Probe, StoreSeen, StoresSeen
+from drillyard.model.member import DeployedMember
+from drillyard.model.observation import Observation, Probe, StoreSeen, StoresSeen
 
 SINCE = NOW - 60
 GIB = 1 << 30

@@ -12,9 +12,9 @@ from drillyard.evidence.pages.log_marks import Mark, mark_of
 from drillyard.judge import causes, ends
 from drillyard.judge.ends import EndedMember
 from drillyard.judge.log_lines import FATAL, level_of, logged_at
-from drillyard.member import DeployedMember, Exit
-from drillyard.runtimes.processes import mark_start
-from drillyard.topology import Role
+from drillyard.model.member import DeployedMember, Exit
+from drillyard.model.topology import Role
+from drillyard.runtimes.local.spawn import mark_start
 
 LOGS = {
     title: tuple(lines)

@@ -9,7 +9,7 @@ from readiness_scenes import NOW, also, healthy, saying, stores_seen
 from drillyard.judge.incidents import findings_of
 from drillyard.judge.readiness import Gate, judge
 from drillyard.judge.survivability import survivability_of
-from drillyard.observation import (
+from drillyard.model.observation import (
     DataPathSeen,
     Failure,
     LinksSeen,

@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 from readiness_scenes import NOW, PDS, failing, healthy, members_seen, process, saying, started, store, stores_seen
 
 from drillyard.judge.survivability import MOST_NAMED, UNREAD, Margin, Quorums, Survivability, survivability_of
-from drillyard.observation import (
+from drillyard.model.observation import (
     CountSeen,
     Failure,
     Observation,
@@ -29,7 +29,7 @@ from drillyard.observation import (
     StoreSeen,
     StoresSeen,
 )
-from drillyard.topology import Role
+from drillyard.model.topology import Role
 
 Change = Callable[[Observation], Observation]
 VOTER, LEARNER = PeerRole.VOTER, PeerRole.LEARNER

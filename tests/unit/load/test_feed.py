@@ -10,7 +10,7 @@ from typing import Any
 
 from drillyard.judge.cost import LoadSecond
 from drillyard.load import feed
-from drillyard.runtimes import locks
+from drillyard.system import locks
 
 
 def line(at: float, **fields: Any) -> str:

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import yaml
 
+from drillyard.model.topology import Role
 from drillyard.monitoring.scraping import ScrapeTls, scrape_config, server_name
-from drillyard.topology import Role
 
 
 def test_members_with_other_certificates_keep_the_label_of_their_job() -> None:

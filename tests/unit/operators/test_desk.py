@@ -12,11 +12,11 @@ import httpx
 import pytest
 from fake_hands import FakeHands
 
+from drillyard.drills.tape import Kind
 from drillyard.operators import program, rules
 from drillyard.operators.desk import Desk
 from drillyard.operators.door import Door
 from drillyard.operators.endpoint import serving
-from drillyard.tape import Kind
 
 MEMBERS = ("pd0", "tikv0", "tikv1", "tikv2")
 CAUSES = {"killed": "a member was ended", "paused": "a member is frozen"}

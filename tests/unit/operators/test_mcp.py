@@ -13,11 +13,11 @@ import pytest
 from fake_hands import FakeHands
 from mcp import Client
 
+from drillyard.drills.tape import Kind
 from drillyard.errors import StartRefused
 from drillyard.operators.desk import Desk
 from drillyard.operators.door import Door, Policy
 from drillyard.operators.mcp import serve_http, server_for
-from drillyard.tape import Kind
 
 
 def desk_of(hands: FakeHands, policy: Policy = Policy.SAFE) -> tuple[Desk, list[tuple[Kind, dict[str, Any]]]]:

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from drillyard.errors import KeeperFailed
-from drillyard.runtimes import keeper_link
+from drillyard.runtimes.local import keeper_link
 
 TIMEOUT_S = 0.2
 

@@ -9,12 +9,13 @@ import pytest
 
 from drillyard.drills.run import new_folder
 from drillyard.errors import Busy, Misuse
+from drillyard.model.deployment import StopReport
+from drillyard.model.topology import Topology
 from drillyard.operators import person
-from drillyard.runtimes import locks, owners
-from drillyard.runtimes.contract import StopReport
+from drillyard.runtimes import owners
 from drillyard.runtimes.home import Home, remove_data
-from drillyard.runtimes.local import LocalRuntime
-from drillyard.topology import Topology
+from drillyard.runtimes.local.runtime import LocalRuntime
+from drillyard.system import locks
 
 
 def test_the_wait_for_a_lock_has_a_deadline(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

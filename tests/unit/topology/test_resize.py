@@ -6,10 +6,10 @@ from dataclasses import replace
 
 import pytest
 
-from drillyard import resize
-from drillyard.resize import Size
-from drillyard.runtimes.plans import topology_in, topology_out
-from drillyard.topology import PURPOSES, Files, Member, Role, Topology, TopologyError
+from drillyard.model import resize
+from drillyard.model.resize import Size
+from drillyard.model.topology import PURPOSES, Files, Member, Role, Topology, TopologyError
+from drillyard.runtimes.plan_files import topology_in, topology_out
 
 
 def settled(topology: Topology, first_port: int = 3000) -> Topology:

@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from drillyard import topology
-from drillyard.topology import (
+from drillyard.model import topology
+from drillyard.model.topology import (
     Files,
     Member,
     Profile,

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from drillyard.topology import Profile, Purpose, Role, Topology, TopologyError
-from drillyard.topology_file import parse_topology
+from drillyard.inputs.topology_file import parse_topology
+from drillyard.model.topology import Profile, Purpose, Role, Topology, TopologyError
 
 
 def test_an_empty_file_is_the_default() -> None:

@@ -8,8 +8,8 @@ from collections.abc import Sequence
 
 import pytest
 
-from drillyard.http_server import Response, ServerRequest, serving
 from drillyard.judge.incidents import Change, Finding, Incident, IncidentEvent, Symptom
+from drillyard.system.http_server import Response, ServerRequest, serving
 from drillyard.watch import alertmanager
 from drillyard.watch.alertmanager import Alertmanager
 from drillyard.watch.receiver import Receiver

@@ -8,9 +8,9 @@ from dataclasses import replace
 from web_scenes import DOWN, GAP, NOW, TIKVS, TROUBLE, killed, picture
 
 from drillyard.faces.web.state import Episode, Known, OperatorAct, state_of
+from drillyard.faults.ledger import FaultEntry, FaultState, Intent
 from drillyard.judge.cost import LoadSecond
 from drillyard.judge.incidents import Finding, Incident, Symptom
-from drillyard.ledger import FaultEntry, FaultState, Intent
 
 
 def test_before_the_first_look_there_is_only_a_name() -> None:

@@ -13,11 +13,11 @@ from drillyard.judge.ends import Cause
 from drillyard.judge.incidents import Finding, Incident, Symptom
 from drillyard.judge.outage import Gap
 from drillyard.judge.readiness import judge
-from drillyard.member import Exit
-from drillyard.observation import Observation, PeerRole, PeerSeen, Probe, RegionSeen, RegionsSeen
-from drillyard.report import Ending, Picture, Trouble
-from drillyard.runtimes.contract import Deployment
-from drillyard.topology import Topology
+from drillyard.judge.report import Ending, Picture, Trouble
+from drillyard.model.deployment import Deployment
+from drillyard.model.member import Exit
+from drillyard.model.observation import Observation, PeerRole, PeerSeen, Probe, RegionSeen, RegionsSeen
+from drillyard.model.topology import Topology
 
 KILLED = {"running": False, "pid": None, "exit": Exit(None, 9, asked=False, at=NOW - 3)}
 CAUSE = Cause("killed", "tikv1 was ended by an outside signal (SIGKILL)", "kept", "`drillyard start tikv1`", ("tikv1",))

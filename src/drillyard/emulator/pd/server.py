@@ -48,7 +48,7 @@ from drillyard.emulator.placement.sections import DEPRECATED, ITEMS, SettingRefu
 from drillyard.emulator.placement.settings import READERS, SECOND_NS, Placing, changed_placing
 from drillyard.emulator.raft.types import RaftOptions
 from drillyard.emulator.version import EMULATED_VERSION, GIT_HASH
-from drillyard.release import exit_under_other_keeper
+from drillyard.system.release import exit_under_other_keeper
 from drillyard.wire.services import MEMBERS
 from drillyard.wire.tls import TlsFiles
 

@@ -66,7 +66,7 @@ from drillyard.emulator.tikv.transactions import TxnKv
 from drillyard.emulator.tikv.txn_metrics import TxnMetrics
 from drillyard.emulator.tikv.validation import Validation
 from drillyard.emulator.version import EMULATED_VERSION, GIT_HASH, ON_DISK_FORMAT
-from drillyard.release import exit_under_other_keeper
+from drillyard.system.release import exit_under_other_keeper
 from drillyard.wire import drillpb, metapb, pdpb, services
 from drillyard.wire.rpc import Handlers
 

@@ -12,7 +12,6 @@ from dataclasses import replace
 
 from drillyard.evidence.exhibits import Exhibits
 from drillyard.evidence.pages.log_marks import TAIL_LINES, Mark, marked
-from drillyard.evidence.pages.markup import Html, code, el, facts, link, page, section, table
 from drillyard.evidence.pages.member import member_page
 from drillyard.evidence.pages.parts import (
     Sheet,
@@ -31,8 +30,9 @@ from drillyard.evidence.pages.parts import (
     words,
 )
 from drillyard.evidence.pages.pd import pd_section
-from drillyard.report import Ending, Trouble, gate_rows, member_rows, proven_words
-from drillyard.runtimes.contract import DeployedMember
+from drillyard.html.markup import Html, code, el, facts, link, page, section, table
+from drillyard.judge.report import Ending, Trouble, gate_rows, member_rows, proven_words
+from drillyard.model.member import DeployedMember
 
 LINES_OF_ALL = 6000  # on the pages of all members together: of a hundred members each shows fewer
 FEWEST_LINES = 40

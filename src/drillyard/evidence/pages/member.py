@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from drillyard.evidence.pages.log_marks import Line, Marked
-from drillyard.evidence.pages.markup import Html, el, facts, link, page, section
 from drillyard.evidence.pages.parts import (
     Sheet,
     argv,
@@ -17,8 +16,9 @@ from drillyard.evidence.pages.parts import (
     starts_words,
     time_line,
 )
-from drillyard.report import state_of
-from drillyard.runtimes.contract import DeployedMember
+from drillyard.html.markup import Html, el, facts, link, page, section
+from drillyard.judge.report import state_of
+from drillyard.model.member import DeployedMember
 
 
 def member_page(sheet: Sheet, member: DeployedMember) -> str:

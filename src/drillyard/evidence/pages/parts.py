@@ -9,12 +9,12 @@ from datetime import UTC, datetime
 
 from drillyard.evidence.exhibits import Exhibits, Subject
 from drillyard.evidence.pages.log_marks import Marked
-from drillyard.evidence.pages.markup import Html, code, el, link, table, text
+from drillyard.html.markup import Html, code, el, link, table, text
 from drillyard.judge.ends import Cause
-from drillyard.observation import Reading
-from drillyard.report import Entry, Happened, MemberRow, answer_words, clock_text, ended_entry, started_entry
-from drillyard.runtimes.contract import DeployedMember
-from drillyard.topology import render_config
+from drillyard.judge.report import Entry, Happened, MemberRow, answer_words, clock_text, ended_entry, started_entry
+from drillyard.model.member import DeployedMember
+from drillyard.model.observation import Reading
+from drillyard.model.topology import render_config
 
 FIRST_ENTRIES, LAST_ENTRIES = 100, 300  # of a time line; timeline.txt has all
 SAME_S = 1.0  # two records of one start or end differ by less

@@ -10,8 +10,8 @@ from collections.abc import Iterator, Sequence
 from typing import Any
 
 from drillyard.evidence.exhibits import PdAnswer
-from drillyard.evidence.pages.markup import Html, el, link, table
 from drillyard.evidence.pages.parts import Sheet
+from drillyard.html.markup import Html, el, link, table
 
 UNKNOWN = "?"
 MOST_STORES = 100

@@ -236,7 +236,8 @@ def connect(name: str, hosts: bool, written: str | None, removed: str | None, as
     """Print the PD endpoints that clients connect to."""
     from drillyard.errors import DrillyardError
     from drillyard.faces import console, document, exits
-    from drillyard.report import Ending, name_option
+    from drillyard.judge.report import Ending
+    from drillyard.model.deployment import name_option
 
     command, yard = begin("connect", as_json)
 

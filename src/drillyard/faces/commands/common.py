@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
     from drillyard.faces.api import Yard
     from drillyard.faces.runner import CommandRun
-    from drillyard.report import Report
+    from drillyard.judge.report import Report
     from drillyard.watch.receiver import Receiver
 
 F = TypeVar("F", bound="Callable[..., Any]")

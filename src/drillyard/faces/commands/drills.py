@@ -245,9 +245,9 @@ def _graded(command: CommandRun, result: GradedTrial) -> int:
 
 def _summed_up(command: CommandRun, trials: Sequence[GradedTrial]) -> int:
     """The end of several trials."""
+    from drillyard.drills.campaigns import campaign_of
     from drillyard.drills.summary import campaign_lines
     from drillyard.faces import console
-    from drillyard.judge.campaigns import campaign_of
 
     drills = dict.fromkeys(str(one.events[0]["drill"]) for one in trials)
     found = {name: campaign_of(one.grade for one in trials if one.events[0]["drill"] == name) for name in drills}
@@ -273,8 +273,8 @@ def _summed_up(command: CommandRun, trials: Sequence[GradedTrial]) -> int:
 
 
 def _exit_code(trials: Sequence[GradedTrial]) -> int:
+    from drillyard.drills.grading import GradeResult
     from drillyard.faces import exits
-    from drillyard.judge.grading import GradeResult
 
     results = {one.grade.result for one in trials}
     if GradeResult.FAILED in results:

@@ -103,7 +103,7 @@ def lines_of(faults: Iterable[Injected], now: float) -> list[str]:
 
 
 def _state(one: Injected, now: float) -> str:
-    from drillyard.ledger import FaultState
+    from drillyard.faults.ledger import FaultState
 
     words = [one.state.value]
     if one.state is FaultState.IN_EFFECT:

@@ -27,7 +27,7 @@ def get(key: str, is_hex: bool, name: str, as_json: bool) -> int:
     """Print the value of a key (RawKV)."""
     from drillyard.errors import Misuse
     from drillyard.faces import console, exits
-    from drillyard.report import name_option as option_for
+    from drillyard.model.deployment import name_option as option_for
 
     command, yard = begin("get", as_json)
     wanted = data_of(key, is_hex)

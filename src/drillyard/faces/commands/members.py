@@ -61,7 +61,7 @@ def command_for(action: MemberAction, forms: tuple[MemberAction, ...]) -> click.
 
 def _act(action: MemberAction, member: str, name: str, as_json: bool) -> int:
     from drillyard.faces import console, document, exits
-    from drillyard.report import MemberRow
+    from drillyard.judge.report import MemberRow
 
     command, yard = begin(action.command, as_json, is_long=not action.takes_member, has_picture=False)
 
@@ -77,7 +77,7 @@ def _act(action: MemberAction, member: str, name: str, as_json: bool) -> int:
 def _act_on_each(action: MemberAction, members: tuple[str, ...], name: str, as_json: bool) -> int:
     from drillyard.errors import DrillyardError
     from drillyard.faces import console, document, exits
-    from drillyard.report import MemberRow
+    from drillyard.judge.report import MemberRow
 
     command, yard = begin(action.command, as_json)
 

@@ -27,7 +27,7 @@ def sim(as_json: bool, **ordered: Any) -> int:
     from drillyard.faces import console, document, exits
     from drillyard.faces.runner import CommandRun, run
     from drillyard.flows import simulate as flow
-    from drillyard.waiting import Clock
+    from drillyard.system.waiting import Clock
 
     command = CommandRun("sim", as_json, is_long=True, has_picture=False)
     progress = console.ProgressPrinter(as_json or ordered["seed"] is not None)

@@ -6,7 +6,7 @@ import json
 from pathlib import Path
 
 from drillyard.drills import plots
-from drillyard.evidence.pages.markup import Html, page
+from drillyard.html.markup import Html, page
 from drillyard.operators.desk import description
 
 HERE = Path(__file__).parent

@@ -13,20 +13,20 @@ from collections.abc import AsyncIterator
 from dataclasses import replace
 from pathlib import Path
 
-from drillyard import ledger
+from drillyard.access import Scope
 from drillyard.drills.secrecy import shown_faults
 from drillyard.faces import console
 from drillyard.faces.web.state import Episode, Known, OperatorAct, State, state_of
+from drillyard.faults import ledger
 from drillyard.flows.explain import explain
 from drillyard.flows.loading import folder_of
 from drillyard.judge.causes import UNKNOWN
 from drillyard.judge.facts import WaitTiming
 from drillyard.judge.incidents import Change, IncidentEvent
 from drillyard.judge.outage import Gap
+from drillyard.judge.report import Ending, Entry, Picture, Trouble
 from drillyard.load.feed import Feed
-from drillyard.report import Ending, Entry, Picture, Trouble
-from drillyard.runtimes.contract import Deployment
-from drillyard.scope import Scope
+from drillyard.model.deployment import Deployment
 from drillyard.watch.outages import OutageWatch, outages_of
 from drillyard.watch.watcher import Health, Watcher, watching
 

@@ -5,13 +5,13 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 
-from drillyard.asgi_server import serve
 from drillyard.faces.api import Cluster
 from drillyard.faces.web.page import live_page
 from drillyard.faces.web.server import Source, app_of, new_token
 from drillyard.faces.web.session import Session
-from drillyard.http_server import LOOPBACK
 from drillyard.operators.door import Door
+from drillyard.system.asgi_server import serve
+from drillyard.system.http_server import LOOPBACK
 
 
 async def show(session: Session, cluster: Cluster, door: Door, port: int, on_ready: Callable[[str], object]) -> None:

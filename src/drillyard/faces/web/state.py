@@ -14,20 +14,20 @@ from drillyard.evidence.pages.parts import TONES
 from drillyard.faces import document
 from drillyard.judge.cost import LoadSecond, cost_of
 from drillyard.judge.readiness import Gate, Status
+from drillyard.judge.report import Picture, gate_rows, leader_of, member_rows
 from drillyard.judge.survivability import Survivability, survivability_of
-from drillyard.observation import Observation, RegionsSeen, StoreSeen, StoresSeen
-from drillyard.observation import Probe as Probes
+from drillyard.model.observation import Observation, RegionsSeen, StoreSeen, StoresSeen
+from drillyard.model.observation import Probe as Probes
+from drillyard.model.topology import Role
 from drillyard.operators.actions import ACTIONS, MemberView, Type, View
-from drillyard.report import Picture, gate_rows, leader_of, member_rows
-from drillyard.topology import Role
 from drillyard.watch.alerts import MEANINGS
 
 if TYPE_CHECKING:
+    from drillyard.faults.ledger import FaultEntry
     from drillyard.judge.ends import Cause
     from drillyard.judge.incidents import Incident
     from drillyard.judge.outage import Gap
-    from drillyard.ledger import FaultEntry
-    from drillyard.report import Entry, MemberRow, Trouble
+    from drillyard.judge.report import Entry, MemberRow, Trouble
 
 State = dict[str, Any]
 

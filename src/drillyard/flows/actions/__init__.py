@@ -14,8 +14,8 @@ from pkgutil import iter_modules
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
-    from drillyard.report import MemberRow, Report
-    from drillyard.scope import Scope
+    from drillyard.access import Scope
+    from drillyard.judge.report import MemberRow, Report
 
 
 @dataclass(frozen=True, slots=True)

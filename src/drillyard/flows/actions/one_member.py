@@ -8,12 +8,13 @@ from typing import TYPE_CHECKING
 from drillyard.flows.actions import MemberAction
 
 if TYPE_CHECKING:
-    from drillyard.report import MemberRow
-    from drillyard.scope import Scope
+    from drillyard.access import Scope
+    from drillyard.judge.report import MemberRow
 
 
 async def _operate(operation: str, scope: Scope, deployment: str, member: str) -> MemberRow:
-    from drillyard.flows.operate import Operation, operate
+    from drillyard.flows.operate import operate
+    from drillyard.model.deployment import Operation
 
     return await operate(scope, deployment, Operation(operation), member)
 

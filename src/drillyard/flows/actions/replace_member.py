@@ -14,9 +14,9 @@ from typing import TYPE_CHECKING
 from drillyard.flows.actions import MemberAction
 
 if TYPE_CHECKING:
-    from drillyard.report import Report
-    from drillyard.runtimes.contract import Deployment
-    from drillyard.scope import Scope
+    from drillyard.access import Scope
+    from drillyard.judge.report import Report
+    from drillyard.model.deployment import Deployment
 
 BACK_S = 120.0
 REMOVAL_S = 30.0
@@ -24,13 +24,14 @@ REMOVAL_S = 30.0
 
 async def replace_member(scope: Scope, name: str, member: str) -> Report:
     """The report on the cluster afterwards. Raises Misuse before anything is done, when it cannot be done now."""
-    from drillyard.flows.operate import Operation, operate
+    from drillyard.flows.operate import operate
     from drillyard.flows.pd_access import pd_changes
     from drillyard.flows.pd_joining import join
     from drillyard.flows.up import verify
-    from drillyard.report import Entry, Silence
-    from drillyard.runtimes.local_resizing import LocalResizing
-    from drillyard.topology import Role
+    from drillyard.judge.report import Entry, Silence
+    from drillyard.model.deployment import Operation
+    from drillyard.model.topology import Role
+    from drillyard.runtimes.local.resizing import LocalResizing
 
     deployment = await scope.runtime.deployment(name)
     one = deployment.member(member)
@@ -61,10 +62,10 @@ async def _check(scope: Scope, deployment: Deployment, member: str) -> None:
     from drillyard.errors import Misuse, NotSupported
     from drillyard.judge.ends import FORCED_DELETE
     from drillyard.judge.survivability import survivability_of
-    from drillyard.report import name_option
+    from drillyard.model.deployment import name_option
+    from drillyard.model.member import REAL
+    from drillyard.model.topology import Role
     from drillyard.runtimes.changes import check_release
-    from drillyard.runtimes.plans import REAL
-    from drillyard.topology import Role
     from drillyard.watch.observer import quick_look
 
     one = deployment.member(member)

@@ -14,12 +14,12 @@ from dataclasses import replace
 from typing import TYPE_CHECKING
 
 from drillyard.flows.actions import MemberAction
-from drillyard.report import name_option
+from drillyard.model.deployment import name_option
 
 if TYPE_CHECKING:
-    from drillyard.report import Report
-    from drillyard.runtimes.contract import DeployedMember
-    from drillyard.scope import Scope
+    from drillyard.access import Scope
+    from drillyard.judge.report import Report
+    from drillyard.model.member import DeployedMember
 
 BACK_S = 120.0  # for one member
 MOVE_S = 30.0  # for its leaders to move away; a store that cannot be relieved is restarted all the same
@@ -29,7 +29,7 @@ async def restart_all(scope: Scope, name: str, member: str = "") -> Report:
     """The report on the cluster afterwards; with a trouble, if a member did not come back. Raises WrongState before
     anything is done, when the cluster cannot lose a member now."""
     from drillyard.runtimes.changes import check_start
-    from drillyard.runtimes.keeper_link import command_lock
+    from drillyard.system.locks import command_lock
 
     deployment = await scope.runtime.deployment(name)
     check_start(deployment, *(one.name for one in deployment.members))
@@ -38,10 +38,11 @@ async def restart_all(scope: Scope, name: str, member: str = "") -> Report:
 
 
 async def _restart_each(scope: Scope, name: str) -> Report:
-    from drillyard.flows.operate import Operation, operate
+    from drillyard.flows.operate import operate
     from drillyard.flows.up import verify
-    from drillyard.report import Entry, Silence
-    from drillyard.topology import Role
+    from drillyard.judge.report import Entry, Silence
+    from drillyard.model.deployment import Operation
+    from drillyard.model.topology import Role
 
     quiet = replace(scope, listener=Silence())
     report = await verify(quiet, name, BACK_S)
@@ -80,8 +81,8 @@ async def _relieved(scope: Scope, name: str, member: DeployedMember, pd_leader: 
     """For the length of the block, the member leads nothing. Raises RuntimeRefusal when PD does not see to that."""
     from drillyard.clients.pd_changes import by_address
     from drillyard.flows.pd_access import pd_changes
-    from drillyard.topology import Role
-    from drillyard.waiting import Deadline, to_its_end, until
+    from drillyard.model.topology import Role
+    from drillyard.system.waiting import Deadline, to_its_end, until
 
     async with pd_changes(scope, await scope.runtime.deployment(name), without=member.name) as pd:
         if member.role is Role.PD:

@@ -11,12 +11,14 @@ from collections import Counter
 from collections.abc import Iterator, Sequence
 from itertools import count
 
+from drillyard.access import Scope
 from drillyard.flows.conformance.table import Check
-from drillyard.flows.operate import Operation, operate
-from drillyard.flows.up import Scope, verify
-from drillyard.report import Ending
-from drillyard.topology import Role
-from drillyard.waiting import Deadline
+from drillyard.flows.operate import operate
+from drillyard.flows.up import verify
+from drillyard.judge.report import Ending
+from drillyard.model.deployment import Operation
+from drillyard.model.topology import Role
+from drillyard.system.waiting import Deadline
 
 AWAY_S = 6.0  # how long a member is killed or paused
 CALM_S = 4.0  # between two faults

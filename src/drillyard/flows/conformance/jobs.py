@@ -20,8 +20,8 @@ from typing import Any
 from drillyard.flows.conformance import juicefs, pd_ctl, programs
 from drillyard.flows.conformance.pd_ctl import PdCtlCommand
 from drillyard.flows.conformance.table import Check
-from drillyard.report import Report
-from drillyard.waiting import Clock, Deadline, until
+from drillyard.judge.report import Report
+from drillyard.system.waiting import Clock, Deadline, until
 
 CALL_S = 5.0
 COMMAND_S = 30.0

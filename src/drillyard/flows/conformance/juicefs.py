@@ -21,7 +21,7 @@ from pathlib import Path
 
 from drillyard.flows.conformance import programs
 from drillyard.flows.conformance.table import Check
-from drillyard.waiting import Clock, Deadline, until
+from drillyard.system.waiting import Clock, Deadline, until
 
 FILES = 12  # synced in each round
 LARGEST = 6 * 2**20  # more than one block of JuiceFS

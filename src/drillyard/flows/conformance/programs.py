@@ -17,7 +17,7 @@ from collections.abc import AsyncIterator, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from drillyard.waiting import to_its_end
+from drillyard.system.waiting import to_its_end
 
 DIRECTORY = "DRILLYARD_REAL_PD_DIR"
 PROGRAM_S = 120.0

@@ -14,16 +14,17 @@ from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, replace
 
+from drillyard.access import Scope
+from drillyard.errors import Misuse
 from drillyard.flows.conformance import faults, jobs, programs
 from drillyard.flows.conformance.jobs import Job, TargetCluster
 from drillyard.flows.conformance.programs import Missing
 from drillyard.flows.conformance.table import Check, ConformanceReport, Row, lines_of
 from drillyard.flows.operate import down
-from drillyard.flows.up import Scope, UpRequest, up
-from drillyard.report import Ending, Entry, Report, Silence
-from drillyard.runtimes.abilities import Misuse
-from drillyard.topology import Role, Topology
-from drillyard.waiting import to_its_end
+from drillyard.flows.up import UpRequest, up
+from drillyard.judge.report import Ending, Entry, Report, Silence
+from drillyard.model.topology import Role, Topology
+from drillyard.system.waiting import to_its_end
 
 READY_S = 60.0
 

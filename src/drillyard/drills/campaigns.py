@@ -1,0 +1,101 @@
+"""The summary of several trials of one operator: how many passed, and how long things took, each with its uncertainty.
+
+Rules:
+
+- Void trials are counted, and count for nothing else.
+- What never happened in a trial took longer than in any other. So a median is right although some trials never ended,
+  and there is none when that is so of half of them.
+- The interval of a rate is Wilson's. That of a median is between two of the times, whatever their distribution is; it
+  takes six trials.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from dataclasses import dataclass
+from statistics import NormalDist
+
+from drillyard.drills.grading import Clocks, Grade, GradeResult
+
+CONFIDENCE = 0.95
+CLOCKS: Mapping[str, Callable[[Clocks], float | None]] = {
+    "symptom": lambda clocks: clocks.symptom,
+    "detected": lambda clocks: clocks.raised,
+    "diagnosed": lambda clocks: clocks.diagnosed,
+    "restored": lambda clocks: clocks.restored,
+}
+
+
+@dataclass(frozen=True, slots=True)
+class Times:
+    """Seconds since the fault took effect, the shortest first, and in how many trials it `never` happened."""
+
+    known: tuple[float, ...]
+    never: int = 0
+
+    @property
+    def median(self) -> float | None:
+        """None: in half of the trials or more it never happened."""
+        count = len(self.known) + self.never
+        middle = [self._at(place) for place in ((count - 1) // 2, count // 2)] if count else [math.inf]
+        return _finite(sum(middle) / len(middle))
+
+    @property
+    def interval(self) -> tuple[float, float | None] | None:
+        """Of the median; its end is None if that may be never. None: there are too few trials."""
+        count = len(self.known) + self.never
+        left_out, below = -1, 0.0
+        while (below := below + math.comb(count, left_out + 1) / 2**count) <= (1 - CONFIDENCE) / 2:
+            left_out += 1
+        if left_out < 0 or self._at(left_out) == math.inf:
+            return None
+        return self._at(left_out), _finite(self._at(count - 1 - left_out))
+
+    def _at(self, place: int) -> float:
+        return self.known[place] if place < len(self.known) else math.inf
+
+
+@dataclass(frozen=True, slots=True)
+class Campaign:
+    """`counted` trials were not void, and `times` has a name for each clock."""
+
+    passed: int
+    counted: int
+    void: int
+    times: Mapping[str, Times]
+
+    @property
+    def interval(self) -> tuple[float, float]:
+        """Of the rate of those that pass."""
+        return wilson(self.passed, self.counted)
+
+
+def campaign_of(grades: Iterable[Grade]) -> Campaign:
+    everything = list(grades)
+    counted = [one for one in everything if one.result is not GradeResult.VOID]
+    passed = sum(one.result is GradeResult.PASSED for one in counted)
+    times = {
+        name: _times([one.clocks.since_effect(get(one.clocks)) for one in counted]) for name, get in CLOCKS.items()
+    }
+    return Campaign(passed, len(counted), len(everything) - len(counted), times)
+
+
+def _times(found: Sequence[float | None]) -> Times:
+    known = sorted(one for one in found if one is not None)
+    return Times(tuple(known), len(found) - len(known))
+
+
+def wilson(successes: int, count: int) -> tuple[float, float]:
+    """The interval of a rate; from 0 to 1 when nothing was tried."""
+    if not count:
+        return 0.0, 1.0
+    z = NormalDist().inv_cdf((1 + CONFIDENCE) / 2)
+    rate, weight = successes / count, z * z / count
+    middle = (rate + weight / 2) / (1 + weight)
+    reach = z / (1 + weight) * math.sqrt(rate * (1 - rate) / count + weight / (4 * count))
+    return max(0.0, middle - reach), min(1.0, middle + reach)
+
+
+def _finite(value: float) -> float | None:
+    return None if math.isinf(value) else value

@@ -1,0 +1,1 @@
+"""PURE: the kit from which all HTML pages are made."""

@@ -1,0 +1,1 @@
+"""Where users' files and words come in."""

@@ -1,0 +1,1 @@
+"""PURE: the values that all other packages share: topology, members, deployments, observations."""

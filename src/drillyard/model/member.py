@@ -1,0 +1,157 @@
+"""One record for a member: what it is, where it listens, the state of its process, and how that ended last.
+
+The runtime makes it; an observation takes it in as the answer about the member's process; the judge, reports and
+evidence read it. Pure values.
+"""
+
+from __future__ import annotations
+
+import signal as signals
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from enum import StrEnum
+from pathlib import Path
+
+from drillyard.model.topology import Role
+
+EMULATED, REAL = "emulated", "real"  # the kinds of servers
+
+
+class EndedBy(StrEnum):
+    """The cause of the end of a member's run, as far as its runtime knows. The first five are commands of drillyard."""
+
+    STOP = "stop"
+    RESTART = "restart"
+    KILL = "kill"
+    DOWN = "down"
+    OWNER_GONE = "owner gone"  # the program that the deployment belonged to
+    DOCKER = "docker"  # a signal that somebody else sent through Docker
+    KEEPER_LOST = "keeper lost"
+    REMOVED = "removed"  # its container
+    NOT_STARTED = "not started"  # it could not be
+    UNKNOWN = ""  # itself, or somebody whom the runtime does not see
+
+
+@dataclass(frozen=True, slots=True)
+class Exit:
+    """How one run of a member ended. Code and signal are both None when nobody was left to see it."""
+
+    code: int | None
+    signal: int | None
+    asked: bool
+    at: float  # seconds since the epoch
+    note: str = ""  # for people: what else is known
+    is_oom: bool = False  # the kernel ended it because it used more memory than it may
+    by: EndedBy = EndedBy.UNKNOWN
+    is_forced: bool = False  # it was asked to stop, did not within its grace, and was killed
+    error: str = ""  # what the system or the daemon says of a run that did not come to be
+
+    @property
+    def signal_name(self) -> str:
+        if self.signal is None:
+            return ""
+        try:
+            return signals.Signals(self.signal).name
+        except ValueError:
+            return f"signal {self.signal}"
+
+    @property
+    def text(self) -> str:
+        """In a few words, such as "SIGKILL" or "exit code 1"."""
+        return self.signal_name or ("exit code unknown" if self.code is None else f"exit code {self.code}")
+
+    def __str__(self) -> str:
+        parts = (
+            self.text,
+            "requested" if self.asked else "unexpected",
+            "out of memory" if self.is_oom else "",
+            self.note,
+        )
+        return ", ".join(part for part in parts if part)
+
+
+@dataclass(frozen=True, slots=True)
+class MemberFiles:
+    """The files of a member that is a process of this machine."""
+
+    data_dir: Path
+    log_path: Path
+    out_path: Path  # what it wrote to stdout and stderr
+
+
+@dataclass(frozen=True, slots=True)
+class MemberContainer:
+    """The container that a member is."""
+
+    name: str
+    id: str
+    image: str
+    health: str = ""  # by the image's or the file's health check: "starting", "healthy", "unhealthy"
+    probe_output: str = ""  # what the latest health check said
+    run: str = ""  # tells this run of it from the next
+
+
+@dataclass(frozen=True, slots=True)
+class DeployedMember:
+    name: str
+    role: Role
+    kind: str = EMULATED
+    pid: int | None = None  # None unless it runs
+    running: bool = True
+    paused: bool = False
+    exit: Exit | None = None  # the latest exit since the deployment started; stays when the member was started again
+    starts: int = 1  # how many times it was started since the deployment started
+    started_at: float | None = None
+    addresses: Mapping[str, str] = field(default_factory=dict)  # "client", "peer", "status" -> host:port
+    argv: tuple[str, ...] = ()
+    files: MemberFiles | None = None
+    container: MemberContainer | None = None
+    restarts: int = 0  # how many of its starts were its restart policy's
+    identity: str = ""  # of its process of this machine: tells it from a later one with the same pid
+    is_waiting: bool = False  # not started yet, on purpose: PD does not grant timestamps
+    is_exit_ignored: bool = False  # a known race at the start: its latest exit counts no more
+
+    @property
+    def address(self) -> str:
+        """Where clients and the other members find it."""
+        return self.addresses.get("client", "")
+
+    @property
+    def status_address(self) -> str:
+        return self.addresses.get("status", "")
+
+    @property
+    def is_held_back(self) -> bool:
+        """Whether it was not started yet."""
+        return not self.running and self.exit is None
+
+    @property
+    def is_down(self) -> bool:
+        return not self.running and self.exit is not None
+
+    @property
+    def ended_at(self) -> float:
+        """Its latest end that counts, also when it runs again; 0 when there is none."""
+        return self.exit.at if self.exit is not None and not self.is_exit_ignored else 0.0
+
+    @property
+    def began_at(self) -> float:
+        """When its present or latest run began; 0 when that is not known."""
+        return self.started_at or 0.0
+
+    @property
+    def data_dir(self) -> Path:
+        return self._files.data_dir
+
+    @property
+    def log_path(self) -> Path:
+        return self._files.log_path
+
+    @property
+    def out_path(self) -> Path:
+        return self._files.out_path
+
+    @property
+    def _files(self) -> MemberFiles:
+        assert self.files is not None, f"{self.name} is a container and has no files here"
+        return self.files

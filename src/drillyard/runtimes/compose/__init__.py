@@ -1,0 +1,1 @@
+"""The compose runtime: members are containers of one Compose project."""

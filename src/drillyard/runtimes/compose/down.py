@@ -1,0 +1,137 @@
+"""End a project's containers, remove what Compose made for them, and prove that nothing is left.
+
+Rules: stores end before PD. Volumes stay unless told otherwise. It works on a deployment that is down, and on one whose
+plan is damaged.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections.abc import Iterable
+from dataclasses import replace
+from pathlib import Path
+
+from drillyard.errors import PlanUnreadable
+from drillyard.model.deployment import StopReport
+from drillyard.model.topology import LOOPBACK, Role
+from drillyard.runtimes import journal, store_settings
+from drillyard.runtimes.compose import compose_file
+from drillyard.runtimes.compose import exits as compose_exits
+from drillyard.runtimes.compose import plans as compose_plans
+from drillyard.runtimes.compose.checks import owner_of
+from drillyard.runtimes.compose.docker import KILLED_CODE, PROJECT, Container, Docker, DockerRefused
+from drillyard.runtimes.compose.plans import ComposePlan, project_of, refuse_strangers
+from drillyard.runtimes.compose.reach import RELAY_LABEL
+from drillyard.runtimes.home import remove_data
+from drillyard.system import ports
+
+STOP_S = 20.0 + sum(compose_file.GRACE_S.values())
+
+
+def stop_s(plan: ComposePlan | None) -> float:
+    """How long `docker stop` may take."""
+    return STOP_S + (store_settings.longest_leader_wait_s(plan.topology) if plan else 0)
+
+
+async def take_down(docker: Docker, directory: Path, *, delete_data: bool) -> StopReport:
+    plan = None
+    with contextlib.suppress(PlanUnreadable):
+        plan = compose_plans.load(directory)
+    project = plan.project if plan else project_of(directory.name)
+    before = await docker.containers(project)
+    if plan is None or not plan.adopted:
+        refuse_strangers(project, directory / compose_plans.COMPOSE_FILE, before)
+    await _stop_containers(docker, directory, plan, before)
+    ended = await docker.containers(project)
+    await _remove_relays(docker, directory.name)
+    volumes = ("--volumes",) if delete_data else ()  # those without a name too
+    await docker.compose("-p", project, "down", "--remove-orphans", *volumes, timeout_s=STOP_S)
+    left = await _volumes(docker, project, plan)
+    if delete_data and left:
+        await docker.run("volume", "rm", *left)
+    book = journal.Journal(directory / compose_exits.JOURNAL)
+    book.write(compose_exits.DOWN)
+    book.close()
+    ran = {one.service for one in before if one.is_running}
+    killed = [one for one in ended if one.exit_code == KILLED_CODE and not one.is_oom]
+    forced = tuple(one.service for one in killed if one.service in ran)
+    report = await _prove(docker, directory, project, plan, before)
+    report = replace(report, stopped=tuple(sorted(ran)), killed=forced)
+    is_forgotten = plan is not None and plan.adopted  # it can be adopted again, and not be started by us
+    if report.is_clean and (delete_data or is_forgotten):
+        removed = await asyncio.to_thread(remove_data, directory, report)
+        return removed if delete_data else replace(report, left_paths=removed.left_paths)
+    return report
+
+
+async def _stop_containers(
+    docker: Docker, directory: Path, plan: ComposePlan | None, before: Iterable[Container]
+) -> None:
+    """Ask every container to end, stores before PD."""
+    by_service = {plan.service_of(m.name): m for m in plan.topology.members} if plan else {}
+    book = journal.Journal(directory / compose_exits.JOURNAL)
+    for one in before:
+        if one.is_running:
+            member = by_service.get(one.service)
+            book.write(compose_exits.STOPPING, member.name if member else one.service, by="down", run=one.run)
+    book.close()
+    alive = [one for one in before if one.is_running or one.status == "restarting"]
+    stores = [one for one in alive if (m := by_service.get(one.service)) is not None and m.role is Role.TIKV]
+    for chosen in (stores, [one for one in alive if one not in stores]):
+        stops = (_stop_one(docker, one, stop_s(plan)) for one in chosen)
+        refusals = [one for one in await asyncio.gather(*stops, return_exceptions=True) if one is not None]
+        if refusals:
+            raise refusals[0]
+
+
+async def _stop_one(docker: Docker, container: Container, timeout_s: float) -> None:
+    try:
+        await docker.run("stop", container.id, timeout_s=timeout_s)
+    except DockerRefused as refused:
+        if not refused.is_gone:  # somebody else was quicker
+            raise
+
+
+async def _remove_relays(docker: Docker, name: str) -> None:
+    """A relay ends with its caller; one whose end was cut short is removed here, before its network."""
+    for relay in await docker.names_of(f"{RELAY_LABEL}={name}"):
+        try:
+            await docker.run("rm", "-f", relay)
+        except DockerRefused as refused:
+            if not (refused.is_gone or refused.is_going):
+                raise
+
+
+async def _volumes(docker: Docker, project: str, plan: ComposePlan | None) -> tuple[str, ...]:
+    """The volumes of a project: those that Compose made, and those of the file that somebody made before it."""
+    found = list(await docker.labelled("volume", project))
+    if plan is not None and not plan.adopted:
+        ours = {plan.volume_of(member.name) for member in plan.topology.members}
+        found += [one for one in await docker.volumes() if one in ours and one not in found]
+    return tuple(found)
+
+
+async def _prove(
+    docker: Docker, directory: Path, project: str, plan: ComposePlan | None, before: Iterable[Container]
+) -> StopReport:
+    containers, relays, networks, volumes = await asyncio.gather(
+        docker.names_of(f"{PROJECT}={project}"),
+        docker.names_of(f"{RELAY_LABEL}={directory.name}"),
+        docker.labelled("network", project),
+        _volumes(docker, project, plan),
+    )
+    published = [port for _, port in plan.published.items()] if plan else []
+    held = {port: await owner_of(docker, port) for port in published if not ports.is_free(LOOPBACK, port)}
+    kept = [path for part in ("evidence",) if (path := directory / part).is_dir()]
+    left = (*(f"container {one}" for one in (*containers, *relays)), *(f"network {one}" for one in networks))
+    return StopReport(
+        name=directory.name,
+        stopped=(),
+        killed=(),
+        left_ports=held if containers or relays else {},  # otherwise another program has taken them meanwhile
+        left_objects=left,
+        kept=(*kept, *(f"volume {one}" for one in volumes)),
+        checked_ports=tuple(published),
+        checked_containers=tuple(one.name for one in before),
+    )

@@ -1,0 +1,82 @@
+"""What the daemon says of a project's containers, as the contract's records. PURE."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+
+from drillyard.model.deployment import Deployment, Network, Operation
+from drillyard.model.member import DeployedMember, Exit, MemberContainer
+from drillyard.model.topology import LOOPBACK, Member
+from drillyard.runtimes.compose import exits as compose_exits
+from drillyard.runtimes.compose.docker import Container
+from drillyard.runtimes.compose.exits import JournalSummary, RecentEnd
+from drillyard.runtimes.compose.plans import ComposePlan
+
+ABILITIES = frozenset(Operation)
+
+
+def by_member(plan: ComposePlan, containers: Iterable[Container]) -> list[tuple[Member, Container]]:
+    by_service = {one.service: one for one in containers}
+    found = ((member, by_service.get(plan.service_of(member.name))) for member in plan.topology.members)
+    return [(member, one) for member, one in found if one is not None]
+
+
+def deployment_of(
+    plan: ComposePlan, containers: Mapping[str, Container], book: JournalSummary, ends: Mapping[str, RecentEnd]
+) -> Deployment:
+    topology = plan.topology
+    members = []
+    hosts: dict[str, str] = {}
+    networks: set[str] = set()
+    for member in topology.members:
+        container = containers.get(plan.service_of(member.name))
+        if container is None:
+            end = compose_exits.removed(member.name, book, is_adopted=plan.adopted)
+        else:
+            end = compose_exits.exit_of(member.name, container, book, ends.get(container.id))
+        members.append(_member(plan, member, container, book, end))
+        if container is not None and container.is_running and container.hosts:
+            network, hosts[member.name] = next(iter(container.hosts.items()))
+            networks.add(network)
+    published = {
+        topology.member(name).address(purpose): f"{LOOPBACK}:{port}" for (name, purpose), port in plan.published.items()
+    }
+    started = [member.started_at for member in members if member.started_at is not None]
+    return Deployment(
+        name=plan.name,
+        runtime="compose",
+        abilities=ABILITIES,
+        directory=plan.directory,
+        topology=topology,
+        members=tuple(members),
+        keeper_pid=None,
+        started_at=book.up_at if book.up_at is not None else min(started, default=None),
+        network=Network(next(iter(sorted(networks)), f"{plan.project}_default"), hosts, published),
+    )
+
+
+def _member(
+    plan: ComposePlan, member: Member, container: Container | None, book: JournalSummary, end: Exit | None
+) -> DeployedMember:
+    restarts = book.restarts.get(member.name, 0) + (container.restarts if container else 0)
+    was_running = 1 if plan.adopted and book.up_at is None else 0  # somebody else's start
+    starts = was_running + book.starts.get(member.name, 0) + restarts
+    told = None
+    if container is not None:
+        words = (container.image, container.health, container.probe_output, container.run)
+        told = MemberContainer(container.name, container.id[:12], *words)
+    return DeployedMember(
+        name=member.name,
+        role=member.role,
+        kind=container.kind if container else book.kinds.get(member.name, "real"),
+        pid=container.pid if container and container.is_running else None,
+        running=container is not None and container.is_running,
+        paused=container is not None and container.status == "paused",
+        exit=end,
+        starts=starts,
+        started_at=container.started_at if container else None,
+        addresses=member.addresses,
+        argv=container.command if container else (),
+        container=told,
+        restarts=restarts,
+    )

@@ -1,0 +1,447 @@
+"""The compose runtime: members are containers of one Compose project, and the Docker daemon is their keeper.
+
+Rules: what runs is what the daemon says, asked anew each time; who wanted an end is read from the deployment's journal
+(compose_exits.py). A start brings up PD and leaves the stores created and not started, until `start_rest`: a TiKV that
+asks for timestamps during PD's election does not survive it. What makes or removes containers is carried to its end,
+also when the caller is interrupted. `stop` proves what it claims. A project belongs to the file that it was made from:
+one of another home is refused; one that others started can be adopted, and its file stays theirs.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import json
+import os
+from collections.abc import AsyncGenerator, AsyncIterator, Iterable, Mapping
+from contextlib import asynccontextmanager
+from functools import partial
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+from drillyard.errors import Misuse, NoSuchDeployment, NotSupported, PlanDiffers, PlanUnreadable, WrongState
+from drillyard.model.deployment import (
+    DEFAULT_NAME,
+    Deployment,
+    LogTail,
+    MemberEvent,
+    Operation,
+    StopReport,
+    name_option,
+)
+from drillyard.model.member import DeployedMember
+from drillyard.model.resize import has_same_members, with_kept_memberships
+from drillyard.model.topology import Role, Topology
+from drillyard.runtimes import journal, logs, plan_files
+from drillyard.runtimes.compose import checks, compose_file, container_logs
+from drillyard.runtimes.compose import exits as compose_exits
+from drillyard.runtimes.compose import plans as compose_plans
+from drillyard.runtimes.compose.checks import Notify
+from drillyard.runtimes.compose.docker import PROJECT, Container, Docker, DockerRefused
+from drillyard.runtimes.compose.down import STOP_S, stop_s, take_down
+from drillyard.runtimes.compose.exits import ContainerWatcher, JournalSummary, RecentEnd
+from drillyard.runtimes.compose.plans import ComposePlan, Images, project_of, refuse_strangers
+from drillyard.runtimes.compose.reach import WAYS, reach
+from drillyard.runtimes.compose.records import by_member, deployment_of
+from drillyard.runtimes.contract import Reach
+from drillyard.runtimes.home import Home
+from drillyard.system.locks import command_lock
+from drillyard.system.waiting import Clock, Deadline, to_its_end, until
+
+if TYPE_CHECKING:
+    from drillyard.runtimes.compose.resizing import ComposeResizing
+
+ABILITIES = frozenset(Operation)
+STARTING = (Operation.START, Operation.RESTART)
+ENDING = (Operation.STOP, Operation.KILL, Operation.RESTART)
+PAUSING = {Operation.PAUSE: "pause", Operation.RESUME: "unpause"}  # by Docker's names
+CREATE_S = 120.0
+
+
+class ComposeRuntime:
+    """Deployments under one home. DRILLYARD_REACH (addresses or relay) decides how members are reached, instead of a
+    trial."""
+
+    name = "compose"
+
+    def __init__(self, home: Path | Home | None = None, docker: Docker | None = None) -> None:
+        self.home = home if isinstance(home, Home) else Home(home)
+        self._docker = docker or Docker()
+
+    def remembered(self, name: str = DEFAULT_NAME) -> ComposePlan | None:
+        """The plan of an existing deployment; None when there is none of this name."""
+        return compose_plans.load(self.home.directory(name))
+
+    def names(self) -> tuple[str, ...]:
+        """Every compose deployment that exists, readable or not."""
+        return self.home.names(compose_plans.FILE)
+
+    # --- plan and start ----------------------------------------------------------------------------------------------
+
+    async def plan(
+        self, topology: Topology | None = None, name: str = DEFAULT_NAME, images: Images | None = None
+    ) -> ComposePlan:
+        """Choose the published ports, and remember the plan. The file's variables are taken from the environment too.
+
+        An existing deployment keeps its ports, images and data, unless other ones are asked for while it is down.
+        """
+        before = self.remembered(name)
+        if before is not None and before.adopted:
+            if topology is None and images is None:
+                return before
+            raise PlanDiffers(f"{before.project} was started by somebody else", "change its own Compose file instead")
+        usual = before.asked if before else compose_file.default_topology()
+        asked = compose_plans.with_asked_ports(topology or usual)
+        if has_same_members(asked, usual):
+            asked = with_kept_memberships(asked, usual)
+        variables = compose_plans.variables_of(before, images or Images())
+        if before is not None and (before.asked, dict(before.variables)) == (asked, variables):
+            return before
+        compose_file.in_containers(asked)  # refuses what a container cannot have
+        await (self._check_change(before, asked) if before is not None else self._check_unused(name))
+        return await asyncio.to_thread(self._make_plan, name, asked, variables)
+
+    async def _check_unused(self, name: str) -> None:
+        """A new deployment does not come upon the containers or the data of another home's, or of one forgotten."""
+        project = project_of(name)
+        left = [f"container {one}" for one in await self._docker.names_of(f"{PROJECT}={project}")]
+        left += [f"volume {one}" for one in await self._docker.labelled("volume", project)]
+        if left:
+            fix = "use another name (--name), or remove what it names if nobody needs it"
+            raise PlanDiffers(f"project {project} is there already, and not from this home: {', '.join(left)}", fix)
+
+    async def _check_change(self, before: ComposePlan, asked: Topology) -> None:
+        if any(container.is_running for container in await self._containers(before)):
+            raise plan_files.refusal_while_up(before.name, before.asked, asked)
+        if not has_same_members(before.asked, asked) and await self._docker.labelled("volume", before.project):
+            raise plan_files.refusal_of_members(before.name, before.asked, asked)
+
+    def _make_plan(self, name: str, asked: Topology, variables: Mapping[str, str]) -> ComposePlan:
+        directory = self.home.directory(name)
+        with self.home.planning():
+            before = self.remembered(name)
+            kept = before.published if before else {}
+            published = compose_plans.choose_ports(asked, self.home.reserved(name), kept)
+            plan = ComposePlan(name, directory, project_of(name), asked, published, variables)
+            compose_plans.save(plan)
+            return plan
+
+    async def start(self, plan: ComposePlan, notify: Notify = lambda _: None) -> Deployment:
+        """Start PD, and leave the stores for `start_rest`. Of a deployment that runs, only a PD that a start which was
+        cut short has left unstarted is started.
+
+        `notify` hears what takes long or should be known: images that are pulled, emulation, the plan of memory. Until
+        anything is made, an interruption ends it at once.
+        """
+        with command_lock(plan.directory, "start"):
+            server, version = await asyncio.gather(self._docker.server(), self._docker.compose_version())
+            before = await self._containers(plan)
+            if any(one.is_running for one in before):
+                await to_its_end(self._start_left_over(plan, before))
+            elif plan.adopted:
+                await to_its_end(self._start_adopted(plan, before))
+            else:
+                kinds = await self._prepare(plan, server, version, notify)
+                await to_its_end(self._create(plan, before, kinds))
+        return await self.deployment(plan.name)
+
+    async def _prepare(
+        self, plan: ComposePlan, server: Mapping[str, Any], version: tuple[int, ...], notify: Notify
+    ) -> dict[str, str]:
+        """Everything that may refuse the start before anything is made. Returns each member's kind of server."""
+        checks.check_compose(plan, version)
+        checks.check_open_files(plan)
+        kinds = await checks.have_images(self._docker, plan, str(server.get("Arch", "")), notify)
+        await checks.check_ports(self._docker, plan)
+        notify(compose_plans.memory_limits(plan))
+        return {member.name: kinds[plan.image_of(member.role)] for member in plan.topology.members}
+
+    async def _create(self, plan: ComposePlan, before: Iterable[Container], kinds: Mapping[str, str]) -> None:
+        plan.write_file()
+        compose_plans.save(plan)
+        self._write(plan, compose_exits.UP, ends=self._ends(plan, before), kinds=dict(kinds))
+        await self._compose(plan, "create", "--remove-orphans")
+        await self._start_services(plan, [member.name for member in plan.topology.of_role(Role.PD)], "start")
+
+    async def _start_left_over(self, plan: ComposePlan, before: Iterable[Container]) -> None:
+        created = {one.service for one in before if one.status == "created"}
+        left = [pd.name for pd in plan.topology.of_role(Role.PD) if plan.service_of(pd.name) in created]
+        if left and not plan.adopted:
+            await self._start_services(plan, left, "start")
+
+    async def _start_adopted(self, plan: ComposePlan, before: tuple[Container, ...]) -> None:
+        if not before:
+            fix = "start it as it was started before (`docker compose up`)"
+            raise WrongState(f"the containers of project {plan.project!r} are gone", fix)
+        self._write(plan, compose_exits.UP, ends=self._ends(plan, before))
+        pds = [member.name for member in plan.topology.of_role(Role.PD)]
+        await asyncio.gather(*(self._start_container(plan, name) for name in pds))
+
+    async def start_rest(self, name: str) -> None:
+        """Start every member that was never started since the whole was."""
+        plan = self.existing(name)
+        deployment = await self.deployment(name)
+        rest = [member.name for member in deployment.members if member.is_held_back]
+        if plan.adopted:
+            await asyncio.gather(*(self._start_container(plan, member) for member in rest))
+        elif rest:
+            await self._start_services(plan, rest, "up", "-d", "--no-deps", "--no-recreate")
+
+    async def _start_services(self, plan: ComposePlan, members: Iterable[str], *command: str) -> None:
+        """Start members through Compose, each start written down first."""
+        chosen = list(members)
+        containers = {one.service: one for one in await self._containers(plan)}
+        for member in chosen:
+            self._write_start(plan, member, containers.get(plan.service_of(member)))
+        await self._compose(plan, *command, *chosen)
+
+    async def adopt(self, project: str, name: str) -> Deployment:
+        """Take a project that somebody started with plain `docker compose` as a deployment of this name."""
+        if name in self.home.names():
+            raise Misuse(f"there is a deployment {name!r} already", "give another name")
+        containers = await self._docker.containers(project)
+        if not containers:
+            listed = json.loads(await self._docker.compose("ls", "--all", "--format", "json") or "[]")
+            known = ", ".join(str(one["Name"]) for one in listed) or "none"
+            raise Misuse(f"there is no Compose project {project!r}", f"there are: {known}")
+        own = next((one for one in self.names() if self._project_of(one) == project), None)
+        if own is not None:
+            raise Misuse(f"project {project!r} is deployment {own!r} already", f"use `--name {own}`")
+        services_seen = [one.service for one in containers]
+        if scaled := sorted({service for service in services_seen if services_seen.count(service) > 1}):
+            raise Misuse(f"service {scaled[0]!r} has several containers", "a member is one container: scale it to one")
+        members, services, published = compose_plans.members_of(containers)
+        if not members:
+            raise Misuse(f"project {project!r} holds no PD and no TiKV", "name the project of a TiKV cluster")
+        plan = ComposePlan(
+            name=name,
+            directory=self.home.directory(name),
+            project=project,
+            asked=Topology(members, compose_file.default_topology().profile),
+            published=published,
+            adopted=True,
+            services=services,
+        )
+        compose_plans.save(plan)
+        kinds = {member.name: one.kind for member, one in by_member(plan, containers)}
+        self._write(plan, compose_exits.ADOPTED, ends=self._ends(plan, containers), kinds=kinds)
+        return await self.deployment(name)
+
+    # --- look --------------------------------------------------------------------------------------------------------
+
+    async def deployment(self, name: str = DEFAULT_NAME) -> Deployment:
+        """The deployment as the daemon reports it now."""
+        plan = self.existing(name)
+        containers = await self._containers(plan)
+        book = JournalSummary.read(plan.directory)
+        ends = await self._recent_ends(plan, containers, book)
+        return deployment_of(plan, {one.service: one for one in containers}, book, ends)
+
+    async def list(self) -> tuple[Deployment, ...]:
+        """Every deployment whose plan can be read; `names` also tells the others."""
+        found = []
+        for name in self.names():
+            with contextlib.suppress(PlanUnreadable, PlanDiffers, NoSuchDeployment):
+                found.append(await self.deployment(name))
+        return tuple(found)
+
+    async def _recent_ends(
+        self, plan: ComposePlan, containers: Iterable[Container], book: JournalSummary
+    ) -> Mapping[str, RecentEnd]:
+        """The daemon's events about ends that a container's record does not describe well."""
+        found = by_member(plan, containers)
+        asked = [one for member, one in found if compose_exits.is_worth_asking(member.name, one, book)]
+        if not asked:
+            return {}
+        since = min(one.finished_at or 0.0 for one in asked) - STOP_S
+        return compose_exits.recent_ends(await self._docker.past_events(plan.project, f"{since:.3f}"))
+
+    async def watch(self, name: str = DEFAULT_NAME) -> AsyncGenerator[MemberEvent, None]:
+        """Every event from now on, pushed by the daemon; first a replay of how each member is."""
+        plan = self.existing(name)
+        since = await self._docker.time()
+        members = plan.members_by_service
+        watcher = ContainerWatcher(plan.name, plan.directory, members, await self._containers(plan))
+        for event in watcher.replays():
+            yield event
+        async with contextlib.aclosing(self._docker.events(plan.project, since)) as events:
+            async for happened in events:
+                if happened.service not in members:  # added since the watch began
+                    members |= (self.remembered(name) or plan).members_by_service
+                now = None
+                if happened.action in ("start", "die"):
+                    found = await self._containers(plan)
+                    now = next((one for one in found if one.service == happened.service), None)
+                told = watcher.see(happened, now)
+                if told is not None:
+                    yield told
+
+    async def tails(self, name: str, member: str, lines: int, ended_at: float | None = None) -> tuple[LogTail, ...]:
+        """The end of a container's log, which holds its output too, or of what it had written when a run ended."""
+        container = await self._container(self.existing(name), member)
+        text = await container_logs.tail(self._docker, container.name, lines, ended_at) if container and lines else b""
+        where = f"docker logs {container.name}" if container else f"no container of {member}"
+        return (LogTail(where, logs.last_lines(text, lines)),)
+
+    async def follow(self, name: str, member: str | None) -> AsyncGenerator[tuple[str, str], None]:
+        """Every line that the members write from now on, through their restarts."""
+        plan = self.existing(name)
+        deployment = await self.deployment(name)
+        chosen = deployment.members if member is None else (deployment.member(member),)
+        looks = {one.name: partial(self._container, plan, one.name) for one in chosen}
+        async with contextlib.aclosing(container_logs.follow(self._docker, looks)) as lines:
+            async for line in lines:
+                yield line
+
+    async def diagnostics(self, name: str) -> dict[str, bytes]:
+        plan = self.existing(name)
+        return await container_logs.diagnostics(self._docker, plan, partial(self._containers, plan))
+
+    @asynccontextmanager
+    async def reach(self, deployment: Deployment) -> AsyncIterator[Reach]:
+        """By the containers' addresses where they answer from here, else through a relay in the network."""
+        decided = os.environ.get("DRILLYARD_REACH") or None
+        if decided not in (None, *WAYS):
+            raise Misuse(f"DRILLYARD_REACH={decided!r} is no way to reach a container", f"use {' or '.join(WAYS)}")
+        async with reach(self._docker, deployment, decided) as way:
+            yield way
+
+    async def has_data(self, name: str) -> bool:
+        return bool(await self._docker.labelled("volume", self.existing(name).project))
+
+    def resizing(self, name: str) -> ComposeResizing:
+        """Refuses an adopted deployment without asking Docker."""
+        from drillyard.runtimes.compose.resizing import ComposeResizing
+
+        if self.existing(name).adopted:
+            fix = "use what started it: its own Compose file for new members, `pd-ctl` to remove some"
+            raise NotSupported(f"{name} was adopted, and drillyard does not change its members", fix)
+        return ComposeResizing(self, self._docker, name)
+
+    # --- act on a member ---------------------------------------------------------------------------------------------
+
+    async def act(self, name: str, member: str, operation: Operation) -> DeployedMember:
+        plan = self.existing(name)
+        container = await self._member(plan, member)
+        _refuse_state(member, container, operation, name_option(plan.name))
+        if operation in ENDING and container is not None and container.is_alive:
+            await self._end(plan, member, container, operation)
+        if operation in PAUSING:
+            assert container is not None
+            await self._docker.run(PAUSING[operation], container.id)
+        if operation in STARTING:
+            await self._start_container(plan, member)
+        return (await self.deployment(name)).member(member)
+
+    async def _end(self, plan: ComposePlan, member: str, container: Container, operation: Operation) -> None:
+        """Write down that this run's end is asked for, end it, and wait until it has ended."""
+        if container.is_running:  # one between two runs has ended unasked, and stays so
+            self._write(plan, compose_exits.STOPPING, member, by=operation.value, run=container.run)
+        if operation is Operation.KILL and container.is_running:
+            await self._docker.run("kill", container.id)
+        else:
+            await self._docker.run("stop", container.id, timeout_s=stop_s(plan))
+
+        async def look() -> Container | None:
+            found = await self._container(plan, member)
+            return found if found is not None and found.status in ("exited", "dead") else None
+
+        if await until(look, Deadline.after(Clock(), STOP_S)) is None:
+            raise DockerRefused(f"{member} does not end", "see `docker ps -a` and the daemon's log")
+
+    async def _start_container(self, plan: ComposePlan, member: str) -> None:
+        container = await self._container(plan, member)
+        if container is None:
+            raise WrongState(
+                f"{member} has no container", f"`drillyard down --name {plan.name}`, then bring it up anew"
+            )
+        self._write_start(plan, member, container)
+        await self._docker.run("start", container.id, timeout_s=CREATE_S)
+
+    async def _member(self, plan: ComposePlan, member: str) -> Container | None:
+        """The member's container; refuses a member that there is not, and a deployment that is down."""
+        deployment = await self.deployment(plan.name)
+        deployment.member(member)
+        container = await self._container(plan, member)
+        if not deployment.is_up and (container is None or container.status != "restarting"):
+            raise WrongState(
+                f"deployment {plan.name!r} is down", f"bring it up first (`drillyard up{name_option(plan.name)}`)"
+            )
+        return container
+
+    async def _container(self, plan: ComposePlan, member: str) -> Container | None:
+        service = plan.service_of(member)
+        return next((one for one in await self._containers(plan) if one.service == service), None)
+
+    async def _containers(self, plan: ComposePlan) -> tuple[Container, ...]:
+        """The containers of the plan's project. Raises PlanDiffers when they were made from another file than ours."""
+        found = await self._docker.containers(plan.project)
+        if not plan.adopted:
+            refuse_strangers(plan.project, plan.file, found)
+        return found
+
+    # --- down --------------------------------------------------------------------------------------------------------
+
+    async def stop(self, name: str = DEFAULT_NAME, *, delete_data: bool = False) -> StopReport:
+        """Stop stores, then PD, remove containers and network, and prove that nothing is left. Volumes stay unless
+        told otherwise. Works on a deployment that is down, and on one whose plan is damaged."""
+        directory = self.home.directory(name)
+        if not (directory / compose_plans.FILE).exists():
+            raise NoSuchDeployment(name, self.home.names())
+        with command_lock(directory, "stop"):
+            return await to_its_end(take_down(self._docker, directory, delete_data=delete_data))
+
+    # --- helpers -----------------------------------------------------------------------------------------------------
+
+    def existing(self, name: str) -> ComposePlan:
+        plan = self.remembered(name)
+        if plan is None:
+            raise NoSuchDeployment(name, self.home.names())
+        return plan
+
+    def _project_of(self, name: str) -> str:
+        """The project of a deployment, also of one whose plan is damaged."""
+        with contextlib.suppress(PlanUnreadable):
+            if (plan := self.remembered(name)) is not None:
+                return plan.project
+        return project_of(name)
+
+    def _write(self, plan: ComposePlan, what: str, member: str = "", **more: object) -> None:
+        book = journal.Journal(plan.directory / compose_exits.JOURNAL)
+        book.write(what, member, **more)
+        book.close()
+
+    def _write_start(self, plan: ComposePlan, member: str, container: Container | None) -> None:
+        """Write down that we start a member, with what is overwritten by that."""
+        restarts, ended = (container.restarts, container.ended_text) if container else (0, "")
+        self._write(plan, compose_exits.STARTED, member, restarts=restarts, ended=ended)
+
+    def _ends(self, plan: ComposePlan, containers: Iterable[Container]) -> dict[str, str]:
+        """When each member ended last, before a start of the whole: such ends are over and done."""
+        return {member.name: one.ended_text for member, one in by_member(plan, containers) if one.ended_text}
+
+    async def _compose(self, plan: ComposePlan, *arguments: str) -> str:
+        files = ("-p", plan.project, "-f", str(plan.file), "--project-directory", str(plan.directory))
+        return await self._docker.compose(*files, *arguments, timeout_s=CREATE_S, environment=plan.environment)
+
+
+def _refuse_state(member: str, container: Container | None, operation: Operation, option: str) -> None:
+    """Raise WrongState when the member is not as the operation needs it."""
+    look = f"see `drillyard status{option}`"
+    is_alive = container is not None and container.is_alive
+    if operation is Operation.START:
+        if container is not None and container.is_running:
+            raise WrongState(f"{member} runs already", look)
+        if is_alive:
+            raise WrongState(
+                f"{member} ends again and again, and its policy starts it each time",
+                f"`drillyard logs {member}{option}` tells why; `drillyard stop {member}{option}` ends it",
+            )
+    elif not is_alive and operation is not Operation.RESTART:
+        raise WrongState(f"{member} does not run", look)
+    elif operation in PAUSING:
+        is_paused = container is not None and container.status == "paused"
+        if is_paused and operation is Operation.PAUSE:
+            raise WrongState(f"{member} is paused already", look)
+        if not is_paused and operation is Operation.RESUME:
+            raise WrongState(f"{member} is not paused", look)

@@ -1,0 +1,1 @@
+"""The local runtime: members are processes of this machine."""

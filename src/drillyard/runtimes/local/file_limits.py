@@ -1,0 +1,44 @@
+"""Refuse the start of a real store that may open too few files. It would exit, often without a line in its log."""
+
+from __future__ import annotations
+
+import contextlib
+import resource
+import subprocess
+import sys
+import tomllib
+from collections.abc import Iterable
+
+from drillyard.errors import StartRefused
+from drillyard.model.deployment import name_option
+from drillyard.model.topology import Member, flatten
+from drillyard.runtimes.local.plans import Plan
+from drillyard.runtimes.store_settings import KV_FILES, RAFT_FILES, open_files_needed
+
+
+def check(plan: Plan, members: Iterable[Member], keeper_pid: int | None = None) -> None:
+    """Compare each store's configuration file with the limit that it inherits: a running keeper's, else our own."""
+    for member in filter(plan.is_real_store, members):
+        try:
+            needed = open_files_needed(flatten(tomllib.loads(plan.config_path(member.name).read_text())))
+        except (OSError, ValueError):
+            continue  # the store says what is wrong with its file
+        limit = _hard_limit(keeper_pid)
+        if limit != resource.RLIM_INFINITY and limit < needed and not _may_raise(limit, needed):
+            fix = f"raise the hard limit (`ulimit -Hn`) to {needed}, or lower {KV_FILES} and {RAFT_FILES}"
+            option = name_option(plan.name)
+            again = f"; then `drillyard down{option}` and `drillyard up{option}`" if keeper_pid else ""
+            raise StartRefused(f"{member.name} needs {needed} open files, and the limit is {limit}", fix + again)
+
+
+def _hard_limit(pid: int | None) -> int:
+    if sys.platform == "linux" and pid is not None:
+        with contextlib.suppress(OSError):
+            return resource.prlimit(pid, resource.RLIMIT_NOFILE)[1]
+    return resource.getrlimit(resource.RLIMIT_NOFILE)[1]
+
+
+def _may_raise(limit: int, needed: int) -> bool:
+    """A store with root's privileges raises its own hard limit. A shell tries the same."""
+    trial = ["/bin/sh", "-c", 'ulimit -n "$1" && ulimit -n "$2"', "sh", str(limit), str(needed)]
+    return subprocess.run(trial, capture_output=True, check=False).returncode == 0

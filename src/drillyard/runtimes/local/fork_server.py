@@ -1,0 +1,140 @@
+"""Starts members that are modules of this Python from one process that has loaded them.
+
+Six members import the same modules, which costs more CPU time than the rest of their start. So the keeper starts one
+process that imports them once, forks each member, and ends. To everybody else a member is as if it was started alone:
+the keeper is its parent, its command line is its own, and it dies with the keeper.
+
+Rules: Linux only, because a member must become the keeper's child. A member that could not be started here is missing
+in the answer, and the keeper starts it alone. This process opens nothing that a member would inherit.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import ctypes
+import gc
+import importlib
+import json
+import os
+import signal
+import socket
+import struct
+import sys
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, NoReturn
+
+from drillyard.runtimes.local.spawn import PR_SET_PDEATHSIG, spawn
+from drillyard.system.processes import IS_LINUX
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from drillyard.runtimes.journal import Record
+
+PR_SET_CHILD_SUBREAPER = 36
+PR_SET_MM, PR_SET_MM_MAP = 35, 14
+
+
+def can_start(argv: list[str]) -> bool:
+    return IS_LINUX and argv[:3] == [sys.executable, "-P", "-m"]
+
+
+def start(members: list[Record]) -> dict[str, int]:
+    """The pids of the members that were started, by name. For the keeper: they become its children."""
+    ctypes.CDLL(None).prctl(PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0)  # who loses its parent below us becomes our child
+    ours, theirs = socket.socketpair()
+    with ours:
+        with theirs:
+            theirs.set_inheritable(True)
+            argv = [sys.executable, "-P", "-m", __name__, str(theirs.fileno())]
+            try:
+                server = spawn(argv, os.devnull, dies_with_us=True)
+            except OSError:  # no more processes, or no memory for one
+                return {}
+        answer = b""
+        with contextlib.suppress(OSError):  # it ended before it read this, so it started nobody
+            ours.sendall(json.dumps(members).encode())
+            ours.shutdown(socket.SHUT_WR)
+            answer = _read(ours)
+    os.waitpid(server, 0)
+    words = answer.decode().split()
+    return {name: int(pid) for name, pid in zip(words[::2], words[1::2], strict=True)}
+
+
+def _read(connection: socket.socket) -> bytes:
+    with connection.makefile("rb") as file:
+        return file.read()
+
+
+def serve(connection: socket.socket) -> None:
+    """Fork each member as soon as its module is loaded: the first ones work while the next module is imported."""
+    keeper = os.getppid()
+    members = json.loads(_read(connection))
+    if not _set_command_line(ctypes.CDLL(None), sys.orig_argv):
+        return  # some kernels refuse this, and then nothing needs to be imported here
+    gc.disable()
+    for module in dict.fromkeys(spec["argv"][3] for spec in members):
+        run = importlib.import_module(module).main
+        gc.freeze()  # the members share what is loaded, as long as they don't write to it
+        for spec in members:
+            if spec["argv"][3] == module:
+                _fork(keeper, spec, run, connection)
+
+
+def _fork(keeper: int, spec: Record, run: Callable[[list[str]], int], connection: socket.socket) -> None:
+    """Fork a process that forks the member and ends. The member waits until then: the keeper is its parent now."""
+    reader, writer = os.pipe()
+    between = os.fork()
+    if between == 0:
+        if os.fork() == 0:
+            os.close(writer)
+            os.read(reader, 1)
+            os.close(reader)
+            _live(keeper, spec, run, connection)
+        os._exit(0)
+    os.waitpid(between, 0)
+    os.close(reader)
+    os.close(writer)
+
+
+def _live(keeper: int, spec: Record, run: Callable[[list[str]], int], connection: socket.socket) -> NoReturn:
+    code = 1
+    try:
+        libc: Any = ctypes.CDLL(None)
+        libc.prctl(PR_SET_PDEATHSIG, signal.SIGKILL, 0, 0, 0)
+        if os.getppid() != keeper or not _set_command_line(libc, spec["argv"]):
+            os._exit(code)
+        out = os.open(spec["out"], os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600)
+        os.dup2(out, 1)
+        os.dup2(out, 2)
+        os.close(out)
+        with connection:
+            connection.sendall(f"{spec['name']} {os.getpid()}\n".encode())
+        gc.enable()
+        code = run(spec["argv"][4:])
+        sys.stdout.flush()
+    except BaseException:
+        sys.excepthook(*sys.exc_info())
+    finally:
+        os._exit(code)
+
+
+def _set_command_line(libc: Any, argv: list[str]) -> bool:
+    """Have the kernel show `argv` as this process's command line, by which people and programs find a member."""
+    text = b"".join(os.fsencode(word) + b"\0" for word in argv)
+    libc.malloc.restype = libc.sbrk.restype = ctypes.c_void_p
+    start = libc.malloc(ctypes.c_size_t(len(text)))  # for as long as the process lives
+    ctypes.memmove(start, text, len(text))
+    after_name = Path("/proc/self/stat").read_bytes().rpartition(b") ")[2].split()
+    field = {number: int(value) for number, value in enumerate(after_name[1:], start=4)}  # numbers as in proc(5)
+    code, data, stack, environment = (field[26], field[27]), (field[45], field[46]), field[28], (field[50], field[51])
+    heap = (field[47], libc.sbrk(0))
+    layout = (*code, *data, *heap, stack, start, start + len(text), *environment)
+    request = struct.pack("=12QIi", *layout, 0, 0, -1)  # no other auxiliary vector, no other executable
+    refused: int = libc.prctl(PR_SET_MM, PR_SET_MM_MAP, ctypes.c_char_p(request), ctypes.c_ulong(len(request)), 0)
+    return not refused
+
+
+if __name__ == "__main__":
+    serve(socket.socket(fileno=int(sys.argv[1])))
+    os._exit(0)

@@ -1,0 +1,164 @@
+"""A deployment's plan: its settled topology and its executables, remembered in plan.json.
+
+Rules: what is remembered is enough to come back on the same ports with the same data, and no more; flags, configuration
+files and the launch list of the keeper are made anew from it at each start.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import shutil
+import sys
+from dataclasses import asdict, dataclass
+from pathlib import Path
+from typing import Any
+
+from drillyard.errors import ExecutableUnusable, PlanUnreadable
+from drillyard.model.member import EMULATED, REAL
+from drillyard.model.topology import (
+    Config,
+    Files,
+    Member,
+    Role,
+    Topology,
+    render_config,
+)
+from drillyard.runtimes import store_settings
+from drillyard.runtimes.plan_files import read_plan, topology_in, topology_out, write_private
+
+FILE = "plan.json"
+PLAN_FORMAT = 1
+SOCKET_PATH_LIMIT = 100  # the shortest limit of any system is 104 bytes with the closing zero
+GRACE_S = {Role.TIKV: 10.0, Role.PD: 20.0}  # real PDs that are stopped together take 13 to 14 s
+RANK = {Role.TIKV: 0, Role.PD: 1}  # stores are stopped before PD
+
+
+@dataclass(frozen=True, slots=True)
+class Executable:
+    """The program for the members of one role. An empty `argv` is our emulator in this Python."""
+
+    kind: str = EMULATED
+    argv: tuple[str, ...] = ()
+
+    @classmethod
+    def real(cls, binary: str | Path) -> Executable:
+        """A real server, by path or by a name on PATH; refused unless it can be run."""
+        found = shutil.which(str(binary))
+        if found is None:
+            why = "is not executable" if Path(binary).is_file() else "does not exist"
+            raise ExecutableUnusable(f"{binary} {why}", "name a pd-server or tikv-server that can be run")
+        return cls(REAL, (str(Path(found).absolute()),))
+
+    def command(self, role: Role) -> tuple[str, ...]:
+        if self.argv:
+            return self.argv
+        return (sys.executable, "-P", "-m", f"drillyard.emulator.{role.value}.server")
+
+    def check(self) -> None:
+        if self.argv and not os.access(self.argv[0], os.X_OK):
+            raise ExecutableUnusable(f"{self.argv[0]} cannot be run", "put it back, or name another executable")
+
+
+@dataclass(frozen=True, slots=True)
+class Executables:
+    pd: Executable = Executable()
+    tikv: Executable = Executable()
+
+    def of(self, role: Role) -> Executable:
+        return self.pd if role is Role.PD else self.tikv
+
+
+@dataclass(frozen=True, slots=True)
+class Plan:
+    name: str
+    directory: Path
+    asked: Topology  # as it was asked for, ports open: asking for the same again finds this plan
+    topology: Topology  # settled
+    executables: Executables
+
+    def data_dir(self, member: str) -> Path:
+        return self.directory / "data" / member
+
+    def log_path(self, member: str) -> Path:
+        return self.directory / "logs" / f"{member}.log"
+
+    def out_path(self, member: str) -> Path:
+        return self.directory / "logs" / f"{member}.out"
+
+    def config_path(self, member: str) -> Path:
+        return self.directory / "config" / f"{member}.toml"
+
+    def is_real_store(self, member: Member) -> bool:
+        return member.role is Role.TIKV and self.executables.tikv.kind == REAL
+
+    def config_of(self, member: Member) -> Config:
+        """The content of the member's configuration file."""
+        ours = store_settings.SMALL_MACHINE if self.is_real_store(member) else {}
+        return {**ours, **self.topology.config_of(member)}
+
+    def grace_s(self, member: Member) -> float:
+        """The time between SIGTERM and SIGKILL."""
+        return GRACE_S[member.role] + store_settings.leader_wait_s(member.config)
+
+    def argv(self, member: Member) -> tuple[str, ...]:
+        paths = (self.data_dir(member.name), self.config_path(member.name), self.log_path(member.name))
+        files = Files(*(str(path) for path in paths))
+        return (*self.executables.of(member.role).command(member.role), *self.topology.flags_of(member, files))
+
+    def write_files(self, socket: Path, guard: str) -> None:
+        """Everything that the keeper and the members read, made anew."""
+        for part in ("data", "logs", "config", "evidence"):
+            (self.directory / part).mkdir(mode=0o700, parents=True, exist_ok=True)
+        for member in self.topology.members:
+            write_private(self.config_path(member.name), render_config(self.config_of(member)))
+        members = [
+            {
+                "name": member.name,
+                "argv": self.argv(member),
+                "out": str(self.out_path(member.name)),
+                "rank": RANK[member.role],
+                "grace_s": self.grace_s(member),
+            }
+            for member in self.topology.members
+        ]
+        launch = {"socket": str(socket), "guard": guard, "members": members}
+        write_private(self.directory / "launch.json", json.dumps(launch, indent=1))
+
+
+def save(plan: Plan) -> None:
+    plan.directory.mkdir(mode=0o700, parents=True, exist_ok=True)
+    content = {
+        "format": PLAN_FORMAT,
+        "name": plan.name,
+        "asked": topology_out(plan.asked),
+        "topology": topology_out(plan.topology),
+        "executables": asdict(plan.executables),
+    }
+    write_private(plan.directory / FILE, json.dumps(content, indent=1) + "\n")
+
+
+def load(directory: Path) -> Plan | None:
+    """The remembered plan; None when there is none. Raises PlanUnreadable."""
+    return read_plan(directory / FILE, PLAN_FORMAT, lambda content: _plan_in(directory, content))
+
+
+def longest_stop_s(directory: Path) -> float:
+    """The grace of the stores and of PD, one after the other; also of a deployment whose plan is damaged."""
+    try:
+        plan = load(directory)
+    except PlanUnreadable:
+        plan = None
+    return sum(GRACE_S.values()) + (store_settings.longest_leader_wait_s(plan.topology) if plan else 0)
+
+
+def _plan_in(directory: Path, content: dict[str, Any]) -> Plan:
+    asked, topology = topology_in(content["asked"]), topology_in(content["topology"])
+    pd, tikv = (_executable_in(content["executables"][role]) for role in ("pd", "tikv"))
+    if not topology.is_settled:
+        raise ValueError("a port is missing")
+    return Plan(directory.name, directory, asked, topology, Executables(pd, tikv))
+
+
+def _executable_in(content: dict[str, Any]) -> Executable:
+    return Executable(str(content["kind"]), tuple(str(part) for part in content["argv"]))

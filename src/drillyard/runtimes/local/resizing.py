@@ -1,0 +1,95 @@
+"""Add members to a local deployment that runs, and remove them from it.
+
+Rules: the plan is changed before a member starts and after one has stopped, so that every interruption leaves a plan
+that `up`, `down` and the next change can work with. PD and the stores are not asked here: whether a member may go is
+for the caller to know.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import shutil
+from collections.abc import Callable, Iterator
+from dataclasses import replace
+from typing import TYPE_CHECKING
+
+from drillyard.errors import KeeperFailed, WrongState
+from drillyard.model import resize
+from drillyard.model.deployment import Operation
+from drillyard.model.topology import Role
+from drillyard.runtimes.local import keeper_link, plans
+from drillyard.system import ports
+from drillyard.system.locks import command_lock
+from drillyard.system.waiting import to_its_end
+
+if TYPE_CHECKING:
+    from drillyard.runtimes.local.plans import Plan
+    from drillyard.runtimes.local.runtime import LocalRuntime
+
+
+class LocalResizing:
+    """Changes of one deployment's members, as `contract.Resizing` has them. The ports that it chooses are held until it
+    is dropped."""
+
+    def __init__(self, runtime: LocalRuntime, name: str) -> None:
+        self._runtime = runtime
+        self._name = name
+        self._hold = ports.Hold()
+
+    @contextlib.contextmanager
+    def alone(self) -> Iterator[None]:
+        with command_lock(self._runtime.home.directory(self._name), "scale", "scale.lock"):
+            yield
+
+    async def add(self, role: Role, wanted: int) -> None:
+        await to_its_end(self._change(lambda plan: self._grown(plan, role, wanted)))
+        deployment = await self._runtime.deployment(self._name)
+        for member in deployment.of_role(role):
+            if member.is_held_back:
+                await self._runtime.act(self._name, member.name, Operation.START)
+
+    async def remove(self, member: str) -> None:
+        with contextlib.suppress(WrongState):  # it has ended by itself
+            await self._runtime.act(self._name, member, Operation.STOP)
+        await to_its_end(self._change(lambda plan: _shrunk(plan, member)))
+
+    async def rejoin(self, pd: str) -> None:
+        """Have a PD that has ended join the others at its next start, as a new one."""
+        await to_its_end(self._change(lambda plan: replace(plan, topology=resize.rejoining(plan.topology, pd))))
+
+    def _grown(self, plan: Plan, role: Role, wanted: int) -> Plan:
+        before = plan.topology
+        topology = resize.grown(before, role, wanted)
+        if topology == before:
+            return plan
+        kept = {(m.name, purpose): port for m in before.members for purpose, port in m.ports.items()}
+        settled = ports.assign(topology, self._runtime.home.reserved(self._name), kept, self._hold)
+        if role is Role.PD:
+            settled = resize.joining(settled, before)
+        return replace(plan, asked=resize.grown(plan.asked, role, wanted), topology=settled)
+
+    async def _change(self, change: Callable[[Plan], Plan]) -> None:
+        directory = self._runtime.home.directory(self._name)
+        with command_lock(directory, "scale"):
+            await asyncio.to_thread(self._write, change)
+            try:
+                await keeper_link.ask(keeper_link.socket_path(directory), "reload")
+            except keeper_link.KeeperGone:
+                raise KeeperFailed(f"{self._name} was taken down meanwhile", "see `drillyard status`") from None
+
+    def _write(self, change: Callable[[Plan], Plan]) -> None:
+        with self._runtime.home.planning():
+            plan = self._runtime.existing(self._name)
+            changed = change(plan)
+            if changed != plan:
+                plans.save(changed)
+        changed.write_files(keeper_link.socket_path(plan.directory), self._runtime.guard)
+
+
+def _shrunk(plan: Plan, member: str) -> Plan:
+    shutil.rmtree(plan.data_dir(member), ignore_errors=True)
+    for path in (plan.config_path(member), plan.log_path(member), plan.out_path(member)):
+        path.unlink(missing_ok=True)
+    topology = resize.without(resize.with_memberships(plan.topology), member)
+    return replace(plan, asked=resize.without(plan.asked, member), topology=topology)

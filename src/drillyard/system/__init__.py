@@ -1,0 +1,1 @@
+"""This machine: its clock, processes, lock files and ports, and small servers on loopback."""
