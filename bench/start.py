@@ -30,7 +30,8 @@ from bench.failover import PD_SERVES
 from bench.figures import Figure, Results
 from bench.plan import BenchFailed
 from drillyard.clients.tikv import RawClient
-from drillyard.faces.api import ClusterOptions, Yard
+from drillyard.faces.api import Yard
+from drillyard.faces.api.wanted import ClusterOptions
 from drillyard.judge.report import Ending
 
 MEMBER, SERVER = "tikv0", "drillyard.emulator.tikv.server"

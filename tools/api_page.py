@@ -15,8 +15,9 @@ from collections.abc import Iterator
 from typing import Any
 
 from drillyard import errors
+from drillyard.actions.executor import ActionExecutor
+from drillyard.actions.requests import Policy
 from drillyard.drills.run import GradedTrial
-from drillyard.drills.tape import TapeEvent
 from drillyard.faces import api
 from drillyard.faults.fault import Injected
 from drillyard.flows.conformance.table import ConformanceReport
@@ -24,8 +25,9 @@ from drillyard.flows.measure import OutageReport
 from drillyard.judge.ends import Cause
 from drillyard.judge.incidents import IncidentEvent
 from drillyard.load import Line, LoadEnd, LoadPlan, Running
+from drillyard.model.tape import TapeEvent
 from drillyard.model.topology import TopologyError
-from drillyard.operators.door import Door, Policy
+from drillyard.operators.session import OperatorSession
 from drillyard.operators.table import Operate, Operator
 from drillyard.watch.watcher import Health
 
@@ -33,8 +35,8 @@ INTRODUCTION = """\
 # Python API
 
 Programs use `drillyard.cluster` and `drillyard.cluster_sync`; both give a handle on one deployment, which is
-made and proven before the block begins and gone with its data after it. `drillyard.faces.api` has the rest. Importing
-`drillyard` loads nothing else until a name of it is used.
+made and proven before the block begins and gone with its data after it. Every name on this page can be imported from
+`drillyard`, which loads nothing else until a name is used.
 
 ```python
 import asyncio
@@ -63,13 +65,12 @@ Two families of error: misuse and refusals are raised, with the problem and the 
 """
 ENTRANCE = ("cluster", "cluster_sync")
 HANDLES = ("Cluster", "SyncCluster", "Yard", "Wanted")
-ERRORS = ("NotReady", "TopologyError", "DrillyardError", "RuntimeRefusal", "EvidenceLost")
-_FOLDERS = ("drills", "faces", "faults", "flows", "judge", "load", "operators", "report", "tape", "watch")
+_FOLDERS = ("actions", "drills", "faces", "faults", "flows", "judge", "load", "model.tape", "operators", "watch")
 RECORD_MODULES = tuple(f"drillyard.{name}." for name in _FOLDERS)
 # The API knows these by name until it is asked.
 _LATE = (
     ConformanceReport,
-    Door,
+    ActionExecutor,
     GradedTrial,
     Health,
     IncidentEvent,
@@ -81,14 +82,21 @@ _LATE = (
     Running,
     TapeEvent,
     Operator,
+    OperatorSession,
 )
 LATE = {one.__name__: one for one in _LATE} | {"Line": Line, "Operate": Operate}
-NOT_SHOWN = {"Scope", "UpRequest", "request", "wrong", "mend"}  # how the parts are put together, and old names
+NOT_SHOWN = {"Scope", "UpRequest", "request", "wrong", "mend", "door", "ring", "hands"}  # inner parts, and old names
+
+
+def public() -> dict[str, Any]:
+    """Everything that the page shows, by its name."""
+    listed = {name: getattr(api, name) for name in api.__all__}
+    return listed | {one.__name__: one for one in (*_records(listed), *_errors())}
 
 
 def text() -> str:
     listed = {name: getattr(api, name) for name in api.__all__}
-    records = [one for one in _records(listed) if one.__name__ not in {*HANDLES, *ERRORS}]
+    records = [one for one in _records(listed) if one.__name__ not in HANDLES and not issubclass(one, Exception)]
     parts = [INTRODUCTION, "## Clusters as contexts\n", *(_function(listed[name]) for name in ENTRANCE)]
     parts += ["## Handles\n", *(_class(listed[name]) for name in HANDLES)]
     parts += ["## Records\n", *(_class(one) for one in sorted(records, key=lambda one: one.__name__))]
@@ -107,7 +115,7 @@ def _errors() -> Iterator[type]:
 def _records(listed: dict[str, Any]) -> list[type]:
     """The public classes and every record that they lead to."""
     found: dict[type, None] = {}
-    waiting = [one for one in listed.values() if inspect.isclass(one)]
+    waiting = [one for one in listed.values() if inspect.isclass(one)] + [OperatorSession]
     while waiting:
         one = waiting.pop()
         if one in found or one.__name__ in NOT_SHOWN:
@@ -123,7 +131,8 @@ def _hints(one: type) -> Iterator[Any]:
         yield from _resolved(one).values()
     for _, member in members(one):
         called = member.fget if isinstance(member, property) else member
-        yield from _resolved(called).values()
+        if not hasattr(called, "__signature__"):  # a method of an action takes plain values
+            yield from _resolved(called).values()
 
 
 def _resolved(one: Any) -> dict[str, Any]:
@@ -139,10 +148,12 @@ def _classes_in(hint: Any) -> Iterator[type]:
 
 
 def members(one: type) -> list[tuple[str, Any]]:
-    """Its own public methods and properties, in the order in which they are written."""
+    """Its public methods and properties, in the order in which they are written; those of actions last."""
+    of_actions = [base for base in one.__bases__ if base.__module__.endswith("action_methods")]
     return [
         (name, member)
-        for name, member in vars(one).items()
+        for owner in (one, *of_actions)
+        for name, member in vars(owner).items()
         if not name.startswith("_")
         and name not in NOT_SHOWN
         and (inspect.isfunction(member) or isinstance(member, property))
@@ -167,7 +178,11 @@ def _class(one: type) -> str:
             told = f"{name}: {_plain(inspect.signature(member.fget).return_annotation)}"
         else:
             told = _signature(member)
-        items.append(_item(told, "" if hasattr(member, "__wrapped__") else _doc(member)))
+        items.append(
+            _item(
+                told, "" if one is api.SyncCluster and hasattr(api.Cluster, name) and name != "load" else _doc(member)
+            )
+        )
     return "\n\n".join(part for part in (*parts, "\n".join(items)) if part) + "\n"
 
 

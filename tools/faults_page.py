@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from drillyard.faults.fault import FaultKind, FaultOption
 from drillyard.faults.kinds import KINDS
+from drillyard.model.member import EMULATED, REAL
+from drillyard.runtimes.registry import RUNTIMES
 
 INTRODUCTION = """\
 # Faults
@@ -34,8 +36,7 @@ fault belongs to nobody: it stays until its time is over (`--for`) or it is heal
 - **Proof.** Each fault measures its own effect and says what it was. `in effect` without a measure means that nothing
   changed, for instance because the member led no region: then a test of yours shows nothing either.
 - **Refusals.** A fault that would cost a quorum needs `--force`. Refused are a second fault on the same thing, members
-  that do not run, and clusters that somebody else started. Containers
-  cannot have every kind.
+  that do not run, and clusters that somebody else started. The table says which kind works on which runtime and server.
 - **Nothing is left behind.** Each fault is written to a ledger with its undo before anything is touched, and one small
   process, the guard, undoes it. If the guard is killed too, the next command starts another, and says what was undone.
   `drillyard down` heals the faults of its deployment first.
@@ -43,8 +44,19 @@ fault belongs to nobody: it stays until its time is over (`--for`) or it is heal
 
 
 def text() -> str:
-    rows = [f"| [`{kind.name}`](#{kind.name}) | {kind.about} |" for kind in KINDS.values()]
-    table = "\n".join(["| kind | |", "| --- | --- |", *rows, ""])
+    places = {
+        f"{name}, {server}": entry.abilities[server] for name, entry in RUNTIMES.items() for server in (EMULATED, REAL)
+    }
+    rows = [
+        [
+            f"[`{kind.name}`](#{kind.name})",
+            kind.about,
+            *("yes" if kind.needs <= has else "no" for has in places.values()),
+        ]
+        for kind in KINDS.values()
+    ]
+    lines = [["kind", "what it does", *places], ["---"] * (2 + len(places)), *rows]
+    table = "".join(f"| {' | '.join(line)} |\n" for line in lines)
     return "\n".join([INTRODUCTION, "## Kinds", "", table, *map(_section, KINDS.values())])
 
 
@@ -57,7 +69,6 @@ def _section(kind: FaultKind) -> str:
         f"- Target: {kind.target}.",
         f"- What operators see: {kind.seen}",
         f"- Undo: {kind.undone_by}",
-        *(["- Containers cannot have this fault."] if kind.is_local else []),
         "",
     ]
     if kind.options:

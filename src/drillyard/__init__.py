@@ -8,19 +8,85 @@ from __future__ import annotations
 
 import sys
 from importlib import import_module
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
-if TYPE_CHECKING:
-    from drillyard.faces.api import Cluster, NotReady, SyncCluster, cluster, cluster_sync
-
-__all__ = ["Cluster", "NotReady", "SyncCluster", "cluster", "cluster_sync"]
+_HOMES = {  # the public names, by the module that has them
+    "actions.cost": ("Cost",),
+    "actions.executor": ("ActionExecutor",),
+    "actions.requests": ("Answer", "Outcome", "Policy", "Prediction", "Request"),
+    "drills.grading": ("Clocks", "Grade", "GradeResult"),
+    "drills.run": ("GradedTrial",),
+    "errors": (
+        "Busy",
+        "ExecutableUnusable",
+        "KeeperFailed",
+        "NoSuchDeployment",
+        "NoSuchMember",
+        "NotSupported",
+        "OtherRelease",
+        "PlanDiffers",
+        "PlanUnreadable",
+        "PortTaken",
+        "StartRefused",
+        "WrongState",
+    ),
+    "faces.api": (
+        "Cluster",
+        "Connection",
+        "DEFAULT_NAME",
+        "Diagnosis",
+        "DownReport",
+        "DrillyardError",
+        "Ending",
+        "EvidenceLost",
+        "Listener",
+        "Listing",
+        "LogLine",
+        "MemberRow",
+        "Misuse",
+        "NotReady",
+        "NotServed",
+        "Operation",
+        "ProofReport",
+        "Report",
+        "ResetReport",
+        "RuntimeRefusal",
+        "Standing",
+        "Survivability",
+        "SyncCluster",
+        "SyncLoad",
+        "TopologyError",
+        "Wanted",
+        "Yard",
+        "cluster",
+        "cluster_sync",
+    ),
+    "faults.fault": ("Fault", "Injected"),
+    "faults.ledger": ("FaultState",),
+    "flows.conformance.table": ("Check", "ConformanceReport", "Result", "Row"),
+    "flows.measure": ("Order", "OutageReport"),
+    "judge.ends": ("Cause",),
+    "judge.incidents": ("Change", "Finding", "Incident", "IncidentEvent", "Symptom"),
+    "judge.outage": ("Gap", "Move", "Outage", "Strike"),
+    "judge.readiness": ("Gate", "Lack", "Readiness", "Status", "Verdict"),
+    "judge.report": ("Entry", "GateRow", "Happened", "Picture", "Saved", "Trouble"),
+    "judge.survivability": ("Loss", "Margin", "Quorums"),
+    "load.control": ("LoadEnd", "Running"),
+    "load.plan": ("LoadPlan",),
+    "load.properties": ("Core",),
+    "model.tape": ("Kind", "TapeEvent"),
+    "operators.session": ("OperatorSession", "Page"),
+    "operators.table": ("Operator",),
+    "watch.watcher": ("Health",),
+}
+__all__ = [name for names in _HOMES.values() for name in names]
 __version__ = "0.1.0"
 
 
 def __getattr__(name: str) -> Any:
-    if name in __all__:
-        # By name, so that nobody who imports this package is taken to know its faces.
-        return getattr(import_module("drillyard.faces.api"), name)
+    for home, names in _HOMES.items():
+        if name in names:
+            return getattr(import_module(f"drillyard.{home}"), name)
     raise AttributeError(f"module 'drillyard' has no attribute {name!r}")
 
 

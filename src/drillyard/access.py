@@ -1,18 +1,46 @@
-"""The objects that every flow works with."""
+"""The one way to a cluster, for faults, actions, load, watch and flows: its runtime, the clock, PD, keys, observations.
+
+Rules: nothing is asked or started before it is needed, so an access is cheap and also works for a deployment that is
+damaged or does not exist yet. Clients are imported late: the RPC library costs a quarter of a second.
+"""
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+import asyncio
+from collections.abc import AsyncIterator, Collection
+from contextlib import AsyncExitStack, asynccontextmanager, closing
+from dataclasses import dataclass, field, replace
+from functools import cached_property
 from pathlib import Path
+from typing import TYPE_CHECKING
 
-from drillyard.judge.report import Listener, Silence
+from drillyard.clients import calls
+from drillyard.clients.calls import CallFailed
+from drillyard.errors import WrongState
+from drillyard.judge.report import Entry, Listener, Silence
+from drillyard.model.deployment import Deployment, name_option
+from drillyard.model.member import DeployedMember
+from drillyard.model.observation import Failure, Observation, Probe, Reading, StoreSeen, store_at
+from drillyard.model.topology import Role
+from drillyard.probes.processes import process_readings, started_of
 from drillyard.runtimes.choice import Runtimes
+from drillyard.runtimes.cluster_ids import recorded_cluster_id
+from drillyard.runtimes.contract import Reach, Runs
 from drillyard.system.waiting import Clock
+
+if TYPE_CHECKING:
+    from drillyard.clients.http import HttpAnswer
+    from drillyard.clients.pd_api import PdApi
+    from drillyard.clients.tikv import RawClient
+    from drillyard.clients.txn import TxnClient
+
+ANSWER_S = 2.0  # for one answer of a member
+QUICK_S = 1.0
 
 
 @dataclass(frozen=True, slots=True)
 class Scope:
-    """The runtimes of one home, a clock, and who wants to hear of progress."""
+    """The runtimes of one home, a clock, and the listener for progress."""
 
     runtime: Runtimes
     clock: Clock
@@ -21,3 +49,211 @@ class Scope:
     @classmethod
     def of(cls, home: Path | None = None, listener: Listener | None = None) -> Scope:
         return cls(Runtimes(home), Clock(), listener or Silence())
+
+    @property
+    def home(self) -> Path:
+        return self.runtime.home.root
+
+    def access(self, name: str) -> ClusterAccess:
+        """Use it as an async context."""
+        return ClusterAccess(self, name)
+
+
+@dataclass(slots=True)
+class _Connection:
+    """What an access shares with its quiet copies."""
+
+    deployment: Deployment | None = None
+    reach: Reach | None = None
+    addresses: frozenset[str] = frozenset()  # those for which the reach was opened
+    opening: asyncio.Lock = field(default_factory=asyncio.Lock)
+    opened: AsyncExitStack = field(default_factory=AsyncExitStack)
+
+
+class ClusterAccess:
+    def __init__(self, scope: Scope, name: str, connection: _Connection | None = None) -> None:
+        self.scope = scope
+        self.name = name
+        self.runtime, self.clock, self.listener = scope.runtime, scope.clock, scope.listener
+        self.home = scope.home
+        self._connection = connection or _Connection()
+
+    async def __aenter__(self) -> ClusterAccess:
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await self.disconnect()
+
+    def quiet(self) -> ClusterAccess:
+        """The same without a listener."""
+        return ClusterAccess(replace(self.scope, listener=Silence()), self.name, self._connection)
+
+    def notify(self, text: str, member: str = "") -> Entry:
+        """Report progress to the listener."""
+        entry = Entry(self.clock.now(), text, member)
+        self.listener.hear(entry)
+        return entry
+
+    # ---- the deployment, as its runtime reports it ----
+
+    async def refresh(self) -> Deployment:
+        """The deployment as it is now. Raises NoSuchDeployment."""
+        self.update(await self.runtime.deployment(self.name))
+        return self.deployment
+
+    def update(self, deployment: Deployment) -> None:
+        """Take what the runtime has just reported, instead of a `refresh`."""
+        self._connection.deployment = deployment
+        if self._connection.reach is not None:
+            self._connection.reach.renew(deployment)
+
+    async def running(self) -> Deployment:
+        """`refresh`, which raises WrongState for a deployment that is down."""
+        if not (await self.refresh()).is_up:
+            raise WrongState(f"deployment {self.name!r} is down", f"`drillyard up{name_option(self.name)}`")
+        return self.deployment
+
+    @property
+    def deployment(self) -> Deployment:
+        """As the last `refresh` found it."""
+        assert self._connection.deployment is not None, "refresh comes first"
+        return self._connection.deployment
+
+    def member(self, name: str) -> DeployedMember:
+        """As the last `refresh` found it. Raises NoSuchMember."""
+        return self.deployment.member(name)
+
+    @property
+    def runs(self) -> Runs:
+        return self.runtime.runs(self.name)
+
+    @property
+    def cluster_id(self) -> int:
+        """As the first proof recorded it; 0 before that."""
+        return recorded_cluster_id(self.deployment) or 0
+
+    # ---- the way to the members ----
+
+    async def connect(self) -> Reach:
+        """Make `dial` work for the members of the last `refresh`. That may start a relay."""
+        connection = self._connection
+        async with connection.opening:
+            deployment = connection.deployment or await self.refresh()
+            addresses = frozenset(one for member in deployment.members for one in member.addresses.values())
+            if connection.reach is None or (deployment.is_up and not addresses <= connection.addresses):
+                connection.reach = await connection.opened.enter_async_context(self.runtime.reach(deployment))
+                connection.addresses = addresses if deployment.is_up else frozenset()
+            return connection.reach
+
+    async def disconnect(self) -> None:
+        self._connection.reach = None
+        await self._connection.opened.aclose()
+
+    def dial(self, address: str) -> str:
+        """Where to connect for a member's address, after `connect`. Raises OSError when there is no way to it."""
+        if self._connection.reach is None:
+            raise ConnectionRefusedError(f"not connected to {self.name}")
+        return self._connection.reach.dial(address)
+
+    async def ask(
+        self, member: DeployedMember, method: str, path: str, body: object = None, timeout_s: float = ANSWER_S
+    ) -> HttpAnswer:
+        """One request to a member's own HTTP interface. Raises CallFailed."""
+        from drillyard.clients.http import HttpClient
+
+        await self.connect()
+        with closing(HttpClient(member.status_address or member.address, self.dial)) as client:
+            return await client.send(method, path, body, timeout_s=timeout_s)
+
+    # ---- PD ----
+
+    @cached_property
+    def pd(self) -> PdApi:
+        """PD's HTTP API, through whichever members run."""
+        from drillyard.clients.pd_api import PdApi
+        from drillyard.clients.pd_requests import RunningPds, ToLeader
+
+        async def running() -> RunningPds:
+            deployment = await self.refresh()
+            await self.connect()
+            pds = deployment.of_role(Role.PD)
+            addresses = tuple(one.address for one in pds if one.running and not one.paused)
+            joined = sum(not one.is_held_back for one in pds)
+            return RunningPds(addresses, self.dial, can_elect=2 * len(addresses) > joined)
+
+        return PdApi(ToLeader(running, self.clock), self.clock)
+
+    async def store_of(self, member: str) -> StoreSeen:
+        """PD's entry of a TiKV member. Raises CallFailed."""
+        store = store_at(await self.pd.stores(), self.member(member).address)
+        if store is None:
+            raise CallFailed(calls.STATUS, f"PD knows no store of {member}")
+        return store
+
+    async def store_names(self) -> dict[int, str]:
+        """The TiKV members by the ids of their stores. Raises CallFailed."""
+        stores = await self.pd.stores()
+        found = ((store_at(stores, one.address), one.name) for one in self.deployment.of_role(Role.TIKV))
+        return {store.store_id: name for store, name in found if store is not None}
+
+    # ---- keys ----
+
+    @asynccontextmanager
+    async def raw(self, timeout_s: float) -> AsyncIterator[RawClient]:
+        """RawKV on this cluster alone. `timeout_s` is for each call."""
+        from drillyard.clients.tikv import RawClient
+
+        await self.connect()
+        endpoints = self.deployment.pd_endpoints
+        with closing(RawClient(endpoints, timeout_s=timeout_s, dial=self.dial, cluster_id=self.cluster_id)) as client:
+            yield client
+
+    @asynccontextmanager
+    async def transactions(self) -> AsyncIterator[TxnClient]:
+        """Transactions on this cluster alone."""
+        from drillyard.clients.txn import TxnClient
+
+        await self.connect()
+        with closing(TxnClient(self.deployment.pd_endpoints, dial=self.dial, cluster_id=self.cluster_id)) as client:
+            yield client
+
+    # ---- observations ----
+
+    async def observe(
+        self, timeout_s: float = QUICK_S, *, paused: Collection[str] = (), is_thorough: bool = True
+    ) -> Observation:
+        """What survivability needs, with `timeout_s` for each answer. Nothing is written. Members in `paused` count as
+        paused. Without `is_thorough` only PD is asked."""
+        await self.refresh()
+        await self.connect()
+        return await self._observe(self.dial, timeout_s, paused, is_thorough)
+
+    async def observe_directly(self) -> Observation:
+        """`observe` for the last `refresh`, without starting a relay: members that need one are not asked."""
+        reach = await self.runtime.direct_reach(self.deployment)
+        if reach is not None:
+            return await self._observe(reach.dial, QUICK_S, (), True)
+        seen = self._processes(())
+        failure = Failure("unreachable", "not reached from here without a relay, which `drillyard verify` starts")
+        pds = self.deployment.of_role(Role.PD)
+        return seen.with_readings([Reading(pd.name, Probe.PD_SELF, seen.at, seen.at, failure=failure) for pd in pds])
+
+    async def _observe(
+        self, dial: calls.Dial, timeout_s: float, paused: Collection[str], is_thorough: bool
+    ) -> Observation:
+        from drillyard.probes.prober import Prober
+
+        seen = self._processes(paused)
+        prober = Prober(seen.started, self.clock.now, b"", timeout_s=timeout_s, dial=dial)
+        later = (prober.stores_up, prober.replicas) if is_thorough else (prober.stores_and_regions,)
+        try:
+            for ask in (prober.pd_voices, *later):
+                seen = seen.with_readings(await ask(seen))
+        finally:
+            await prober.close()
+        return seen
+
+    def _processes(self, paused: Collection[str]) -> Observation:
+        members = tuple(replace(one, paused=one.paused or one.name in paused) for one in self.deployment.members)
+        now, deployment = self.clock.now(), replace(self.deployment, members=members)
+        return Observation(1, now, started_of(deployment, None), process_readings(deployment, now))

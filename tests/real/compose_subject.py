@@ -19,8 +19,8 @@ from suite import NAME, Subject
 from drillyard.model.deployment import Deployment, StopReport
 from drillyard.model.member import DeployedMember
 from drillyard.model.topology import Topology
-from drillyard.runtimes.compose.plans import Images
 from drillyard.runtimes.compose.runtime import ComposeRuntime
+from drillyard.runtimes.contract import Images
 
 REAL_PD = Images(
     os.environ.get("DRILLYARD_TEST_PD_IMAGE", "drillyard/pd-source:local"),

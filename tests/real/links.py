@@ -10,7 +10,7 @@ from pathlib import Path
 from compose_subject import inspect, remove_project
 from shell import Shell
 
-from drillyard.runtimes.compose.plans import Images
+from drillyard.runtimes.contract import Images
 from ports import free_ports
 
 

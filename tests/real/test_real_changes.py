@@ -15,7 +15,7 @@ from real_pd import executable
 from shell import Shell
 from tikv_members import wait_until
 
-from drillyard.clients.pd_elections import EVICTION
+from drillyard.clients.pd_api import EVICTION
 from drillyard.faces.api import Yard
 from drillyard.flows import pd_joining
 

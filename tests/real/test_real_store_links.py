@@ -9,7 +9,7 @@ from compose_subject import REAL_PD
 from links import Cuts, containers
 from plain_compose import image_of_binary
 
-from drillyard.runtimes.compose.plans import Images
+from drillyard.runtimes.contract import Images
 
 NAME = "real-cut"
 CUT_S = 40

@@ -9,6 +9,7 @@ from __future__ import annotations
 import ssl
 from collections.abc import Callable
 
+from drillyard.errors import RuntimeRefusal
 from drillyard.model.observation import BAD_CERTIFICATE
 
 Dial = Callable[[str], str]  # where to connect for an address, host:port both; raises OSError when there is no way
@@ -23,8 +24,8 @@ NOT_RUNNING = "not-running"
 PAUSED = "paused"
 
 
-class CallFailed(Exception):
-    """A member gave no usable answer. `member` names it where the caller knows it and his own caller does not.
+class CallFailed(RuntimeRefusal):
+    """A member gave no usable answer. `member` names it where the caller knows it and its own caller does not.
     `is_sent` is False when certainly nothing was sent, so that the call can be repeated."""
 
     def __init__(self, kind: str, text: str, member: str = "") -> None:

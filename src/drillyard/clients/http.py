@@ -39,6 +39,12 @@ class HttpAnswer:
         except ValueError as error:
             raise CallFailed(calls.MALFORMED, f"the answer is no JSON: {_start(self.body)!r}") from error
 
+    def success(self) -> Any:
+        """The JSON of a 200. Raises CallFailed for any other status."""
+        if self.status != 200:
+            raise CallFailed(calls.STATUS, f"HTTP {self.status}: {self.text}")
+        return self.json()
+
     @property
     def text(self) -> str:
         return _start(self.body)
@@ -58,7 +64,7 @@ class HttpClient:
         return await self._bounded(self._get(_Request("GET", path, headers=headers)), timeout_s)
 
     async def send(self, method: str, path: str, body: object = None, *, timeout_s: float) -> HttpAnswer:
-        """A request that changes something, with a body of JSON. It is sent once, whatever happens."""
+        """A request on a new connection, with a body of JSON. It is sent once, whatever happens."""
         request = _Request(method, path, b"" if body is None else json.dumps(body).encode())
         try:
             return await self._bounded(self._open(request), timeout_s)

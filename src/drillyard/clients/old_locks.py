@@ -9,11 +9,13 @@ from __future__ import annotations
 
 import asyncio
 from collections import defaultdict
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 
+from drillyard.clients import calls
 from drillyard.clients.region_requests import NotDone, Pauses, RequestEffect
 from drillyard.clients.timestamps import LOGICAL_BITS
 from drillyard.clients.txn import TxnClient
+from drillyard.clients.txn_locks import error_text
 from drillyard.wire import keys, kvrpcpb
 
 AT_ONCE = 1000
@@ -21,26 +23,35 @@ AT_ONCE = 1000
 
 async def old_locks(client: TxnClient, older_s: float) -> list[kvrpcpb.LockInfo]:
     """All locks of transactions that began at least so long ago, in the order of their keys."""
+    oldest = await client.timestamps.get(client.until()) - (int(older_s * 1000) << LOGICAL_BITS)
+    at, found = b"", list[kvrpcpb.LockInfo]()
+    while oldest > 0:
+        locks, end = await _scan(client, at, oldest)
+        found += locks
+        if len(locks) == AT_ONCE:
+            at = found[-1].key + b"\0"
+        elif end:
+            at = keys.first_from(end)
+        else:
+            break
+    return found
+
+
+async def _scan(client: TxnClient, at: bytes, oldest: int) -> tuple[Sequence[kvrpcpb.LockInfo], bytes]:
+    """The first locks from a key on in its region, and the end of that region."""
     until = client.until()
-    oldest = await client.timestamps.get(until) - (int(older_s * 1000) << LOGICAL_BITS)
-    pauses, at = Pauses(until), b""
-    found: list[kvrpcpb.LockInfo] = []
+    pauses = Pauses(until)
     while True:
-        route = await client.requests.find(at)
         request = kvrpcpb.ScanLockRequest(start_key=at, max_version=oldest, limit=AT_ONCE)
         try:
+            route = await client.requests.find(at)
             answer = await client.requests.attempt(route, "scan_lock", request, until)
+            if answer.HasField("error"):  # mostly a lock that is being written
+                raise NotDone(calls.STATUS, f"{route.address}: {error_text(answer.error)}")
+            return answer.locks, route.end
         except NotDone as failure:
             if failure.is_final or not await pauses.rest():
                 raise
-            continue
-        found += answer.locks
-        if len(answer.locks) == AT_ONCE:
-            at = found[-1].key + b"\0"
-        elif route.end:
-            at = keys.decode(route.end)[0]
-        else:
-            return found
 
 
 async def end_transactions(client: TxnClient, locks: Iterable[kvrpcpb.LockInfo]) -> None:

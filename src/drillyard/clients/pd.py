@@ -1,19 +1,17 @@
-"""A client of one PD member: its HTTP API and its gRPC, asked as they are and answered as they answer.
+"""A client of one PD member: its gRPC and its own /health, asked as they are and answered as they answer.
 
-Rules: one `PdClient` speaks to one member and never wanders off to another, so that every PD can be asked for its own
-word. Which questions a PD answers itself is a fact of the real server: gRPC GetMembers and the root /health come from
-the member asked (the latter after a read through its own quorum); everything under /pd/api/v1 is forwarded to the
-leader, and so proves nothing about the member asked but the way through it. Every failure is a `CallFailed`.
+Rules: one `PdClient` speaks to one member and never to another, so that every PD can be asked for itself. gRPC
+GetMembers and the root /health come from the member asked (the latter after a read through its own quorum). Every
+failure is a `CallFailed`.
 
-Not here: what the answers mean, and retries.
+Not here: what the answers mean, retries, and the HTTP API under /pd/api/v1 (`pd_api`).
 """
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable
-from typing import Any, TypeVar
-from urllib.parse import quote
+from typing import TypeVar
 
 from drillyard.clients import calls
 from drillyard.clients.calls import CallFailed, Dial, directly
@@ -22,8 +20,6 @@ from drillyard.wire import pdpb, services
 from drillyard.wire.rpc import Channel, RpcError, Status
 
 T = TypeVar("T")
-
-API = "/pd/api/v1"
 
 
 class PdClient:
@@ -44,31 +40,6 @@ class PdClient:
     async def own_health(self, *, timeout_s: float) -> HttpAnswer:
         """The member's own /health: it reads through its own quorum before it says so."""
         return await self._http.get("/health", timeout_s=timeout_s)
-
-    async def health(self, *, timeout_s: float, is_own: bool = False) -> Any:
-        """Which members the leader reaches, or with `is_own` this member. A 200 alone proves nothing about them."""
-        headers = (("PD-Allow-follower-handle", "true"),) if is_own else ()
-        return await self._http.get_json(f"{API}/health", timeout_s=timeout_s, headers=headers)
-
-    async def http_members(self, *, timeout_s: float) -> Any:
-        """The leader's list of members, with the version of each."""
-        return await self._http.get_json(f"{API}/members", timeout_s=timeout_s)
-
-    async def stores(self, *, timeout_s: float) -> Any:
-        return await self._http.get_json(f"{API}/stores", timeout_s=timeout_s)
-
-    async def region_count(self, *, timeout_s: float) -> Any:
-        return await self._http.get_json(f"{API}/regions/count", timeout_s=timeout_s)
-
-    async def regions_from(self, key: bytes, limit: int, *, timeout_s: float) -> Any:
-        """Regions in the order of their keys. `/regions` would be all of them, whatever limit it is given."""
-        return await self._http.get_json(f"{API}/regions/key?key={quote(key)}&limit={limit}", timeout_s=timeout_s)
-
-    async def region_check(self, kind: str, *, timeout_s: float) -> Any:
-        return await self._http.get_json(f"{API}/regions/check/{kind}", timeout_s=timeout_s)
-
-    async def replication(self, *, timeout_s: float) -> Any:
-        return await self._http.get_json(f"{API}/config/replicate", timeout_s=timeout_s)
 
     # --- gRPC --------------------------------------------------------------------------------------------------------
 

@@ -13,28 +13,28 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any
 
-from drillyard.access import Scope
+from drillyard.access import ClusterAccess
+from drillyard.actions.executor import ActionExecutor
+from drillyard.clients import bodies
+from drillyard.clients.calls import CallFailed
 from drillyard.drills.drill import Drill, PlannedFault
 from drillyard.drills.outside import MemberChanges, action_fields, pd_changes
 from drillyard.drills.secrecy import hiding_faults
-from drillyard.drills.tape import Kind
-from drillyard.drills.trial import Data, FaultEffect, TrialBroken
+from drillyard.drills.trial import DataCheck, FaultEffect, TrialBroken
 from drillyard.errors import DrillyardError
 from drillyard.faults import inject
 from drillyard.faults.fault import Fault
 from drillyard.faults.kinds import kind_of
-from drillyard.faults.ledger import By, FaultEntry, opened
-from drillyard.faults.site import visit
+from drillyard.faults.ledger import FaultEntry, UndoneBy, opened
 from drillyard.flows import operate
 from drillyard.flows.loading import loading
-from drillyard.flows.up import UpRequest, up
-from drillyard.judge.report import Ending
+from drillyard.flows.up import up
+from drillyard.judge.report import Ending, state_of
 from drillyard.load.control import Running
 from drillyard.load.plan import LoadPlan
+from drillyard.model.tape import Kind
 from drillyard.model.topology import Topology
-from drillyard.operators.actions import Failed
-from drillyard.operators.cluster import ClusterHands, hands_on
-from drillyard.operators.door import Door
+from drillyard.runtimes.contract import UpRequest
 from drillyard.system.waiting import Deadline, to_its_end, until
 from drillyard.watch.watcher import Health, Watcher, watching
 
@@ -47,54 +47,51 @@ LEDGER_S = 1.0  # between two looks for changes of PD
 class ClusterParts:
     """One trial's. `history` is where the load keeps what clients did."""
 
-    def __init__(self, scope: Scope, name: str, history: Path, runtime: str | None = None) -> None:
-        self._scope = scope
-        self.name = name
+    def __init__(self, cluster: ClusterAccess, history: Path, runtime: str | None = None) -> None:
+        self._cluster = cluster
         self._history = history
         self._runtime = runtime
-        self._hands: ClusterHands
+        self._executor = ActionExecutor(cluster)
         self._faults: list[int] = []
         self._planned: Sequence[PlannedFault] = ()
 
     @asynccontextmanager
     async def cluster(self, drill: Drill) -> AsyncIterator[None]:
-        scope, name = self._scope, self.name
+        cluster, runtime, name = self._cluster, self._cluster.runtime, self._cluster.name
         request = UpRequest(name, Topology.of(drill.pd, drill.tikv), runtime=self._runtime)
         self._planned = drill.faults
-        with scope.runtime.own(name):
+        with runtime.own(name):
             try:
-                report = await up(scope, request)
+                report = await up(cluster, request)
                 if report.ending is not Ending.OK:
                     raise TrialBroken(f"the cluster did not become ready: {report.trouble and report.trouble.text}")
-                async with hands_on(scope, name) as self._hands:
-                    if drill.leader:
-                        await self._lead(drill.leader)
-                    with hiding_faults(scope.runtime.home, name):
-                        yield
+                if drill.leader:
+                    await self._lead(drill.leader)
+                with hiding_faults(runtime.home, name):
+                    yield
             finally:
-                if scope.runtime.home.is_owned(name) and scope.runtime.remembered(name) is not None:
-                    await to_its_end(operate.down(scope, name, delete_data=True))
+                if runtime.home.is_owned(name) and runtime.remembered(name) is not None:
+                    await to_its_end(operate.down(cluster, delete_data=True))
 
     async def _lead(self, member: str) -> None:
         """Move all leaders to this store."""
-        wanted = next(one.store_id for one in (await self._hands.view()).members if one.name == member)
+        pd, wanted = self._cluster.pd, (await self._cluster.store_of(member)).store_id
 
         async def leads_all() -> bool | None:
-            regions = (await self._hands.pd("GET", "/regions"))["regions"]
-            others = [region["id"] for region in regions if region["leader"].get("store_id") != wanted]
+            regions = map(bodies.region, await pd.regions(await pd.region_count() + 1))
+            others = [region.region_id for region in regions if region.leader_store != wanted]
             for region in others:
-                order = {"name": "transfer-leader", "region_id": region, "to_store_id": wanted}
-                with contextlib.suppress(Failed):  # it is being moved
-                    await self._hands.pd("POST", "/operators", order)
+                with contextlib.suppress(CallFailed):  # it is being moved
+                    await pd.move_leader(region, wanted)
             return None if others else True
 
-        if not await until(leads_all, Deadline.after(self._scope.clock, MOVING_S), poll_s=0.2):
+        if not await until(leads_all, Deadline.after(self._cluster.clock, MOVING_S), poll_s=0.2):
             raise TrialBroken(f"{member} did not become the leader within {MOVING_S:.0f} s")
 
     @asynccontextmanager
     async def load(self, drill: Drill) -> AsyncIterator[ClusterLoad]:
         plan = LoadPlan(drill.workload, rate=drill.rate, keys=drill.keys, threads=MOST_LATE, history=str(self._history))
-        async with loading(self._scope, self.name, plan) as load:
+        async with loading(self._cluster, plan) as load:
             try:
                 await asyncio.wait_for(load.ready(), FILLING_S)
             except TimeoutError:
@@ -103,20 +100,20 @@ class ClusterParts:
 
     @asynccontextmanager
     async def watch(self) -> AsyncIterator[ClusterWatch]:
-        async with watching(self._scope, self.name) as watcher:
+        async with watching(self._cluster) as watcher:
             yield ClusterWatch(watcher)
 
-    def door(self) -> Door:
-        return Door(self._hands)
+    def executor(self) -> ActionExecutor:
+        return self._executor
 
     def outside(self) -> Sequence[AsyncIterator[Mapping[str, Any]]]:
         return self._member_changes(), self._pd_changes()
 
     async def _member_changes(self) -> AsyncIterator[Mapping[str, Any]]:
         changes = MemberChanges(self._planned)
-        async for event in self._scope.runtime.watch(self.name):
+        async for event in self._cluster.runtime.watch(self._cluster.name):
             operation = changes.operation_in(event)
-            if operation is not None and not self._hands.was_operating(event.member, event.at):
+            if operation is not None and not self._executor.was_operating(event.member, event.at):
                 yield action_fields(operation.value, {"member": event.member})
 
     async def _pd_changes(self) -> AsyncIterator[Mapping[str, Any]]:
@@ -129,42 +126,41 @@ class ClusterParts:
             known = len(rows)
 
     def _ledger_actions(self) -> Sequence[Sequence[Any]]:
-        with opened(self._scope.runtime.home.root) as ledger:
-            return ledger.actions(self.name)
+        with opened(self._cluster.home) as ledger:
+            return ledger.actions(self._cluster.name)
 
     async def inject(self, fault: PlannedFault) -> FaultEffect:
         wanted = Fault(fault.kind, fault.target, fault.options)
         try:
-            injected = await inject.add(self._scope.runtime, self.name, wanted, force=True)
+            injected = await inject.add(self._cluster, wanted, force=True)
         except DrillyardError as refused:
             raise TrialBroken(f"{fault.kind} {fault.target}: {refused}") from refused
         self._faults.append(injected.id)
-        with opened(self._scope.runtime.home.root) as ledger:
-            async with visit(self._scope.runtime, ledger, self.name) as site:
-                ago_s = self._scope.clock.now() - (injected.since or self._scope.clock.now())
-                return FaultEffect(injected.effect, ago_s, kind_of(fault.kind).silences(site, wanted))
+        now = self._cluster.clock.now()
+        unavailable = kind_of(fault.kind).unavailable(self._cluster, injected.fault)
+        return FaultEffect(injected.effect, now - (injected.since or now), unavailable)
 
     def _entries(self) -> list[FaultEntry]:
-        with opened(self._scope.runtime.home.root) as ledger:
+        with opened(self._cluster.home) as ledger:
             return [entry for number in self._faults if (entry := ledger.fault(number)) is not None]
 
     async def is_handled(self) -> bool:
         return not any(entry.is_open for entry in self._entries())
 
     async def heal(self) -> tuple[str, ...]:
-        healed = [entry.intent for entry in self._entries() if entry.by == By.HEAL]
+        healed = [entry.intent for entry in self._entries() if entry.by == UndoneBy.HEAL]
         removed = tuple(f"{fault.kind} {fault.target}" for fault in healed)
-        await inject.heal_all(self._scope.runtime, self.name)
+        await inject.heal_all(self._cluster)
         return removed
 
     async def state(self) -> Mapping[str, str]:
-        found = {member.name: member.state for member in (await self._hands.view()).members}
+        found = {member.name: state_of(member) for member in (await self._cluster.refresh()).members}
+        found["members"] = ", ".join(found)
         try:
-            schedulers = await self._hands.pd("GET", "/schedulers")
-            config = await self._hands.pd("GET", "/config")
-        except Failed:
+            schedulers, config = await self._cluster.pd.schedulers(), await self._cluster.pd.config()
+        except CallFailed:
             return found
-        found["schedulers"] = ", ".join(sorted(schedulers))
+        found["schedulers"] = ", ".join(sorted(one.full_name for one in schedulers))
         for section in ("schedule", "replication"):
             found |= {f"{section}.{name}": str(value) for name, value in config[section].items() if _is_plain(value)}
         return found
@@ -183,9 +179,9 @@ class ClusterLoad:
             if line["kind"] == "second":
                 yield {name: value for name, value in line.items() if name not in ("kind", "at")}
 
-    async def finish(self) -> Data:
+    async def finish(self) -> DataCheck:
         end = await self._load.stop()
-        return Data(end.acknowledged, end.lost, end.wrong)
+        return DataCheck(end.acknowledged, end.lost, end.wrong)
 
 
 class ClusterWatch:

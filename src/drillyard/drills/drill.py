@@ -15,11 +15,11 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
+from drillyard.actions.table import actions
 from drillyard.drills.fields import problems_in
 from drillyard.drills.grading import Limits
 from drillyard.errors import Misuse
 from drillyard.model.topology import Topology
-from drillyard.operators.actions import ACTIONS
 from drillyard.operators.causes import CAUSES
 
 CATALOGUE = Path(__file__).with_name("catalogue")
@@ -131,7 +131,7 @@ def _check_names(drill: Drill) -> None:
     led = [drill.leader] if drill.leader else []
     for what, given, known in (
         ("cause", drill.causes, CAUSES),
-        ("action", [step.action for step in drill.solution], ACTIONS),
+        ("action", [step.action for step in drill.solution], actions()),
         ("member", [*drill.members, *targets, *led], members),
     ):
         for one in given:

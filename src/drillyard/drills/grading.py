@@ -25,7 +25,7 @@ from dataclasses import dataclass
 from enum import StrEnum
 from itertools import pairwise
 
-from drillyard.drills.tape import IN_EFFECT, Kind, TapeEvent
+from drillyard.model.tape import IN_EFFECT, Kind, TapeEvent
 from drillyard.model.topology import Role
 
 GUESSES = 2  # answers of which one may be right

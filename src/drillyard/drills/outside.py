@@ -1,4 +1,4 @@
-"""Changes to a trial's cluster that did not go through the operator's door, as fields of actions on its tape.
+"""Changes to a trial's cluster that did not go through the operator's session, as fields of actions on its tape.
 
 The runtime sees what commands do to members, and plain signals that stop or continue one. Changes of PD are in the
 ledger if `drillyard act`, the live page or an MCP client made them; nothing sees those of other tools. Pure.
@@ -10,6 +10,7 @@ import json
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any
 
+from drillyard.actions.table import actions
 from drillyard.drills.drill import PlannedFault
 from drillyard.model.deployment import EventKind, MemberEvent, Operation
 from drillyard.model.member import EndedBy
@@ -49,7 +50,7 @@ class MemberChanges:
 def pd_changes(rows: Iterable[Sequence[Any]]) -> Iterator[Mapping[str, Any]]:
     """Those that were done, by the ledger's rows. Members' changes are left out: the runtime reports them, too."""
     for _, name, arguments, reason, outcome, _ in rows:
-        if outcome == "done" and name not in tuple(Operation):
+        if outcome == "done" and name in actions() and actions()[name].command is None:
             yield action_fields(name, json.loads(arguments), reason)
 
 

@@ -16,9 +16,9 @@ from drillyard.drills.grading import Grade, GradeResult, action_words, grade, ha
 from drillyard.drills.plots import STYLE, Axis, Curve
 from drillyard.drills.story import data_words
 from drillyard.drills.summary import rate_words, times_words
-from drillyard.drills.tape import IN_EFFECT, Kind, TapeEvent
 from drillyard.evidence.pages.parts import step
 from drillyard.html.markup import Html, el, facts, link, page, table
+from drillyard.model.tape import IN_EFFECT, Kind, TapeEvent
 
 MOST_ROWS = 500  # of a table
 _TONES = {GradeResult.PASSED: "good", GradeResult.FAILED: "bad", GradeResult.VOID: "warn"}

@@ -8,7 +8,7 @@ from operator import attrgetter
 from pathlib import Path
 from typing import Any, TextIO
 
-from drillyard.drills.tape import Kind, TapeEvent, parse
+from drillyard.model.tape import Kind, TapeEvent, parse
 
 
 def read(path: Path) -> tuple[TapeEvent, ...]:

@@ -7,8 +7,8 @@ from pathlib import Path
 
 from drillyard.drills.page import page_of
 from drillyard.drills.run import grade_tape
-from drillyard.drills.tape import Kind, TapeEvent
 from drillyard.errors import Misuse
+from drillyard.model.tape import Kind, TapeEvent
 
 
 def write_report(

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import random
-import time
 from collections.abc import Callable
 from contextlib import closing, suppress
 from dataclasses import dataclass
@@ -15,14 +14,17 @@ from drillyard.drills import drill as drills
 from drillyard.drills.cluster import ClusterParts
 from drillyard.drills.grading import Grade, grade
 from drillyard.drills.recording import Recorder, read
-from drillyard.drills.tape import NotATape, OtherFormat, TapeEvent
 from drillyard.drills.trial import TrialPlan, run
 from drillyard.errors import Misuse
 from drillyard.faults import inject
-from drillyard.faults.fault import check_runtime, options_of
+from drillyard.faults.fault import check_abilities, options_of
 from drillyard.faults.kinds import kind_of
 from drillyard.flows import operate
+from drillyard.model.member import EMULATED
+from drillyard.model.tape import NotATape, OtherFormat, TapeEvent
 from drillyard.operators.table import Operator
+from drillyard.runtimes.registry import entry_named
+from drillyard.system.waiting import CLOCK
 
 NAME = "drill"  # of the cluster
 
@@ -57,7 +59,7 @@ def check_faults(drill: drills.Drill, runtime: str | None) -> None:
     for fault in drill.faults:
         kind = kind_of(fault.kind)
         options_of(kind, fault.options)
-        check_runtime(kind, runtime)
+        check_abilities(kind, fault.target, entry_named(runtime).abilities[EMULATED])
 
 
 async def run_drill(scope: Scope, order: TrialOrder, hear: Callable[[TapeEvent], None] | None = None) -> GradedTrial:
@@ -68,13 +70,13 @@ async def run_drill(scope: Scope, order: TrialOrder, hear: Callable[[TapeEvent],
     if scope.runtime.remembered(order.name) is not None:
         fix = "let it end, or give this one another name with --name"
         raise Misuse(f"deployment {order.name!r} exists, and a drill makes its own", fix)
-    left = await inject.active(scope.runtime, order.name)
+    left = await inject.active(scope, order.name)
     if left:
         raise Misuse(f"{len(left)} faults of an earlier drill are not undone", "see `drillyard fault list`")
-    path = _new_tape(order.tapes or tapes_of(scope.runtime.home.root), drill.name)
+    path = _new_tape(order.tapes or tapes_of(scope.home), drill.name)
     with closing(path.open("a", encoding="utf-8")) as out:
         recorder = Recorder(out, hear)
-        parts = ClusterParts(scope, order.name, path.with_suffix(".history"), order.runtime)
+        parts = ClusterParts(scope.access(order.name), path.with_suffix(".history"), order.runtime)
         found = await run(parts, TrialPlan(drill, order.operator, order.seed), recorder, scope.clock.monotonic)
     return GradedTrial(found, path, recorder.events)
 
@@ -109,11 +111,7 @@ def _new(folder: Path, prefix: str, suffix: str, create: Callable[[Path], None])
     folder.mkdir(mode=0o700, parents=True, exist_ok=True)
     for more in chain([""], (f"-{number}" for number in count(2))):
         with suppress(FileExistsError):  # another one began in the same second
-            path = folder / f"{prefix}-{_now()}{more}{suffix}"
+            path = folder / f"{prefix}-{CLOCK.stamp()}{more}{suffix}"
             create(path)
             return path
     raise AssertionError("numbers have no end")
-
-
-def _now() -> str:
-    return time.strftime("%Y%m%d-%H%M%S")

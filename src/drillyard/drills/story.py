@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from drillyard.drills.grading import Clocks, Grade, GradeResult, Truth, action_words, is_right, truth_of
-from drillyard.drills.tape import Kind, TapeEvent
+from drillyard.model.tape import Kind, TapeEvent
 
 
 class TapePrinter:

@@ -20,24 +20,25 @@ from traceback import extract_tb
 from typing import Any, Protocol
 
 from drillyard import __version__
+from drillyard.actions.executor import ActionExecutor
+from drillyard.actions.requests import Policy
 from drillyard.drills.drill import Drill, PlannedFault
 from drillyard.drills.grading import Grade, grade
 from drillyard.drills.recording import Recorder
-from drillyard.drills.tape import FORMAT, IN_EFFECT, Kind
+from drillyard.model.tape import FORMAT, IN_EFFECT, Kind
 from drillyard.model.topology import Topology
 from drillyard.operators.causes import CAUSES
-from drillyard.operators.desk import Desk
-from drillyard.operators.door import Door, Policy
+from drillyard.operators.session import OperatorSession
 from drillyard.operators.table import Operator
 
 TICK_S = 0.2
 SERVED_S = 2.0  # before clients believe that it is over
-ENDING_S = 60.0  # for an operator that was cancelled: a restart that it has begun is finished
+ENDING_S = 60.0  # for an operator that was cancelled to end, and for the actions that it has begun
 TICKET = "ticket"  # the key of the incident that clients report
 
 
 @dataclass(frozen=True, slots=True)
-class Data:
+class DataCheck:
     """The data check of the load at the end."""
 
     acknowledged: int
@@ -52,14 +53,14 @@ class FaultEffect:
 
     text: str
     ago_s: float = 0.0
-    silences: tuple[str, ...] = ()
+    unavailable: tuple[str, ...] = ()
 
 
 class TrialLoad(Protocol):
     def seconds(self) -> AsyncIterator[Mapping[str, Any]]:
         """One mapping for each second: `operations`, `failed`, and what else is to be on the tape."""
 
-    async def finish(self) -> Data: ...
+    async def finish(self) -> DataCheck: ...
 
 
 class TrialWatch(Protocol):
@@ -73,10 +74,10 @@ class TrialParts(Protocol):
     def cluster(self, drill: Drill) -> AbstractAsyncContextManager[None]: ...
     def load(self, drill: Drill) -> AbstractAsyncContextManager[TrialLoad]: ...
     def watch(self) -> AbstractAsyncContextManager[TrialWatch]: ...
-    def door(self) -> Door: ...
+    def executor(self) -> ActionExecutor: ...
 
     def outside(self) -> Sequence[AsyncIterator[Mapping[str, Any]]]:
-        """Changes that do not go through the door, as fields of actions."""
+        """Changes that do not go through the session, as fields of actions."""
 
     async def inject(self, fault: PlannedFault) -> FaultEffect: ...
 
@@ -148,29 +149,32 @@ class _Trial:
             self._began = self._clock()
             self._note(Kind.READY, rate=drill.rate, keys=drill.keys)
             before = await self._parts.state()
-            door = self._parts.door()
-            door.policy = Policy.ALL
-            desk = Desk(door, CAUSES, self._note, [member.name for member in Topology.of(drill.pd, drill.tikv).members])
-            operating = asyncio.create_task(self._operate(desk))
+            executor = self._parts.executor()
+            executor.policy = Policy.ALL
+            session = OperatorSession(
+                executor, CAUSES, self._note, [member.name for member in Topology.of(drill.pd, drill.tikv).members]
+            )
+            operating = asyncio.create_task(self._operate(session))
             tasks = [
                 operating,
                 asyncio.create_task(self._follow_load(load)),
-                asyncio.create_task(self._follow_watch(watch, desk)),
+                asyncio.create_task(self._follow_watch(watch, session)),
                 *(asyncio.create_task(self._follow_changes(changes)) for changes in self._parts.outside()),
             ]
             broken = ""
             try:
                 await self._wait_until_good()
-                await self._inject(drill.faults, desk)
+                await self._inject(drill.faults, session)
                 if drill.ticket:
-                    tasks.append(asyncio.create_task(self._complain(desk)))
-                await self._wait_for_the_end(lambda: desk.is_claimed.is_set() or operating.done())
+                    tasks.append(asyncio.create_task(self._complain(session)))
+                await self._wait_for_the_end(lambda: session.is_claimed.is_set() or operating.done())
             except TrialBroken as error:
                 broken = str(error)
             finally:
                 for task in tasks:
                     task.cancel()
                 await asyncio.wait([asyncio.gather(*tasks, return_exceptions=True)], timeout=ENDING_S)
+                await executor.finish(ENDING_S)
                 left = _changed(before, await self._parts.state())
                 for removed in await self._parts.heal():
                     self._note(Kind.FAULT, state="undone", fault=removed, by="operator")
@@ -186,11 +190,11 @@ class _Trial:
             self._is_served = bool(second["operations"]) and not second["failed"]
             self._judge()
 
-    async def _follow_watch(self, watch: TrialWatch, desk: Desk) -> None:
+    async def _follow_watch(self, watch: TrialWatch, session: OperatorSession) -> None:
         async for kind, fields in watch.events():
             self._note(kind, **fields)
             if kind is Kind.INCIDENT:
-                await self._call(desk, fields)
+                await self._call(session, fields)
             else:
                 self._is_ready = fields["is_ready"]
                 self._judge()
@@ -199,33 +203,33 @@ class _Trial:
         async for action in changes:
             self._note(Kind.ACTION, **action)
 
-    async def _call(self, desk: Desk, incident: Mapping[str, Any]) -> None:
+    async def _call(self, session: OperatorSession, incident: Mapping[str, Any]) -> None:
         """The operator is called for what the faults cause. On a busy machine something may be slow before them, and
         whoever had declared that to be over would be gone."""
         if self._early is None:
             members = incident.get("members", ())
-            await desk.ring(incident["event"], incident["key"], incident["text"], members)
+            await session.notify(incident["event"], incident["key"], incident["text"], members)
         elif incident["event"] == "opened":
             self._early[incident["key"]] = incident
         else:
             self._early.pop(incident["key"], None)
 
-    async def _begin_calls(self, desk: Desk) -> None:
+    async def _begin_calls(self, session: OperatorSession) -> None:
         early, self._early = self._early or {}, None
         for incident in early.values():
-            await self._call(desk, incident)
+            await self._call(session, incident)
 
-    async def _complain(self, desk: Desk) -> None:
+    async def _complain(self, session: OperatorSession) -> None:
         """Clients open a ticket, and close it when the fault is gone and they have been served for a while."""
-        await self._ring(desk, "opened")
-        while self._good_for_s() < SERVED_S or not await self._parts.is_handled():  # noqa: ASYNC110 (no bell rings)
+        await self._send_ticket(session, "opened")
+        while self._good_for_s() < SERVED_S or not await self._parts.is_handled():  # noqa: ASYNC110 (no event exists)
             await asyncio.sleep(TICK_S)
-        await self._ring(desk, "closed")
+        await self._send_ticket(session, "closed")
 
-    async def _ring(self, desk: Desk, event: str) -> None:
+    async def _send_ticket(self, session: OperatorSession, event: str) -> None:
         text = self._plan.drill.ticket
         self._note(Kind.INCIDENT, event=event, key=TICKET, text=text, members=[])
-        await desk.ring(event, TICKET, text)
+        await session.notify(event, TICKET, text)
 
     def _judge(self) -> None:
         is_good = self._is_ready and self._is_served
@@ -234,9 +238,9 @@ class _Trial:
     def _good_for_s(self) -> float:
         return self._now() - self._good_since if self._good_since is not None else 0.0
 
-    async def _operate(self, desk: Desk) -> None:
+    async def _operate(self, session: OperatorSession) -> None:
         try:
-            await self._plan.operator.operate(desk)
+            await self._plan.operator.operate(session)
         except asyncio.CancelledError:
             pass
         except Exception as error:  # whatever it is, the operator is graded by what it did
@@ -253,14 +257,14 @@ class _Trial:
                 raise TrialBroken(f"the cluster was not healthy under load within {patience_s:.0f} s")
             await asyncio.sleep(TICK_S)
 
-    async def _inject(self, faults: Sequence[PlannedFault], desk: Desk) -> None:
+    async def _inject(self, faults: Sequence[PlannedFault], session: OperatorSession) -> None:
         began = self._now()
         for at_s, together in groupby(sorted(faults, key=attrgetter("at_s")), attrgetter("at_s")):
             await asyncio.sleep(max(0.0, began + at_s - self._now()))
             # What a fault causes can happen before its effect is measured. An operator who reads along must not wait.
             with nullcontext() if self._plan.operator.is_told else self._recorder.hold():
                 injecting = asyncio.gather(*map(self._inject_one, together), return_exceptions=True)
-                await self._begin_calls(desk)
+                await self._begin_calls(session)
                 done = await injecting
             self._good_since = None
             for error in filter(None, done):
@@ -269,7 +273,7 @@ class _Trial:
     async def _inject_one(self, fault: PlannedFault) -> None:
         effect = await self._parts.inject(fault)
         state = IN_EFFECT if effect.text else "without effect"
-        fields = {"fault": fault.kind, "target": fault.target, "effect": effect.text, "silences": effect.silences}
+        fields = {"fault": fault.kind, "target": fault.target, "effect": effect.text, "silences": effect.unavailable}
         self._recorder.add(self._now() - effect.ago_s, Kind.FAULT, state=state, **fields)
 
     async def _wait_for_the_end(self, has_finished: Callable[[], bool]) -> None:

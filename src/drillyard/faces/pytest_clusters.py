@@ -21,7 +21,9 @@ import pytest
 
 from drillyard.errors import EvidenceLost, NoSuchDeployment, RuntimeRefusal
 from drillyard.faces import console
-from drillyard.faces.api import NotReady, SyncCluster, Wanted, cluster_sync, down_orphans_sync, new_name
+from drillyard.faces.api import NotReady, SyncCluster, Wanted, cluster_sync
+from drillyard.faces.api.blocking import down_orphans_sync
+from drillyard.faces.api.wanted import new_name
 from drillyard.judge.report import Ending, Report, Silence, Trouble
 from drillyard.model.deployment import name_option
 from drillyard.model.topology import TopologyError

@@ -8,7 +8,7 @@
     is_undone   whether nothing of it is left, whoever took it away
 
 Rules: everything that touches a member is done by the guard (`guard`), so that two processes never work on the same
-fault. Functions raise `CallFailed` or `RuntimeRefusal` when they cannot do their part now.
+fault. Each function gets an access that was just refreshed, and raises `RuntimeRefusal` when it cannot do its part now.
 """
 
 from __future__ import annotations
@@ -18,11 +18,11 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 
 from drillyard.errors import Misuse, RuntimeRefusal
-from drillyard.faults.ledger import FaultEntry, FaultState
-from drillyard.runtimes.choice import COMPOSE
+from drillyard.faults.ledger import FaultEntry, FaultState, opened
+from drillyard.model.member import Ability
 
 if TYPE_CHECKING:
-    from drillyard.faults.site import Site
+    from drillyard.access import ClusterAccess
 
 Value = str | float | bool
 Undo = Mapping[str, Any]
@@ -83,7 +83,7 @@ class FaultOption:
     least: float = 0.0
 
 
-def _no_members(site: Site, fault: Fault) -> tuple[str, ...]:
+def _no_members(cluster: ClusterAccess, fault: Fault) -> tuple[str, ...]:
     return ()
 
 
@@ -94,26 +94,36 @@ class FaultKind:
     target: str  # what its target names
     seen: str  # what operators see of it
     undone_by: str  # what the undo does, and who else may do it
-    plan: Callable[[Site, Fault], Awaitable[Undo]]
-    inject: Callable[[Site, Fault, Undo], Awaitable[None]]
-    effect: Callable[[Site, Fault, Undo], Awaitable[str]]
-    undo: Callable[[Site, Undo], Awaitable[None]]
-    is_undone: Callable[[Site, Undo], Awaitable[bool]]
-    things: Callable[[Site, Fault], tuple[str, ...]]  # what it touches: no other fault may, meanwhile
-    hold: Callable[[Site, Fault, Undo], Awaitable[bool]] | None = None  # None: look whether it is undone
+    plan: Callable[[ClusterAccess, Fault], Awaitable[Undo]]
+    inject: Callable[[ClusterAccess, Fault, Undo], Awaitable[None]]
+    effect: Callable[[ClusterAccess, Fault, Undo], Awaitable[str]]
+    undo: Callable[[ClusterAccess, Undo], Awaitable[None]]
+    is_undone: Callable[[ClusterAccess, Undo], Awaitable[bool]]
+    resources: Callable[[ClusterAccess, Fault], tuple[str, ...]]  # what it touches: no other fault may, meanwhile
+    hold: Callable[[ClusterAccess, Fault, Undo], Awaitable[bool]] | None = None  # None: look whether it is undone
     hold_every_s: float = 1.0
-    silences: Callable[[Site, Fault], tuple[str, ...]] = _no_members  # who takes no part in quorums meanwhile
+    unavailable: Callable[[ClusterAccess, Fault], tuple[str, ...]] = (
+        _no_members  # who takes no part in quorums meanwhile
+    )
     options: tuple[FaultOption, ...] = ()
     effect_within_s: float = 5.0  # how long to wait for it
     is_in_data: bool = False  # it outlives a stop of the cluster
     is_undone_by_start: bool = False  # of its target
-    is_local: bool = False  # containers cannot have it
+    needs: frozenset[Ability] = frozenset()  # of its target
 
 
-def check_runtime(kind: FaultKind, runtime: str | None) -> None:
-    """Raises FaultRefused when the members of this runtime cannot have such a fault."""
-    if kind.is_local and runtime == COMPOSE:
-        raise FaultRefused(f"containers cannot have the fault {kind.name}", "use `--runtime local`")
+def check_abilities(kind: FaultKind, member: str, abilities: frozenset[Ability]) -> None:
+    """Raises FaultRefused when a member with these abilities cannot have such a fault."""
+    for missing in sorted(kind.needs - abilities):
+        wrong = f"{member} cannot {missing}, which the fault {kind.name} needs"
+        raise FaultRefused(wrong, "use emulated members with `--runtime local`")
+
+
+def open_faults(cluster: ClusterAccess) -> tuple[Fault, ...]:
+    """The faults that are in effect on the cluster, or will be at once."""
+    with opened(cluster.home) as ledger:
+        entries = ledger.open_faults(cluster.name)
+    return tuple(injected_of(entry).fault for entry in entries if entry.state is not FaultState.UNDOING)
 
 
 def options_of(kind: FaultKind, given: Mapping[str, Value]) -> dict[str, Value]:

@@ -15,38 +15,35 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import os
-import signal
 import sys
-import time
 import traceback
+from collections.abc import AsyncIterator
 from pathlib import Path
 
-from drillyard.clients.calls import CallFailed
+from drillyard.access import ClusterAccess, Scope
 from drillyard.errors import NoSuchDeployment, NoSuchMember, RuntimeRefusal
 from drillyard.faults.fault import Fault, FaultKind, injected_of
 from drillyard.faults.guard_link import LOCK_FILE, LOG_FILE, announce, is_alive
 from drillyard.faults.kinds import KINDS
-from drillyard.faults.ledger import By, FaultEntry, FaultState, Ledger, LedgerUnusable
-from drillyard.faults.site import visit
-from drillyard.runtimes.choice import Runtimes
+from drillyard.faults.ledger import FaultEntry, FaultState, Ledger, LedgerUnusable, UndoneBy
 from drillyard.system import locks
-from drillyard.system.processes import IS_LINUX
+from drillyard.system.processes import IS_LINUX, ignore_hangup
 
 TICK_S = 0.05 if IS_LINUX else 0.5  # elsewhere a look at a process starts another
 EFFECT_EVERY_S = 0.1
-CONTAINERS_S = 1.0  # between two looks at containers, each of which runs several commands of Docker
 RETRY_S = 0.3
 LATE_S = 1.0  # by then the requests of an injection that was cut short are carried out
 LOCK_S = 0.5  # those who look whether there is a guard hold its lock for a moment
 LEFT_S = 1.0  # between two tries of a fault whose cluster is down, while other faults keep the guard running
 IS_DOWN = "the cluster is down, and has it in its data"
 
-Troubles = (CallFailed, RuntimeRefusal, OSError)
+Troubles = (RuntimeRefusal, OSError)
 
 
 class FaultGuard:
     def __init__(self, home: Path) -> None:
-        self._runtimes = Runtimes(home)
+        self._scope = Scope.of(home)
+        self._clock = self._scope.clock
         self._ledger = Ledger(home)
         self._left: dict[int, float] = {}  # faults that cannot be undone now -> when they are tried again
 
@@ -57,7 +54,7 @@ class FaultGuard:
             entries = self._ledger.open_faults()
             is_needed = any(entry.id not in self._left for entry in entries)
             for entry in entries if is_needed else ():
-                if entry.id not in tasks and self._left.get(entry.id, 0.0) <= time.monotonic():
+                if entry.id not in tasks and self._left.get(entry.id, 0.0) <= self._clock.monotonic():
                     tasks[entry.id] = asyncio.create_task(self._tend(entry))
             for number in [number for number, task in tasks.items() if task.done()]:
                 tasks.pop(number).result()
@@ -79,6 +76,13 @@ class FaultGuard:
             await asyncio.wait((work,))
         await self._undo(entry.id, kind)
 
+    @contextlib.asynccontextmanager
+    async def _visit(self, entry: FaultEntry) -> AsyncIterator[ClusterAccess]:
+        """The fault's cluster as it is now: members are started again and get other processes."""
+        async with self._scope.access(entry.intent.deployment) as cluster:
+            await cluster.refresh()
+            yield cluster
+
     def _entry(self, number: int) -> FaultEntry:
         entry = self._ledger.fault(number)
         assert entry is not None, "nothing is ever deleted from the ledger"
@@ -90,9 +94,9 @@ class FaultGuard:
             return True
         intent, note = entry.intent, ""
         if intent.owner is not None and not is_alive(intent.owner):
-            by = By.OWNER_GONE
-        elif entry.since is not None and intent.for_s is not None and time.time() >= entry.since + intent.for_s:
-            by = By.TIME
+            by = UndoneBy.OWNER_GONE
+        elif entry.since is not None and intent.for_s is not None and self._clock.now() >= entry.since + intent.for_s:
+            by = UndoneBy.TIME
         elif work is not None and work.done():
             by, note = _ending(work)
         else:
@@ -110,9 +114,9 @@ class FaultGuard:
         if entry.state is FaultState.IN_EFFECT:  # an earlier guard brought it about
             await self._hold(entry, kind, fault)
             return
-        async with visit(self._runtimes, self._ledger, entry.intent.deployment) as site:
-            since = time.time()
-            await kind.inject(site, fault, entry.intent.undo)
+        async with self._visit(entry) as cluster:
+            since = self._clock.now()
+            await kind.inject(cluster, fault, entry.intent.undo)
         if kind.hold is None:  # before it has taken effect it would pass for undone
             self._ledger.take_effect(entry.id, since, await self._effect(entry, kind, fault))
             await self._hold(entry, kind, fault)
@@ -127,14 +131,14 @@ class FaultGuard:
 
     async def _effect(self, entry: FaultEntry, kind: FaultKind, fault: Fault) -> str:
         """The measured effect, as soon as there is one; empty when the time for it is over."""
-        over = time.monotonic() + kind.effect_within_s
+        over = self._clock.monotonic() + kind.effect_within_s
         while True:
             with contextlib.suppress(*Troubles):  # a member in trouble may not answer: then there is no measure yet
-                async with visit(self._runtimes, self._ledger, entry.intent.deployment) as site:
-                    effect = await kind.effect(site, fault, entry.intent.undo)
+                async with self._visit(entry) as cluster:
+                    effect = await kind.effect(cluster, fault, entry.intent.undo)
                 if effect:
                     return effect
-            if time.monotonic() > over:
+            if self._clock.monotonic() > over:
                 return ""
             await asyncio.sleep(EFFECT_EVERY_S)
 
@@ -143,10 +147,9 @@ class FaultGuard:
         undo, every_s = entry.intent.undo, kind.hold_every_s
         while True:
             with contextlib.suppress(*Troubles):  # it is tried again
-                async with visit(self._runtimes, self._ledger, entry.intent.deployment) as site:
-                    if site.deployment.network is not None:
-                        every_s = max(every_s, CONTAINERS_S)
-                    is_over = await (kind.hold(site, fault, undo) if kind.hold else kind.is_undone(site, undo))
+                async with self._visit(entry) as cluster:
+                    every_s = max(every_s, cluster.runs.poll_s)
+                    is_over = await (kind.hold(cluster, fault, undo) if kind.hold else kind.is_undone(cluster, undo))
                 if is_over:
                     return
             await asyncio.sleep(every_s)
@@ -180,11 +183,11 @@ class FaultGuard:
         """Why something of it may be left; empty when nothing is."""
         undo = entry.intent.undo
         try:
-            async with visit(self._runtimes, self._ledger, entry.intent.deployment) as site:
-                if kind.is_in_data and not site.deployment.is_up:
+            async with self._visit(entry) as cluster:
+                if kind.is_in_data and not cluster.deployment.is_up:
                     return IS_DOWN
-                await kind.undo(site, undo)
-                return "" if await kind.is_undone(site, undo) else "it is not gone yet"
+                await kind.undo(cluster, undo)
+                return "" if await kind.is_undone(cluster, undo) else "it is not gone yet"
         except (NoSuchDeployment, NoSuchMember):
             return ""
         except Exception as error:  # whatever it is, it is noted: a fault must not stay because of it
@@ -197,18 +200,18 @@ class FaultGuard:
             self._ledger.note(number, trouble)
 
     def _leave(self, number: int, trouble: str) -> None:
-        self._left[number] = time.monotonic() + LEFT_S
+        self._left[number] = self._clock.monotonic() + LEFT_S
         self._note(number, trouble)
 
 
-def _ending(work: asyncio.Task[None]) -> tuple[By, str]:
+def _ending(work: asyncio.Task[None]) -> tuple[UndoneBy, str]:
     """Why nobody holds the fault any more."""
     error = work.exception()
     if error is None:
-        return By.HANDLED, ""
+        return UndoneBy.HANDLED, ""
     if not isinstance(error, Troubles):
         traceback.print_exception(error)
-    return By.FAILED, str(error) or type(error).__name__
+    return UndoneBy.FAILED, str(error) or type(error).__name__
 
 
 def take_lock(home: Path) -> int | None:
@@ -225,7 +228,7 @@ def main(home: Path, lock: int) -> None:
     with contextlib.suppress(OSError):  # a full disk must not keep a fault alive
         announce(lock)
     os.umask(0o077)
-    signal.signal(signal.SIGHUP, signal.SIG_IGN)
+    ignore_hangup()
     asyncio.run(FaultGuard(home).run())
 
 

@@ -1,8 +1,7 @@
 """Add faults to a deployment, and heal them: what commands, programs and drills call.
 
 Rules: a fault is checked first and refused with the way to have it; then it is written to the ledger with its undo. The
-guard does the rest (`guard`); these functions wait for it, and start one where none runs. `yard` is the home with its
-runtimes.
+guard does the rest (`guard`); these functions wait for it, and start one where none runs.
 """
 
 from __future__ import annotations
@@ -10,11 +9,12 @@ from __future__ import annotations
 import asyncio
 import math
 import os
-import time
 from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import asynccontextmanager, contextmanager
 from dataclasses import replace
+from pathlib import Path
 
+from drillyard.access import ClusterAccess, Scope
 from drillyard.clients.calls import CallFailed
 from drillyard.errors import Misuse, NoSuchDeployment, OtherRelease, RuntimeRefusal
 from drillyard.faults import ledger as ledgers
@@ -25,20 +25,18 @@ from drillyard.faults.fault import (
     FaultRefused,
     Injected,
     Undo,
-    check_runtime,
+    check_abilities,
     injected_of,
     options_of,
 )
 from drillyard.faults.guard_link import LOG_FILE, is_alive, is_guarded, is_of_other_release, last_words, launch
 from drillyard.faults.kinds import KINDS, kind_of
-from drillyard.faults.ledger import By, FaultEntry, FaultState, Intent, Ledger, Owner, Taken
+from drillyard.faults.ledger import FaultEntry, FaultState, Intent, Ledger, Owner, Taken, UndoneBy
 from drillyard.faults.quorum import check_quorum
-from drillyard.faults.site import Site, visit
 from drillyard.model.deployment import name_option
-from drillyard.runtimes.changes import check_release, check_start
-from drillyard.runtimes.choice import Runtimes
+from drillyard.runtimes.releases import check_release, check_start
 from drillyard.system.processes import identity
-from drillyard.system.waiting import Clock, Deadline, to_its_end, until
+from drillyard.system.waiting import Deadline, to_its_end, until
 
 POLL_S = 0.02
 LOOK_S = 1.0  # between two looks whether there is a guard
@@ -52,60 +50,58 @@ class NoSuchFault(Misuse):
     """There is no fault of this number."""
 
 
-async def add(yard: Runtimes, name: str, fault: Fault, *, is_kept: bool = False, force: bool = False) -> Injected:
+async def add(cluster: ClusterAccess, fault: Fault, *, is_kept: bool = False, force: bool = False) -> Injected:
     """Bring a fault about and return once its effect was measured, or looked for in vain (`has_effect`).
 
     It belongs to this process and ends with it, unless `is_kept`. `force` allows what would take a quorum. Raises
     FaultRefused, and FaultFailed when it could not be brought about; then nothing of it is left.
     """
-    kind = kind_of(fault.kind)
+    kind, scope = kind_of(fault.kind), cluster.scope
     fault = replace(fault, options=options_of(kind, fault.options))
     if fault.for_s is not None and not 0 < fault.for_s < float("inf"):
         raise FaultRefused(f"a fault cannot last {fault.for_s:g} s", "give more than 0, or leave it out")
-    with ledgers.opened(yard.home.root) as ledger:
-        async with visit(yard, ledger, name) as site:
-            intent = await _checked(ledger, site, kind, fault, force=force)
+    with ledgers.opened(scope.home) as ledger:
+        intent = await _checked(ledger, cluster, kind, fault, force=force)
         with _taken():
             number = ledger.intend(intent)
         patience_s = INJECT_S + kind.effect_within_s
         try:
             async with asyncio.timeout(patience_s):
-                entry = await _wait(yard, ledger, number, lambda entry: entry.state is not FaultState.INTENDED)
+                entry = await _wait(scope, ledger, number, lambda entry: entry.state is not FaultState.INTENDED)
             if entry.state is FaultState.IN_EFFECT:
                 if is_kept:
                     ledger.disown(number)
                 return injected_of(entry)
-            entry = await _wait_undone(yard, ledger, number)
+            entry = await _wait_undone(scope, ledger, number)
             if entry.since is not None:  # it was in effect, and somebody was quick to handle it
                 return injected_of(entry)
         except TimeoutError:
             late = f"the guard of faults did not add it within {patience_s:g} s"
-            ledger.undo(number, By.FAILED, late)
-            fix = f"the guard undoes what it has begun; see `drillyard fault list` and {yard.home.root / LOG_FILE}"
+            ledger.undo(number, UndoneBy.FAILED, late)
+            fix = f"the guard undoes what it has begun; see `drillyard fault list` and {scope.home / LOG_FILE}"
             raise FaultFailed(f"{fault.kind} on {fault.target}: {late}", fix) from None
         except BaseException:  # interrupted, mostly: nothing must be left that nobody knows of
-            ledger.undo(number, By.HEAL)
-            await to_its_end(_wait_undone(yard, ledger, number))
+            ledger.undo(number, UndoneBy.HEAL)
+            await to_its_end(_wait_undone(scope, ledger, number))
             raise
         why = next((note for _, _, _, note in ledger.steps(number) if note), "it was healed meanwhile")
         raise FaultFailed(f"{fault.kind} on {fault.target} could not be brought about: {why}", "nothing of it is left")
 
 
 @asynccontextmanager
-async def during(yard: Runtimes, name: str, fault: Fault, *, force: bool = False) -> AsyncIterator[Injected]:
+async def during(cluster: ClusterAccess, fault: Fault, *, force: bool = False) -> AsyncIterator[Injected]:
     """A fault for the block, undone at its end, also when this process is killed meanwhile."""
-    injected = await add(yard, name, fault, force=force)
-    guarding = asyncio.create_task(_keep_guarded(yard, injected.id))
+    injected = await add(cluster, fault, force=force)
+    guarding = asyncio.create_task(_keep_guarded(cluster.home, injected.id))
     try:
         yield injected
     finally:
         guarding.cancel()
-        await to_its_end(heal(yard, name, injected.id))
+        await to_its_end(heal(cluster, injected.id))
 
 
-async def _keep_guarded(yard: Runtimes, number: int) -> None:
+async def _keep_guarded(home: Path, number: int) -> None:
     """Replace a guard that is lost while the fault lasts: without one, some kinds would end."""
-    home = yard.home.root
     while True:
         await asyncio.sleep(LOOK_S)
         if not is_guarded(home):
@@ -116,128 +112,131 @@ async def _keep_guarded(yard: Runtimes, number: int) -> None:
             await asyncio.to_thread(launch, home)
 
 
-async def heal(yard: Runtimes, name: str, number: int) -> Injected:
+async def heal(cluster: ClusterAccess, number: int) -> Injected:
     """Undo a fault and return once nothing of it is left; one that is undone already stays so. Raises NoSuchFault, and
     FaultFailed when it takes too long."""
-    if not ledgers.exists(yard.home.root):
+    scope, name = cluster.scope, cluster.name
+    if not ledgers.exists(scope.home):
         raise NoSuchFault(f"deployment {name!r} has no fault {number}", "see `drillyard fault list`")
-    with ledgers.opened(yard.home.root) as ledger:
+    with ledgers.opened(scope.home) as ledger:
         entry = ledger.fault(number)
         if entry is None or entry.intent.deployment != name:
             known = ", ".join(str(one.id) for one in ledger.open_faults(name)) or "none"
             raise NoSuchFault(f"deployment {name!r} has no fault {number}", f"there are: {known}")
-        await _check_undo(yard, entry)
-        ledger.undo(number, By.HEAL)
-        return injected_of(await _wait_undone(yard, ledger, number))
+        await _check_undo(scope, entry)
+        ledger.undo(number, UndoneBy.HEAL)
+        return injected_of(await _wait_undone(scope, ledger, number))
 
 
-async def heal_all(
-    yard: Runtimes, name: str, patience_s: float = UNDO_S, *, force: bool = False
-) -> tuple[Injected, ...]:
+async def heal_all(cluster: ClusterAccess, patience_s: float = UNDO_S, *, force: bool = False) -> tuple[Injected, ...]:
     """Undo every fault of a deployment. Raises FaultFailed when it takes too long. `force` also requests an undo that
     can only end when the deployment is down."""
-    if not ledgers.exists(yard.home.root):
+    scope, name = cluster.scope, cluster.name
+    if not ledgers.exists(scope.home):
         return ()
-    with ledgers.opened(yard.home.root) as ledger:
+    with ledgers.opened(scope.home) as ledger:
         entries = ledger.open_faults(name)
         for entry in () if force else entries:
-            await _check_undo(yard, entry)
+            await _check_undo(scope, entry)
         numbers = [entry.id for entry in entries]
         for number in numbers:
-            ledger.undo(number, By.HEAL)
-        return tuple([injected_of(await _wait_undone(yard, ledger, number, patience_s)) for number in numbers])
+            ledger.undo(number, UndoneBy.HEAL)
+        return tuple([injected_of(await _wait_undone(scope, ledger, number, patience_s)) for number in numbers])
 
 
-async def active(yard: Runtimes, name: str | None = None) -> tuple[Injected, ...]:
+async def active(scope: Scope, name: str | None = None) -> tuple[Injected, ...]:
     """Every fault that is not undone, of one deployment or of all."""
-    if not ledgers.exists(yard.home.root):
+    if not ledgers.exists(scope.home):
         return ()
-    with ledgers.opened(yard.home.root) as ledger:
+    with ledgers.opened(scope.home) as ledger:
         return tuple(map(injected_of, ledger.open_faults(name)))
 
 
-async def recover(yard: Runtimes) -> tuple[Injected, ...]:
+async def recover(scope: Scope) -> tuple[Injected, ...]:
     """After a guard that was lost: start another, and wait until it has undone what is due. What that was."""
-    home = yard.home.root
+    home = scope.home
     if is_guarded(home):
         return ()
     with ledgers.opened(home) as ledger:
         if ledger.is_done():
             return ()
         entries = ledger.open_faults()
-        due = [entry.id for entry in entries if _is_due(entry)]  # now: later, owners may have ended as they should
-        left = [entry.id for entry in entries if not await _must_wait(yard, entry)]
+        due = [
+            entry.id for entry in entries if _is_due(entry, scope.clock.now())
+        ]  # now: later, owners may have ended as they should
+        left = [entry.id for entry in entries if not await _must_wait(scope, entry)]
         if not left:
             return ()
         await asyncio.to_thread(launch, home)
-        return tuple([injected_of(await _wait_undone(yard, ledger, number)) for number in due if number in left])
+        return tuple([injected_of(await _wait_undone(scope, ledger, number)) for number in due if number in left])
 
 
-async def _must_wait(yard: Runtimes, entry: FaultEntry) -> bool:
+async def _must_wait(scope: Scope, entry: FaultEntry) -> bool:
     """Whether it is in the data of a cluster that is down."""
     kind = KINDS.get(entry.intent.kind)
     if kind is None:
         return True
     try:
-        return kind.is_in_data and not (await yard.deployment(entry.intent.deployment)).is_up
+        return kind.is_in_data and not (await scope.runtime.deployment(entry.intent.deployment)).is_up
     except NoSuchDeployment:
         return False
     except RuntimeRefusal:
         return True
 
 
-def _is_due(entry: FaultEntry) -> bool:
+def _is_due(entry: FaultEntry, now: float) -> bool:
     owner, over = entry.intent.owner, (entry.since or math.inf) + (entry.intent.for_s or math.inf)
-    return entry.state is FaultState.UNDOING or time.time() >= over or not (owner is None or is_alive(owner))
+    return entry.state is FaultState.UNDOING or now >= over or not (owner is None or is_alive(owner))
 
 
 # --- checking --------------------------------------------------------------------------------------------------------
 
 
-async def _checked(ledger: Ledger, site: Site, kind: FaultKind, fault: Fault, *, force: bool) -> Intent:
+async def _checked(ledger: Ledger, cluster: ClusterAccess, kind: FaultKind, fault: Fault, *, force: bool) -> Intent:
     """The ledger entry of a fault, undo included. Raises FaultRefused."""
-    if site.is_adopted:
-        raise FaultRefused(f"deployment {site.name!r} was started by another program", "start one of your own")
-    if not site.deployment.is_up:
+    if (await cluster.refresh()).is_adopted:
+        raise FaultRefused(f"deployment {cluster.name!r} was started by another program", "start one of your own")
+    if not cluster.deployment.is_up:
         raise FaultRefused(
-            f"deployment {site.name!r} is down", f"bring it up first (`drillyard up{name_option(site.name)}`)"
+            f"deployment {cluster.name!r} is down", f"bring it up first (`drillyard up{name_option(cluster.name)}`)"
         )
-    check_runtime(kind, site.deployment.runtime)
-    check_release(site.deployment)
-    await _check_guard(site.runtimes, ledger)
+    if kind.needs:
+        check_abilities(kind, fault.target, cluster.member(fault.target).abilities)
+    check_release(cluster.deployment)
+    await _check_guard(cluster.scope, ledger)
     try:
-        things = kind.things(site, fault)
+        things = kind.resources(cluster, fault)
         with _taken():
-            ledger.check_free(site.name, things)
-        undo: Undo = await kind.plan(site, fault)
+            ledger.check_free(cluster.name, things)
+        undo: Undo = await kind.plan(cluster, fault)
         if not force:
-            await check_quorum(site, kind, fault)
+            await check_quorum(cluster, kind, fault)
     except CallFailed as failed:
         raise FaultRefused(f"{fault.kind} cannot be prepared: {failed.text}", "see `drillyard verify`") from failed
     pid = os.getpid()
     owner = Owner(pid, identity(pid) or "")
-    return Intent(site.name, kind.name, fault.target, fault.options, fault.for_s, things, undo, owner)
+    return Intent(cluster.name, kind.name, fault.target, fault.options, fault.for_s, things, undo, owner)
 
 
-async def _check_guard(yard: Runtimes, ledger: Ledger) -> None:
+async def _check_guard(scope: Scope, ledger: Ledger) -> None:
     """A guard of another release gets no new faults. It ends with the last of its own. Raises OtherRelease."""
 
     async def is_usable() -> bool | None:
-        return not is_of_other_release(yard.home.root) or None
+        return not is_of_other_release(scope.home) or None
 
-    if not await until(is_usable, Deadline.after(Clock(), ANNOUNCE_S), poll_s=0.2):
+    if not await until(is_usable, Deadline.after(scope.clock, ANNOUNCE_S), poll_s=0.2):
         options = dict.fromkeys(name_option(entry.intent.deployment) for entry in ledger.open_faults())
         steps = "; ".join(f"`drillyard down{option}`, then `drillyard up{option}`" for option in options)
         fix = f"heal its faults, or run {steps}" if steps else "try again"
         raise OtherRelease("another release of drillyard started the guard of faults", fix)
 
 
-async def _check_undo(yard: Runtimes, entry: FaultEntry) -> None:
+async def _check_undo(scope: Scope, entry: FaultEntry) -> None:
     """Raises OtherRelease when the undo would start a member beside those of another release."""
     kind = KINDS.get(entry.intent.kind)
     if entry.is_open and kind is not None and kind.is_undone_by_start:
         try:
-            deployment = await yard.deployment(entry.intent.deployment)
+            deployment = await scope.runtime.deployment(entry.intent.deployment)
         except RuntimeRefusal:  # the guard tries until it can be reached
             return
         check_start(deployment, entry.intent.target)
@@ -258,10 +257,10 @@ def _taken() -> Iterator[None]:
 # --- waiting for the guard -------------------------------------------------------------------------------------------
 
 
-async def _wait_undone(yard: Runtimes, ledger: Ledger, number: int, patience_s: float = UNDO_S) -> FaultEntry:
+async def _wait_undone(scope: Scope, ledger: Ledger, number: int, patience_s: float = UNDO_S) -> FaultEntry:
     try:
         async with asyncio.timeout(patience_s):
-            return await _wait(yard, ledger, number, lambda entry: entry.state is FaultState.UNDONE)
+            return await _wait(scope, ledger, number, lambda entry: entry.state is FaultState.UNDONE)
     except TimeoutError:
         entry = ledger.fault(number)
         why = (entry.note if entry else "") or "the guard of faults does not answer"
@@ -269,9 +268,9 @@ async def _wait_undone(yard: Runtimes, ledger: Ledger, number: int, patience_s: 
         raise FaultFailed(wrong, "the guard goes on trying; see `drillyard fault list`") from None
 
 
-async def _wait(yard: Runtimes, ledger: Ledger, number: int, is_reached: Callable[[FaultEntry], bool]) -> FaultEntry:
+async def _wait(scope: Scope, ledger: Ledger, number: int, is_reached: Callable[[FaultEntry], bool]) -> FaultEntry:
     """The fault, once its guard has brought it there. A guard that was lost is replaced."""
-    home, guards = yard.home.root, 0
+    home, guards = scope.home, 0
     while True:
         has_guard = is_guarded(home)  # asked first: a guard ends right after its last step
         entry = ledger.fault(number)

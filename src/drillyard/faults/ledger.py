@@ -19,7 +19,6 @@ from __future__ import annotations
 import json
 import sqlite3
 import threading
-import time
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass
@@ -28,6 +27,7 @@ from pathlib import Path
 from typing import Any
 
 from drillyard.errors import RuntimeRefusal
+from drillyard.system.waiting import CLOCK
 
 FILE = "ledger.sqlite3"
 OPEN_FILE = "faults.open"
@@ -88,7 +88,7 @@ class FaultState(StrEnum):
     UNDONE = "undone"
 
 
-class By(StrEnum):
+class UndoneBy(StrEnum):
     """Why a fault was undone."""
 
     HEAL = "heal"  # it was asked for
@@ -214,7 +214,7 @@ class Ledger:
             self._database.execute("UPDATE faults SET since = ?, effect = ? WHERE id = ?", (since, effect, number))
             return True
 
-    def undo(self, number: int, by: By, note: str = "") -> bool:
+    def undo(self, number: int, by: UndoneBy, note: str = "") -> bool:
         """The fault is to be undone. False: that was asked for before."""
         with self._transaction():
             return self._move(number, (FaultState.INTENDED, FaultState.IN_EFFECT), FaultState.UNDOING, by, note)
@@ -247,7 +247,7 @@ class Ledger:
     def add_action(self, deployment: str, name: str, arguments: Mapping[str, Any], reason: str, *ended: str) -> None:
         """An operator's action; `ended` is its outcome and why."""
         outcome, why = ended or ("", "")
-        values = (time.time(), deployment, name, json.dumps(dict(arguments), default=str), reason, outcome, why)
+        values = (CLOCK.now(), deployment, name, json.dumps(dict(arguments), default=str), reason, outcome, why)
         with self._transaction():
             self._database.execute(
                 "INSERT INTO actions (at, deployment, name, arguments, reason, outcome, why)"
@@ -321,20 +321,20 @@ class Ledger:
         return True
 
     def _add_step(self, number: int, state: FaultState, by: str, note: str) -> None:
-        values = (number, time.time(), state, by, note)
+        values = (number, CLOCK.now(), state, by, note)
         self._database.execute("INSERT INTO steps (fault, at, state, by, note) VALUES (?, ?, ?, ?, ?)", values)
 
     def _use_write_ahead_log(self) -> None:
         """SQLite does not wait here when two connections set up a new file at once."""
-        over = time.monotonic() + BUSY_S
+        over = CLOCK.monotonic() + BUSY_S
         while True:
             try:
                 self._database.execute("PRAGMA journal_mode = WAL")
                 return
             except sqlite3.OperationalError as error:
-                if not error.sqlite_errorname.startswith("SQLITE_BUSY") or time.monotonic() > over:
+                if not error.sqlite_errorname.startswith("SQLITE_BUSY") or CLOCK.monotonic() > over:
                     raise
-            time.sleep(RETRY_S)
+            CLOCK.sleep(RETRY_S)
 
     def _format(self) -> int:
         return int(self._database.execute("PRAGMA user_version").fetchone()[0])

@@ -9,17 +9,25 @@ started again have other processes. When nobody sends them any more, they end.
 from __future__ import annotations
 
 import asyncio
-import time
 from collections import defaultdict
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from typing import Any
 
+from drillyard.access import ANSWER_S, ClusterAccess
 from drillyard.clients.calls import CallFailed
-from drillyard.faults.fault import Fault, FaultKind, FaultOption, FaultRefused, Undo, Value
-from drillyard.faults.site import ANSWER_S, Site, as_json
+from drillyard.faults.fault import (
+    Fault,
+    FaultKind,
+    FaultOption,
+    FaultRefused,
+    Undo,
+    Value,
+    check_abilities,
+    open_faults,
+)
 from drillyard.model.deployment import name_option
-from drillyard.model.member import DeployedMember
+from drillyard.model.member import Ability, DeployedMember
 
 PATH = "/drillyard/links"
 TTL_S = 6.0
@@ -28,7 +36,6 @@ CLIENTS, MEMBERS, ALL = "clients", "members", "all"
 BOTH, TO, FROM = "both", "to", "from"
 CUT_S = 0.5  # bytes that are late by so much are held back
 SILENT_S = 1.0  # a member that takes longer does not answer
-EMULATED = "emulated"
 
 Way = tuple[str, str]  # from whom, to whom
 Rules = list[dict[str, Any]]
@@ -109,31 +116,34 @@ class _Rig:
 _rig = _Rig()
 
 
-async def _apply(site: Site, *, is_all: bool = False) -> bool:
+async def _apply(cluster: ClusterAccess, *, is_all: bool = False) -> bool:
     """Bring every member's rules up to date, or only those that need it. False: one did not answer, and may still have
     older ones."""
-    async with _rig.locks[str(site.deployment.directory)]:
-        members = site.deployment.members
-        faults = [fault for fault in site.open_faults() if fault.kind in ("cut", "latency")]
+    async with _rig.locks[str(cluster.deployment.directory)]:
+        members = cluster.deployment.members
+        faults = [fault for fault in open_faults(cluster) if fault.kind in ("cut", "latency")]
         wanted = rules_of(faults, {one.name: one.pid for one in members})
-        running = [one for one in members if one.running and one.kind == EMULATED]
-        asked = [_send(site, one, wanted.get(one.name, [])) for one in running if is_all or _is_due(one, wanted)]
+        now = cluster.clock.monotonic()
+        running = [one for one in members if one.running and Ability.LINK_RULES in one.abilities]
+        asked = [
+            _send(cluster, one, wanted.get(one.name, [])) for one in running if is_all or _is_due(one, wanted, now)
+        ]
         return all(await asyncio.gather(*asked))
 
 
-def _is_due(member: DeployedMember, wanted: Mapping[str, Rules]) -> bool:
+def _is_due(member: DeployedMember, wanted: Mapping[str, Rules], now: float) -> bool:
     sent, rules = _rig.sent.get((member.pid, member.identity)), wanted.get(member.name, [])
     if sent is None or sent.rules != rules:
         return bool(rules or sent)
-    return bool(rules) and time.monotonic() - sent.at >= RENEW_S
+    return bool(rules) and now - sent.at >= RENEW_S
 
 
-async def _send(site: Site, member: DeployedMember, rules: Rules) -> bool:
+async def _send(cluster: ClusterAccess, member: DeployedMember, rules: Rules) -> bool:
     """Whether the member has no other rules than these. Those of one that is silent end by themselves."""
-    now = time.monotonic()
-    orders = {"rules": rules, "ttl_s": TTL_S, "not_after": time.time() + ANSWER_S}
+    now = cluster.clock.monotonic()
+    orders = {"rules": rules, "ttl_s": TTL_S, "not_after": cluster.clock.now() + ANSWER_S}
     try:
-        as_json(await site.ask(member, "PUT", PATH, orders))
+        (await cluster.ask(member, "PUT", PATH, orders)).success()
     except CallFailed:
         return now - _rig.silent_since.setdefault((member.pid, member.identity), now) > TTL_S + ANSWER_S
     _rig.silent_since.pop((member.pid, member.identity), None)
@@ -141,91 +151,92 @@ async def _send(site: Site, member: DeployedMember, rules: Rules) -> bool:
     return True
 
 
-async def _round_trip_ms(site: Site, member: DeployedMember) -> float | None:
+async def _round_trip_ms(cluster: ClusterAccess, member: DeployedMember) -> float | None:
     """How long the member takes to answer a client; None: it does not."""
-    began = time.monotonic()
+    began = cluster.clock.monotonic()
     try:
-        await site.ask(member, "GET", "/status", timeout_s=SILENT_S)
+        await cluster.ask(member, "GET", "/status", timeout_s=SILENT_S)
     except CallFailed:
         return None
-    return (time.monotonic() - began) * 1000
+    return (cluster.clock.monotonic() - began) * 1000
 
 
 # ---- the functions of the kinds ----
 
 
-async def _plan(site: Site, fault: Fault) -> Undo:
-    members = site.deployment.members
-    target, peer = site.member(fault.target), str(fault.options["peer"])
+async def _plan(cluster: ClusterAccess, fault: Fault) -> Undo:
+    members = cluster.deployment.members
+    target, peer = cluster.member(fault.target), str(fault.options["peer"])
     if peer not in (ALL, MEMBERS, CLIENTS):
-        site.member(peer)
+        cluster.member(peer)
     if peer == target.name:
         raise FaultRefused(f"{peer} has no link to itself", f"give another member, or {CLIENTS}, {MEMBERS} or {ALL}")
     if fault.kind == "latency" and not float(fault.options["delay_ms"]) + float(fault.options["jitter_ms"]):
         raise FaultRefused("a latency of 0 ms changes nothing", "give delay_ms or jitter_ms")
-    ends = {name for way in _ways(site, fault) for name in way}
-    real = next((one for one in members if one.name in ends and one.kind != EMULATED), None)
-    if real is not None:
-        raise FaultRefused(f"{real.name} is a real server, which takes no rules for its links", "use emulated members")
+    ends = {name for way in _ways(cluster, fault) for name in way}
+    kind = next(one for one in KINDS if one.name == fault.kind)
+    for end in (one for one in members if one.name in ends):
+        check_abilities(kind, end.name, end.abilities)
     if not target.running:
         raise FaultRefused(
-            f"{target.name} does not run", f"start it first (`drillyard start {target.name}{name_option(site.name)}`)"
+            f"{target.name} does not run",
+            f"start it first (`drillyard start {target.name}{name_option(cluster.name)}`)",
         )
-    return {"members": sorted(ends - {CLIENTS}), "before_ms": await _round_trip_ms(site, target)}
+    return {"members": sorted(ends - {CLIENTS}), "before_ms": await _round_trip_ms(cluster, target)}
 
 
-def _ways(site: Site, fault: Fault) -> tuple[Way, ...]:
-    return ways_of(fault.target, fault.options, [member.name for member in site.deployment.members])
+def _ways(cluster: ClusterAccess, fault: Fault) -> tuple[Way, ...]:
+    return ways_of(fault.target, fault.options, [member.name for member in cluster.deployment.members])
 
 
-def _things(site: Site, fault: Fault) -> tuple[str, ...]:
-    return tuple(f"{fault.kind} from {one} to {other}" for one, other in _ways(site, fault))
+def _resources(cluster: ClusterAccess, fault: Fault) -> tuple[str, ...]:
+    return tuple(f"{fault.kind} from {one} to {other}" for one, other in _ways(cluster, fault))
 
 
-def _cut_off(site: Site, fault: Fault) -> tuple[str, ...]:
+def _cut_off(cluster: ClusterAccess, fault: Fault) -> tuple[str, ...]:
     """A member that no other one reaches, or that reaches none."""
     return (fault.target,) if fault.options["peer"] in (ALL, MEMBERS) else ()
 
 
-async def _inject(site: Site, fault: Fault, undo: Undo) -> None:
-    await _apply(site)
+async def _inject(cluster: ClusterAccess, fault: Fault, undo: Undo) -> None:
+    await _apply(cluster)
 
 
-async def _hold(site: Site, fault: Fault, undo: Undo) -> bool:
-    await _apply(site)
+async def _hold(cluster: ClusterAccess, fault: Fault, undo: Undo) -> bool:
+    await _apply(cluster)
     return False
 
 
-async def _undo(site: Site, undo: Undo) -> None:
+async def _undo(cluster: ClusterAccess, undo: Undo) -> None:
     """`_is_undone` does it: it sends what is left and learns whether it arrived."""
 
 
-async def _is_undone(site: Site, undo: Undo) -> bool:
-    return await _apply(site, is_all=True)
+async def _is_undone(cluster: ClusterAccess, undo: Undo) -> bool:
+    return await _apply(cluster, is_all=True)
 
 
-async def _effect(site: Site, fault: Fault, undo: Undo) -> str:
+async def _effect(cluster: ClusterAccess, fault: Fault, undo: Undo) -> str:
     """To clients by a round trip; between members by how long bytes wait, which the members measure."""
-    is_cut, target = fault.kind == "cut", site.member(fault.target)
+    is_cut, target = fault.kind == "cut", cluster.member(fault.target)
     condition = condition_of(fault.kind, fault.options)
     least_ms = CUT_S * 1000 if is_cut else (condition["delay_ms"] + condition["jitter_ms"] / 4) / 2
     if fault.options["peer"] in (ALL, CLIENTS):
-        before_ms, now_ms = undo["before_ms"], await _round_trip_ms(site, target)
+        before_ms, now_ms = undo["before_ms"], await _round_trip_ms(cluster, target)
         before = "" if before_ms is None else f" ({before_ms:.0f} ms before)"
         if is_cut:
             return f"{target.name} does not answer clients{before}" if now_ms is None else ""
         now_ms = SILENT_S * 1000 if now_ms is None else now_ms
         is_slower = now_ms - (before_ms or 0.0) > min(least_ms, SILENT_S * 500)
         return f"{target.name} answers clients after {now_ms:.0f} ms{before}" if is_slower else ""
-    waited_ms = max(await asyncio.gather(*(_longest_wait_ms(site, name) for name in undo["members"])))
+    waited_ms = max(await asyncio.gather(*(_longest_wait_ms(cluster, name) for name in undo["members"])))
     return f"bytes have waited for {waited_ms:.0f} ms on the way" if waited_ms > least_ms else ""
 
 
-async def _longest_wait_ms(site: Site, name: str) -> float:
-    member = site.member(name)
+async def _longest_wait_ms(cluster: ClusterAccess, name: str) -> float:
+    member = cluster.member(name)
     if not member.running:
         return 0.0
-    shown = as_json(await site.ask(member, "GET", PATH))
+    shown = (await cluster.ask(member, "GET", PATH)).success()
     return max((float(rule["longest_wait_ms"]) for rule in shown["rules"]), default=0.0)
 
 
@@ -238,10 +249,10 @@ _FUNCTIONS: dict[str, Any] = {
     "effect": _effect,
     "undo": _undo,
     "is_undone": _is_undone,
-    "things": _things,
+    "resources": _resources,
     "hold": _hold,
     "hold_every_s": 0.5,
-    "is_local": True,
+    "needs": frozenset({Ability.LINK_RULES}),
 }
 
 KINDS = (
@@ -250,7 +261,7 @@ KINDS = (
         about="Cut the network between a member and others: bytes wait, and nothing arrives.",
         seen="The member runs, and its peers or clients get no answer. Connections stay open.",
         undone_by="The bytes that waited arrive, as after a repaired cable. A restart does not help.",
-        silences=_cut_off,
+        unavailable=_cut_off,
         options=(_PEER, _DIRECTION),
         **_FUNCTIONS,
     ),

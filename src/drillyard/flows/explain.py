@@ -9,7 +9,7 @@ import asyncio
 from collections.abc import Mapping
 from dataclasses import dataclass
 
-from drillyard.access import Scope
+from drillyard.access import ClusterAccess
 from drillyard.errors import RuntimeRefusal
 from drillyard.judge import causes, ends
 from drillyard.judge.ends import Cause, EndedMember
@@ -25,12 +25,12 @@ LAST_LINES = 8
 CRASH_LOOP_S = 60.0  # a member that ended so lately and was restarted may do so again
 
 
-async def explain(scope: Scope, picture: Picture, pace: WaitTiming, ending: Ending) -> Trouble:
+async def explain(cluster: ClusterAccess, picture: Picture, pace: WaitTiming, ending: Ending) -> Trouble:
     """The trouble of a picture that is not ready. `pace` says how the wait went; a single look waited for nothing."""
     verdict = picture.readiness.first_closed
     assert verdict is not None, "only a picture that is not ready has a trouble"
     deployment = picture.deployment
-    last_words = await _all_last_words(scope, picture)
+    last_words = await _all_last_words(cluster, picture)
     cause = _cause_of(picture, pace, {name: words.lines for name, words in last_words.items()})
     culprit = _culprit(picture, verdict, cause, ending)
     words = last_words[culprit.name].last if culprit is not None else LogTail("", ())
@@ -94,8 +94,8 @@ def _cause_of(picture: Picture, pace: WaitTiming, words: Mapping[str, tuple[str,
 def _certificate_problems(deployment: Deployment) -> dict[str, str]:
     from drillyard.probes.certificates import certificate_problems  # late: the probes load the RPC library
 
-    if deployment.network is not None:
-        return {}  # the files are inside the containers
+    if any(member.files is None for member in deployment.members):
+        return {}  # the files are not on this machine
     real = [member.name for member in deployment.members if member.kind != "emulated"]
     return certificate_problems(deployment.topology.members, real)
 
@@ -146,19 +146,19 @@ class LastWords:
         return next((tail for tail in reversed(self.tails) if tail.lines), self.tails[-1])
 
 
-async def _all_last_words(scope: Scope, picture: Picture) -> dict[str, LastWords]:
+async def _all_last_words(cluster: ClusterAccess, picture: Picture) -> dict[str, LastWords]:
     members, since = picture.deployment.members, picture.observation.started.since or 0.0
-    words = await asyncio.gather(*(last_words(scope, picture.deployment, member, since) for member in members))
+    words = await asyncio.gather(*(last_words(cluster, member, since) for member in members))
     return {member.name: one for member, one in zip(members, words, strict=True)}
 
 
-async def last_words(scope: Scope, deployment: Deployment, member: DeployedMember, since: float) -> LastWords:
+async def last_words(cluster: ClusterAccess, member: DeployedMember, since: float) -> LastWords:
     """Enough to look for a cause in: before the member's latest end, when that is what it speaks of and nobody asked
     for it."""
     end = member.exit
     ended_at = end.at if end is not None and not end.asked and _speaks_of_its_end(member, since) else None
     try:
-        tails = await scope.runtime.tails(deployment.name, member.name, ends.LINES, ended_at)
+        tails = await cluster.runtime.tails(cluster.name, member.name, ends.LINES, ended_at)
     except RuntimeRefusal as refused:
         tails = (LogTail(str(refused), ()),)
     return LastWords(tails or (LogTail("", ()),))

@@ -12,7 +12,7 @@ import asyncio
 from collections.abc import Mapping
 from pathlib import Path
 
-from drillyard.access import Scope
+from drillyard.access import ClusterAccess
 from drillyard.errors import Misuse, NotSupported, RuntimeRefusal, WrongState
 from drillyard.flows import inspect
 from drillyard.model.deployment import name_option
@@ -47,10 +47,10 @@ def without_blocks(text: str, directory: Path | None = None) -> str:
     return "".join(kept)
 
 
-async def write(scope: Scope, name: str, path: Path) -> None:
+async def write(cluster: ClusterAccess, path: Path) -> None:
     """Write the names of the deployment's members into the file, in place of those of any deployment. Names that this
     machine could not use are refused."""
-    connection = await inspect.connection(scope, name)
+    name, connection = cluster.name, await inspect.connection(cluster)
     standing, network = connection.standing, connection.standing.network
     if not standing.is_up:
         raise WrongState(f"deployment {name!r} is down", f"`drillyard up{name_option(name)}`")

@@ -14,14 +14,13 @@ from collections.abc import AsyncIterator
 from dataclasses import dataclass, replace
 from pathlib import Path
 
-from drillyard.access import Scope
+from drillyard.access import ClusterAccess, Scope
 from drillyard.errors import PlanUnreadable, RuntimeRefusal
 from drillyard.judge.log_lines import logged_at
 from drillyard.judge.report import MemberRow, member_rows
 from drillyard.judge.survivability import Survivability, survivability_of
 from drillyard.model.deployment import Deployment, Network
 from drillyard.model.member import DeployedMember
-from drillyard.runtimes.compose.reach import dials_of, is_reachable
 
 MOST_LINES = 100_000  # of one log
 _ESCAPE_CODE = re.compile(r"\x1b\[[0-9;?]*[ -/]*[@-~]")
@@ -63,20 +62,17 @@ class LogLine:
     text: str
 
 
-async def standing(scope: Scope, name: str) -> Standing:
+async def standing(cluster: ClusterAccess) -> Standing:
     """By the runtime's word alone."""
-    return _standing(await scope.runtime.deployment(name))
+    return _standing(await cluster.refresh())
 
 
-async def status(scope: Scope, name: str) -> Standing:
+async def status(cluster: ClusterAccess) -> Standing:
     """By the runtime's word, and what may still fail; of a deployment that is down nobody is asked."""
-    deployment = await scope.runtime.deployment(name)
+    deployment = await cluster.refresh()
     if not deployment.is_up:
         return _standing(deployment)
-    # Imported late: the RPC library is not cheap, and what only tells the runtime's word does without.
-    from drillyard.watch.observer import quick_look
-
-    seen = await quick_look(scope.clock, deployment)
+    seen = await cluster.observe_directly()
     return replace(_standing(deployment), survivability=survivability_of(seen))
 
 
@@ -88,9 +84,9 @@ class Connection:
     is_reachable: bool  # whether the addresses (in a network: the containers') answer from here
 
 
-async def connection(scope: Scope, name: str) -> Connection:
-    deployment = await scope.runtime.deployment(name)
-    reachable = deployment.network is None or await is_reachable(dials_of(deployment).values())
+async def connection(cluster: ClusterAccess) -> Connection:
+    deployment = await cluster.refresh()
+    reachable = await cluster.runtime.direct_reach(deployment) is not None
     return Connection(_standing(deployment), reachable)
 
 
@@ -110,14 +106,14 @@ async def listing(scope: Scope) -> Listing:
 
 
 async def logs(
-    scope: Scope, name: str, member: str | None, lines: int, since: float | None = None
+    cluster: ClusterAccess, member: str | None, lines: int, since: float | None = None
 ) -> tuple[LogLine, ...]:
     """The last lines of one member's logs, or of every member's; of a member's logs the one that was written to last is
     printed last, because lines of an output carry no time. `since` leaves out what was written before that time."""
-    deployment = await scope.runtime.deployment(name)
+    deployment = await cluster.refresh()
     found: list[LogLine] = []
     for one in _chosen(deployment, member):
-        for tail in await scope.runtime.tails(name, one.name, lines if since is None else MOST_LINES):
+        for tail in await cluster.runtime.tails(cluster.name, one.name, lines if since is None else MOST_LINES):
             recent = tail.lines if since is None else _written_since(tail.lines, since)
             found.extend(
                 LogLine(one.name, without_escape_codes(text)) for text in recent[max(0, len(recent) - lines) :]
@@ -132,9 +128,9 @@ def _written_since(lines: tuple[str, ...], at: float) -> tuple[str, ...]:
     return lines[first:] if any(times) else lines
 
 
-async def follow(scope: Scope, name: str, member: str | None) -> AsyncIterator[LogLine]:
+async def follow(cluster: ClusterAccess, member: str | None) -> AsyncIterator[LogLine]:
     """Every line that is written from now on, until the caller has enough."""
-    async with contextlib.aclosing(scope.runtime.follow(name, member)) as lines:  # type: ignore[type-var]
+    async with contextlib.aclosing(cluster.runtime.follow(cluster.name, member)) as lines:  # type: ignore[type-var]
         async for one, text in lines:
             yield LogLine(one, without_escape_codes(text))
 

@@ -10,8 +10,8 @@ import math
 from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING
 
-from drillyard.access import Scope
-from drillyard.errors import Misuse, NotServed, WrongState
+from drillyard.access import ClusterAccess
+from drillyard.errors import Misuse, NotServed
 from drillyard.model.deployment import name_option
 from drillyard.model.observation import AttemptResult
 from drillyard.system.waiting import Deadline, until
@@ -24,50 +24,43 @@ CALL_S = 2.0
 Pairs = tuple[tuple[bytes, bytes], ...]
 
 
-async def get(scope: Scope, name: str, key: bytes) -> bytes | None:
+async def get(cluster: ClusterAccess, key: bytes) -> bytes | None:
     """The value of the key, or None if there is no such key."""
-    return (await _served(scope, name, "read", lambda client: client.get(key))).value
+    return (await _served(cluster, "read", lambda client: client.get(key))).value
 
 
-async def put(scope: Scope, name: str, key: bytes, value: bytes) -> None:
-    await _served(scope, name, "written", lambda client: client.put(key, value))
+async def put(cluster: ClusterAccess, key: bytes, value: bytes) -> None:
+    await _served(cluster, "written", lambda client: client.put(key, value))
 
 
-async def scan(scope: Scope, name: str, start: bytes, end: bytes, limit: int) -> Pairs:
+async def scan(cluster: ClusterAccess, start: bytes, end: bytes, limit: int) -> Pairs:
     """Up to `limit` keys from `start` up to `end` (empty: no end), with their values."""
     if limit < 1:
         raise Misuse(f"a scan of {limit} keys reads nothing", "give a limit from 1 on")
     if end and end <= start:
         raise Misuse("the end of the range is not behind its start", "give the smaller key first")
-    return (await _served(scope, name, "read", lambda client: client.scan(start, end, limit))).pairs
+    return (await _served(cluster, "read", lambda client: client.scan(start, end, limit))).pairs
 
 
-async def _served(scope: Scope, name: str, what: str, ask: Callable[[RawClient], Awaitable[CallResult]]) -> CallResult:
+async def _served(cluster: ClusterAccess, what: str, ask: Callable[[RawClient], Awaitable[CallResult]]) -> CallResult:
     """The answer to a request. `what` says what is done to the keys."""
     # Imported late: the RPC library is not cheap.
-    from drillyard.clients.tikv import ERROR, RawClient
-    from drillyard.watch.observer import recorded_cluster_id
+    from drillyard.clients.tikv import ERROR
 
-    deployment = await scope.runtime.deployment(name)
-    if not deployment.is_up:
-        raise WrongState(f"deployment {name!r} is down", f"`drillyard up{name_option(name)}`")
-    patience = Deadline.after(scope.clock, PATIENCE_S)
-
-    async with scope.runtime.reach(deployment) as reach:
-        cluster_id = recorded_cluster_id(deployment) or 0
-        client = RawClient(deployment.pd_endpoints, timeout_s=CALL_S, dial=reach.dial, cluster_id=cluster_id)
+    await cluster.running()
+    patience = Deadline.after(cluster.clock, PATIENCE_S)
+    async with cluster.raw(CALL_S) as client:
 
         async def attempt() -> CallResult | None:
             outcome = await ask(client)
             is_tried_again = outcome.result is AttemptResult.FAILED and outcome.kind != ERROR and patience.left_s
             return None if is_tried_again else outcome
 
-        try:
-            outcome = await until(attempt, Deadline(scope.clock, math.inf))  # an attempt ends by itself
-        finally:
-            client.close()
+        outcome = await until(attempt, Deadline(cluster.clock, math.inf))  # an attempt ends by itself
     assert outcome is not None
     if outcome.is_ok:
         return outcome
     problem = f"could not be {what}" if outcome.result is AttemptResult.FAILED else f"may or may not be {what}"
-    raise NotServed(f"it {problem}: {outcome.reason}", f"`drillyard verify{name_option(name)}` says what is wrong")
+    raise NotServed(
+        f"it {problem}: {outcome.reason}", f"`drillyard verify{name_option(cluster.name)}` says what is wrong"
+    )

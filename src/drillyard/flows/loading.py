@@ -4,54 +4,51 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import time
 from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager
 from dataclasses import replace
 from pathlib import Path
 from typing import BinaryIO
 
-from drillyard.access import Scope
+from drillyard.access import ClusterAccess
 from drillyard.errors import RuntimeRefusal, WrongState
 from drillyard.load import feed
 from drillyard.load.control import Running, running
 from drillyard.load.plan import LoadPlan
-from drillyard.model.deployment import Deployment, EventKind, name_option
-from drillyard.runtimes.contract import Reach
+from drillyard.model.deployment import EventKind, name_option
 from drillyard.system import locks
-from drillyard.watch.observer import recorded_cluster_id
 
 LOCK_S = 3.0  # other loads hold a lock for a moment when they look for unused files
 
 
 @asynccontextmanager
-async def loading(scope: Scope, name: str, plan: LoadPlan) -> AsyncIterator[Running]:
+async def loading(cluster: ClusterAccess, plan: LoadPlan) -> AsyncIterator[Running]:
     """The load for the block. Its history is kept under the home, with those of the last loads, unless the plan names a
     file. Raises `BadPlan`, `NoSuchDeployment`, and `WrongState` when nothing of it runs. Somebody else may have
     the ports of members that are down, so only its own cluster is asked."""
     plan.core()
-    deployment = await scope.runtime.deployment(name)
+    name, deployment = cluster.name, await cluster.refresh()
     if not deployment.is_up:
         raise WrongState(f"deployment {name!r} is not running", f"start it with `drillyard up{name_option(name)}`")
-    with _files(folder_of(scope), name, plan.history) as (history, copy):
+    with _files(cluster, plan.history) as (history, copy):
         plan = replace(plan, history=history)
-        async with scope.runtime.reach(deployment) as reach:
-            cluster_id = recorded_cluster_id(deployment) or 0
-            dials, endpoints = _dials(reach, deployment), deployment.pd_endpoints
-            async with running(endpoints, plan, dials=dials, cluster_id=cluster_id, copy=copy) as load:
-                redialling = asyncio.create_task(_redial(scope, deployment, reach, load))
-                try:
-                    yield load
-                finally:
-                    redialling.cancel()
-                    await asyncio.gather(redialling, return_exceptions=True)
+        await cluster.connect()
+        endpoints, dials = deployment.pd_endpoints, _dials(cluster)
+        async with running(endpoints, plan, dials=dials, cluster_id=cluster.cluster_id, copy=copy) as load:
+            redialling = asyncio.create_task(_redial(cluster, load))
+            try:
+                yield load
+            finally:
+                redialling.cancel()
+                await asyncio.gather(redialling, return_exceptions=True)
 
 
 @contextlib.contextmanager
-def _files(folder: Path, name: str, history: str | None) -> Iterator[tuple[str, BinaryIO]]:
+def _files(cluster: ClusterAccess, history: str | None) -> Iterator[tuple[str, BinaryIO]]:
     """A load's history and the file for its lines. No other load removes or overwrites them during the block."""
+    folder, name = folder_of(cluster.home), cluster.name
     if history is None:
-        history = str(feed.new_file(folder, f"{name}-{time.strftime('%Y%m%d-%H%M%S')}-", ".history"))
+        history = str(feed.new_file(folder, f"{name}-{cluster.clock.stamp()}-", ".history"))
     with contextlib.ExitStack() as held:
         with contextlib.suppress(OSError):  # the load reports a history that cannot be written
             held.enter_context(locks.holding(Path(history), LOCK_S))
@@ -60,27 +57,27 @@ def _files(folder: Path, name: str, history: str | None) -> Iterator[tuple[str, 
             yield history, copy
 
 
-async def _redial(scope: Scope, deployment: Deployment, reach: Reach, load: Running) -> None:
+async def _redial(cluster: ClusterAccess, load: Running) -> None:
     """A container that is started again can have another address, even that of another member."""
-    if deployment.network is None:
+    if cluster.deployment.network is None:
         return
     with contextlib.suppress(RuntimeRefusal):
-        async for event in scope.runtime.watch(deployment.name):
+        async for event in cluster.runtime.watch(cluster.name):
             if event.kind is EventKind.STARTED and not event.is_replay:
-                now = await scope.runtime.deployment(deployment.name)
-                reach.renew(now)
-                load.redial(_dials(reach, now))
+                await cluster.refresh()
+                await cluster.connect()
+                load.redial(_dials(cluster))
 
 
-def _dials(reach: Reach, deployment: Deployment) -> dict[str, str]:
+def _dials(cluster: ClusterAccess) -> dict[str, str]:
     """Where the members are reached; empty for one that is not."""
-    found = {address: "" for member in deployment.members for address in member.addresses.values()}
+    found = {address: "" for member in cluster.deployment.members for address in member.addresses.values()}
     for address in found:
         with contextlib.suppress(OSError):
-            found[address] = reach.dial(address)
+            found[address] = cluster.dial(address)
     return found
 
 
-def folder_of(scope: Scope) -> Path:
+def folder_of(home: Path) -> Path:
     """Where loads keep their files."""
-    return scope.runtime.home.root / "loads"
+    return home / "loads"

@@ -23,17 +23,17 @@ from dataclasses import dataclass, field
 from datetime import datetime
 from typing import TYPE_CHECKING
 
-from drillyard.access import Scope
+from drillyard.access import ClusterAccess
 from drillyard.errors import Misuse, RuntimeRefusal, WrongState
 from drillyard.flows.operate import operate
-from drillyard.flows.up import TIMEOUT_S
 from drillyard.judge import outage
 from drillyard.judge.outage import Outage, Strike, WatchedChanges
-from drillyard.judge.report import Ending, Entry, MemberRow, Trouble, member_rows
+from drillyard.judge.report import Ending, MemberRow, Trouble, member_rows
 from drillyard.model.deployment import Deployment, Operation, name_option
 from drillyard.model.observation import AttemptResult, PdChange, PdChangeKind
 from drillyard.model.topology import Role
-from drillyard.runtimes.changes import check_start
+from drillyard.runtimes.contract import TIMEOUT_S
+from drillyard.runtimes.releases import check_start
 from drillyard.system.waiting import Deadline, to_its_end, until
 
 if TYPE_CHECKING:
@@ -116,17 +116,17 @@ class OutageReport:
         return Trouble(self.ending, lacks[0], lacks=tuple(lacks), next_command=next_command)
 
 
-async def measure(scope: Scope, order: Order) -> OutageReport:
+async def measure(cluster: ClusterAccess, order: Order) -> OutageReport:
     """Do it, and tell what it cost. Refuses when the cluster is not served before."""
     order.check()
-    deployment = await scope.runtime.deployment(order.deployment)
+    deployment = await cluster.refresh()
     deployment.member(order.member)
     if not deployment.is_up:
         raise WrongState(f"{order.deployment} is down", f"`drillyard up{name_option(order.deployment)}`")
     if order.operation is Operation.RESTART:
         check_start(deployment, order.member)
     async with AsyncExitStack() as opened:
-        measurement = await _ruler(scope, order, deployment, opened)
+        measurement = await _ruler(cluster, order, deployment, opened)
         try:
             await measurement.warm_up()
             await measurement.strike()
@@ -135,32 +135,32 @@ async def measure(scope: Scope, order: Order) -> OutageReport:
         except BaseException as error:
             await to_its_end(measurement.finish())
             if isinstance(error, asyncio.CancelledError):
-                scope.listener.cut_short(measurement.interruption())
+                cluster.listener.cut_short(measurement.interruption())
             raise
         return measurement.report()
 
 
-async def _ruler(scope: Scope, order: Order, deployment: Deployment, opened: AsyncExitStack) -> _Measurement:
+async def _ruler(cluster: ClusterAccess, order: Order, deployment: Deployment, opened: AsyncExitStack) -> _Measurement:
     """Find the regions and make the outage clients."""
     # Imported late: the RPC library costs a quarter of a second, which no other command pays for.
     from drillyard.clients.calls import CallFailed
     from drillyard.clients.tikv import RawClient, Stores
     from drillyard.probes.outage_clients import ATTEMPT_S, PdWatch, Stage, TimestampReader
 
-    base = scope.clock.now() - scope.clock.monotonic()
+    base = cluster.clock.now() - cluster.clock.monotonic()
 
     def now() -> float:
         """The time of day when the measurement began, and from there without its jumps."""
-        return base + scope.clock.monotonic()
+        return base + cluster.clock.monotonic()
 
-    reach = await opened.enter_async_context(scope.runtime.reach(deployment))
+    await cluster.connect()
     pds = {member.name: member.addresses["client"] for member in deployment.of_role(Role.PD)}
     names = {member.addresses["client"]: member.name for member in deployment.of_role(Role.TIKV)}
-    pd = PdWatch(pds, names, now, reach.dial)
+    pd = PdWatch(pds, names, now, cluster.dial)
     opened.callback(pd.close)
-    stores = Stores(ATTEMPT_S, reach.dial)
+    stores = Stores(ATTEMPT_S, cluster.dial)
     opened.callback(stores.close)
-    cleaner = RawClient(list(pds.values()), timeout_s=ATTEMPT_S, dial=reach.dial)
+    cleaner = RawClient(list(pds.values()), timeout_s=ATTEMPT_S, dial=cluster.dial)
     opened.callback(cleaner.close)
     try:
         await pd.begin()
@@ -173,7 +173,7 @@ async def _ruler(scope: Scope, order: Order, deployment: Deployment, opened: Asy
     regions = _writers(stage, found)
     is_pd = deployment.member(order.member).role is Role.PD
     timestamps = TimestampReader(pd, now, pace_s) if is_pd else None
-    tools = _Context(scope, reach.renew, pd, cleaner, now)
+    tools = _Context(cluster, pd, cleaner, now)
     return _Measurement(tools, order, _OutageClients(tuple(regions), timestamps, pace_s, count - len(regions)))
 
 
@@ -195,8 +195,7 @@ def _not_served(order: Order, why: str) -> RuntimeRefusal:
 
 @dataclass(frozen=True, slots=True)
 class _Context:
-    scope: Scope
-    renew: Callable[[Deployment], None]
+    cluster: ClusterAccess
     pd: PdWatch
     cleaner: RawClient
     now: Callable[[], float]
@@ -243,36 +242,36 @@ class _Measurement:
             self._raise_faults()
             return not self._cold() or None
 
-        if not await until(look, Deadline.after(self._tools.scope.clock, min(WARM_S, self._order.timeout_s))):
+        if not await until(look, Deadline.after(self._tools.cluster.clock, min(WARM_S, self._order.timeout_s))):
             raise _not_served(self._order, f"not served: {_some(self._cold())}")
         self._note(f"served before: {_some(self._names(self._outage_clients.all))}")
 
     async def strike(self) -> None:
         """The operation itself, as without measuring."""
-        order, scope = self._order, self._tools.scope
+        order, cluster = self._order, self._tools.cluster
         self._note(f"{order.member} is to be {DONE[order.operation]}", order.member)
         self._asked_at = self._tools.now()
         try:
-            await operate(scope, order.deployment, order.operation, order.member)
+            await operate(cluster, order.operation, order.member)
         finally:
             self._done_at = self._tools.now()
         self._note(f"{order.member} is {DONE[order.operation]}", order.member)
-        self._tools.renew(await scope.runtime.deployment(order.deployment))
+        await cluster.refresh()
 
     async def watch(self) -> None:
         """Until all clients are served steadily and PD's notice was waited for, or the time is over."""
         longest_s = max(self._order.timeout_s, self._order.watch_s)
-        began = self._tools.scope.clock.monotonic()
+        began = self._tools.cluster.clock.monotonic()
 
         async def look() -> bool | None:
             self._raise_faults()
             self._report_changes()
-            elapsed_s = self._tools.scope.clock.monotonic() - began
+            elapsed_s = self._tools.cluster.clock.monotonic() - began
             if not all(outage.is_steady(client.history, self._done_at) for client in self._outage_clients.all):
                 return elapsed_s >= self._order.timeout_s or None
             return elapsed_s >= self._order.watch_s or self._is_noticed() or None
 
-        await until(look, Deadline.after(self._tools.scope.clock, longest_s))
+        await until(look, Deadline.after(self._tools.cluster.clock, longest_s))
 
     async def finish(self) -> None:
         """End the clients, each with a last read where it is served, delete their keys, and look at the member."""
@@ -294,7 +293,7 @@ class _Measurement:
         written = [client for client in self._outage_clients.regions if client.history]
         left = await asyncio.gather(*(self._delete(client, key) for client in written for key in client.keys))
         self._keys_left = tuple(key for key in left if key is not None)
-        deployment = await self._tools.scope.runtime.deployment(self._order.deployment)
+        deployment = await self._tools.cluster.refresh()
         self._row = next(row for row in member_rows(deployment) if row.name == self._order.member)
 
     async def _delete(self, client: RegionWriter, key: bytes) -> bytes | None:
@@ -304,7 +303,7 @@ class _Measurement:
             return (await self._tools.cleaner.delete(key)).is_ok or None
 
         patience_s = CLEAN_S if client.is_served else 0.0
-        clock = self._tools.scope.clock
+        clock = self._tools.cluster.clock
         is_deleted = await until(look, Deadline.after(clock, patience_s)) if patience_s else await look()
         return None if is_deleted else key
 
@@ -377,7 +376,7 @@ class _Measurement:
             self._reported.away = away
 
     def _note(self, text: str, member: str = "") -> None:
-        self._tools.scope.listener.hear(Entry(self._tools.scope.clock.now(), text, member))
+        self._tools.cluster.notify(text, member)
 
 
 @dataclass(slots=True)

@@ -11,30 +11,28 @@ import asyncio
 import contextlib
 from pathlib import Path
 
-from drillyard.access import Scope
+from drillyard.access import ClusterAccess, Scope
 from drillyard.errors import NoSuchDeployment, NotSupported, RuntimeRefusal, WrongState
 from drillyard.evidence import save as evidence
 from drillyard.flows import hosts_file
 from drillyard.flows.healing import heal_faults
 from drillyard.flows.inspect import Standing, standing
 from drillyard.judge.report import DownReport, Ending, MemberRow, Trouble, member_row
-from drillyard.model.deployment import Deployment, name_option
-from drillyard.model.deployment import Operation as Operation
+from drillyard.model.deployment import Deployment, Operation, name_option
 from drillyard.system.waiting import to_its_end
 
 
-async def operate(scope: Scope, name: str, operation: Operation, member: str) -> MemberRow:
+async def operate(cluster: ClusterAccess, operation: Operation, member: str) -> MemberRow:
     """Do it, to its end also when interrupted (half a restart is a stop), and tell how the member is afterwards. Raises
     NotSupported before anything is done, when the deployment's runtime cannot do it."""
-    runtime = scope.runtime
-    deployment = await runtime.deployment(name)
+    deployment = await cluster.refresh()
     if operation not in deployment.abilities:
         able = ", ".join(one.value for one in Operation if one in deployment.abilities)
         raise NotSupported(f"the {deployment.runtime} runtime cannot {operation} a member", f"it can: {able}")
     try:
-        done = await to_its_end(runtime.act(name, member, operation))
+        done = await to_its_end(cluster.runtime.act(cluster.name, member, operation))
     except WrongState as refused:
-        fix = _fix(await runtime.deployment(name), operation, member) or refused.fix
+        fix = _fix(await cluster.refresh(), operation, member) or refused.fix
         raise WrongState(refused.problem, fix) from refused
     return member_row(done)
 
@@ -53,19 +51,21 @@ def _fix(deployment: Deployment, operation: Operation, name: str) -> str:
     return ""
 
 
-async def down(scope: Scope, name: str, *, delete_data: bool = False) -> DownReport:
+async def down(cluster: ClusterAccess, *, delete_data: bool = False) -> DownReport:
     """Stop everything and prove that nothing of it is left. Its faults are healed first, while that can be done."""
-    await heal_faults(scope, name)
+    name = cluster.name
+    await heal_faults(cluster)
     try:
-        saved = await _save_unseen_end(scope, name)
+        saved = await _save_unseen_end(cluster)
     except evidence.EvidenceLost as lost:
         saved, delete_data = f"{lost}; data and logs are kept", False
-    left_names = hosts_file.forget(scope.runtime.home.directory(name))
+    await cluster.disconnect()  # a relay would keep the network
+    left_names = hosts_file.forget(cluster.runtime.home.directory(name))
     try:
-        report = await scope.runtime.stop(name, delete_data=delete_data)
+        report = await cluster.runtime.stop(name, delete_data=delete_data)
     except asyncio.CancelledError:
         text = f"{name}: interrupted; it was taken down to the end all the same"
-        scope.listener.cut_short(Trouble(Ending.INTERRUPTED, text, next_command=f"drillyard down{name_option(name)}"))
+        cluster.listener.cut_short(Trouble(Ending.INTERRUPTED, text, next_command=f"drillyard down{name_option(name)}"))
         raise
     left = (
         *(f"process {pid}" for pid in report.left_pids),
@@ -94,7 +94,7 @@ async def down_all(scope: Scope, *, delete_data: bool = False) -> tuple[DownRepo
     done = []
     for name in scope.runtime.names():
         try:
-            done.append(await down(scope, name, delete_data=delete_data))
+            done.append(await down(scope.access(name), delete_data=delete_data))
         except NoSuchDeployment:
             continue  # somebody else removed it meanwhile
         except RuntimeRefusal as refused:
@@ -108,28 +108,28 @@ async def down_orphans(scope: Scope) -> tuple[DownReport, ...]:
     for orphan in await asyncio.to_thread(scope.runtime.orphans):
         with contextlib.closing(orphan), contextlib.suppress(RuntimeRefusal):
             try:
-                done.append(await down(scope, orphan.name, delete_data=True))
+                done.append(await down(scope.access(orphan.name), delete_data=True))
             except NoSuchDeployment:
                 orphan.forget()
     return tuple(done)
 
 
-async def adopt(scope: Scope, project: str, name: str) -> Standing:
+async def adopt(cluster: ClusterAccess, project: str) -> Standing:
     """Take a Compose project that somebody else started as a deployment, and tell how it stands."""
-    await scope.runtime.adopt(project, name)
-    return await standing(scope, name)
+    await cluster.runtime.adopt(project, cluster.name)
+    return await standing(cluster)
 
 
-async def save_evidence(scope: Scope, name: str, reason: str) -> Path:
+async def save_evidence(cluster: ClusterAccess, reason: str) -> Path:
     """A bundle of how the deployment is now; what the members answer is in PD's view and their logs."""
-    deployment = await scope.runtime.deployment(name)
-    return await evidence.save(scope.runtime, evidence.Subject(reason, deployment), scope.clock.now())
+    deployment = await cluster.refresh()
+    return await evidence.save(cluster.runtime, evidence.Subject(reason, deployment), cluster.clock.now())
 
 
-async def _save_unseen_end(scope: Scope, name: str) -> str:
+async def _save_unseen_end(cluster: ClusterAccess) -> str:
     """The bundle's directory, when a member ended unexpectedly and no bundle was written since; else empty."""
     try:
-        deployment = await scope.runtime.deployment(name)
+        deployment = await cluster.refresh()
     except RuntimeRefusal:
         return ""  # a damaged plan or a stuck keeper: there is no picture to save, and `down` must still go on
-    return await evidence.save_unseen_end(scope.runtime, deployment, scope.clock.now())
+    return await evidence.save_unseen_end(cluster.runtime, deployment, cluster.clock.now())

@@ -10,12 +10,11 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from dataclasses import replace
 
-from drillyard.access import Scope
+from drillyard.access import ClusterAccess
 from drillyard.errors import WrongState
 from drillyard.flows.up import verify
-from drillyard.judge.report import Ending, Entry, Report, Silence
+from drillyard.judge.report import Ending, Report
 from drillyard.model.deployment import Operation
 from drillyard.model.member import REAL
 from drillyard.model.topology import Role
@@ -27,34 +26,34 @@ REFUSAL = "etcdserver: unhealthy cluster"
 LINES = 20
 
 
-async def join(scope: Scope, name: str, start: Callable[[], Awaitable[object]], timeout_s: float) -> Report:
+async def join(cluster: ClusterAccess, start: Callable[[], Awaitable[object]], timeout_s: float) -> Report:
     """Call `start`, which starts one new PD, and return the proof of the cluster with it."""
-    quiet = replace(scope, listener=Silence())
-    others = [pd for pd in (await scope.runtime.deployment(name)).of_role(Role.PD) if pd.running]
-    if len(others) > 1 and any(pd.kind == REAL and scope.clock.now() - pd.began_at < RECENT_S for pd in others):
+    quiet = cluster.quiet()
+    others = [pd for pd in (await cluster.refresh()).of_role(Role.PD) if pd.running]
+    if len(others) > 1 and any(pd.kind == REAL and cluster.clock.now() - pd.began_at < RECENT_S for pd in others):
         await asyncio.sleep(CONNECTED_S)
     await start()
-    report = await verify(quiet, name, timeout_s)
+    report = await verify(quiet, timeout_s)
     for _ in range(RETRIES):
-        member = await _refused(scope, report)
+        member = await _refused(cluster, report)
         if not member:
             break
         text = f"the other PDs have not been connected for long enough to add {member}; it is started again"
-        scope.listener.hear(Entry(scope.clock.now(), text, member))
+        cluster.notify(text, member)
         await asyncio.sleep(CONNECTED_S)
         with suppress(WrongState):  # its restart policy was quicker
-            await scope.runtime.act(name, member, Operation.START)
-        report = await verify(quiet, name, timeout_s)
+            await cluster.runtime.act(cluster.name, member, Operation.START)
+        report = await verify(quiet, timeout_s)
     return report
 
 
-async def _refused(scope: Scope, report: Report) -> str:
+async def _refused(cluster: ClusterAccess, report: Report) -> str:
     """The PD that exited because the others did not add it; empty when none did."""
     if report.ending is not Ending.MEMBER_EXITED:
         return ""
-    for pd in reversed((await scope.runtime.deployment(report.deployment)).of_role(Role.PD)):
+    for pd in reversed((await cluster.refresh()).of_role(Role.PD)):
         if pd.exit is not None and not pd.exit.asked:
-            tails = await scope.runtime.tails(report.deployment, pd.name, LINES, pd.exit.at)
+            tails = await cluster.runtime.tails(report.deployment, pd.name, LINES, pd.exit.at)
             if any(REFUSAL in line for tail in tails for line in tail.lines):
                 return pd.name
     return ""

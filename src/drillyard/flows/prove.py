@@ -9,29 +9,30 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from drillyard.access import Scope
+from drillyard.access import ClusterAccess
 from drillyard.errors import Misuse
 from drillyard.flows.operate import down
-from drillyard.flows.up import UpRequest, up
+from drillyard.flows.up import up
 from drillyard.judge.readiness import Gate, Status
 from drillyard.judge.report import DownReport, Ending, Entry, ProofReport, Report
 from drillyard.model.deployment import removal_of
+from drillyard.runtimes.contract import UpRequest
 from drillyard.system.waiting import to_its_end
 
 
-async def prove(scope: Scope, request: UpRequest) -> ProofReport:
+async def prove(cluster: ClusterAccess, request: UpRequest) -> ProofReport:
     """Up, six gates, down; one report. The deployment must not exist."""
-    if scope.runtime.remembered(request.name) is not None:
+    if cluster.runtime.remembered(request.name) is not None:
         fix = f"give another name, or take it down with its data first ({removal_of(request.name)})"
         raise Misuse(f"deployment {request.name!r} exists, and a proof starts from nothing", fix)
-    with scope.runtime.own(request.name):
+    with cluster.runtime.own(request.name):
         try:
-            report = await up(scope, request)
+            report = await up(cluster, request)
         except BaseException:
-            await _take_down(scope, request.name)
+            await _take_down(cluster)
             raise
-        taken = await _take_down(scope, request.name, delete_data=report.may_be_removed)
-    entries = (*report.timeline, Entry(scope.clock.now(), _down_words(taken)))
+        taken = await _take_down(cluster, delete_data=report.may_be_removed)
+    entries = (*report.timeline, Entry(cluster.clock.now(), _down_words(taken)))
     return ProofReport(replace(report, timeline=entries), taken, checks_of(report, taken))
 
 
@@ -49,11 +50,11 @@ def checks_of(report: Report, taken: DownReport | None) -> tuple[tuple[str, bool
     )
 
 
-async def _take_down(scope: Scope, name: str, *, delete_data: bool = True) -> DownReport | None:
+async def _take_down(cluster: ClusterAccess, *, delete_data: bool = True) -> DownReport | None:
     """Down, with the data unless that is the only evidence. An interruption waits for it: half a clean-up is worst."""
-    if scope.runtime.remembered(name) is None:
+    if cluster.runtime.remembered(cluster.name) is None:
         return None
-    return await to_its_end(down(scope, name, delete_data=delete_data))
+    return await to_its_end(down(cluster, delete_data=delete_data))
 
 
 def _down_words(taken: DownReport | None) -> str:

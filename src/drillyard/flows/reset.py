@@ -19,16 +19,16 @@ import contextlib
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
-from drillyard.access import Scope
+from drillyard.access import ClusterAccess
 from drillyard.errors import RuntimeRefusal, WrongState
 from drillyard.evidence import save as evidence
 from drillyard.flows import up
 from drillyard.flows.healing import heal_faults
-from drillyard.flows.up import TIMEOUT_S, UpRequest
 from drillyard.judge.report import Ending, Report, ResetReport, Trouble
 from drillyard.model.deployment import Deployment, Operation, name_option
 from drillyard.model.member import DeployedMember
-from drillyard.runtimes.changes import check_release
+from drillyard.runtimes.contract import TIMEOUT_S, UpRequest
+from drillyard.runtimes.releases import check_release
 from drillyard.system.waiting import Deadline, to_its_end, until
 
 if TYPE_CHECKING:
@@ -39,51 +39,53 @@ CALL_S = 5.0
 POLL_S = 0.01  # from a deletion to the scan that proves it
 
 
-async def reset(scope: Scope, name: str, timeout_s: float = TIMEOUT_S) -> ResetReport:
+async def reset(cluster: ClusterAccess, timeout_s: float = TIMEOUT_S) -> ResetReport:
     """Reset the deployment. If it does not come back in time, the report says so and names the evidence."""
-    deadline = Deadline.after(scope.clock, timeout_s)
-    deployment = await scope.runtime.deployment(name)
+    deadline = Deadline.after(cluster.clock, timeout_s)
+    deployment = await cluster.refresh()
     if deployment.is_up:
         check_release(deployment)
-    await heal_faults(scope, name)
-    done = await _come_back(scope, name, deadline)
+    await heal_faults(cluster)
+    done = await _come_back(cluster, deadline)
     if done.ending is Ending.MEMBER_EXITED and done.report.may_be_removed:
         assert done.report.trouble is not None
-        again = await _come_back(scope, name, deadline)
+        again = await _come_back(cluster, deadline)
         started = tuple(dict.fromkeys((*done.started, *again.started)))
         done = ResetReport(again.report, started, done.resumed, evidence=done.report.trouble.evidence)
     if done.ending is not Ending.OK:
         return done
-    emptying = _Emptying(scope, await scope.runtime.deployment(name))
+    emptying = _Emptying(cluster)
     wrong = await emptying.run(deadline)
     done = replace(done, is_data_deleted=emptying.has_deleted)
-    return replace(done, report=await _not_empty(scope, done.report, wrong)) if wrong else done
+    return replace(done, report=await _not_empty(cluster, done.report, wrong)) if wrong else done
 
 
-async def _come_back(scope: Scope, name: str, deadline: Deadline) -> ResetReport:
+async def _come_back(cluster: ClusterAccess, deadline: Deadline) -> ResetReport:
     """Start and resume, and wait for the gates."""
-    deployment = await scope.runtime.deployment(name)
+    deployment = await cluster.refresh()
     try:
-        saved = await evidence.save_unseen_end(scope.runtime, deployment, scope.clock.now())
+        saved = await evidence.save_unseen_end(cluster.runtime, deployment, cluster.clock.now())
     except evidence.EvidenceLost as lost:
-        raise RuntimeRefusal(f"{name} is left as it is: {lost}", "make room for its evidence, then try again") from lost
+        raise RuntimeRefusal(
+            f"{cluster.name} is left as it is: {lost}", "make room for its evidence, then try again"
+        ) from lost
     started = tuple(member.name for member in deployment.members if not member.running)
     resumed = tuple(member.name for member in deployment.members if member.running and member.paused)
     if deployment.is_up:
-        await to_its_end(_bring_back(scope, deployment))
-        report = await up.verify(scope, name, deadline.left_s)
+        await to_its_end(_bring_back(cluster, deployment))
+        report = await up.verify(cluster, deadline.left_s)
     else:
-        report = await up.up(scope, UpRequest(name, timeout_s=deadline.left_s))
+        report = await up.up(cluster, UpRequest(cluster.name, timeout_s=deadline.left_s))
     return ResetReport(report, started, resumed, evidence=saved)
 
 
-async def _bring_back(scope: Scope, deployment: Deployment) -> None:
+async def _bring_back(cluster: ClusterAccess, deployment: Deployment) -> None:
     """Start and resume; a member that got there by itself meanwhile is as it should be."""
 
     async def one(member: DeployedMember) -> None:
         operation = Operation.RESUME if member.running else Operation.START
         with contextlib.suppress(WrongState):
-            await scope.runtime.act(deployment.name, member.name, operation)
+            await cluster.runtime.act(deployment.name, member.name, operation)
 
     await asyncio.gather(*(one(member) for member in deployment.members if not member.running or member.paused))
 
@@ -91,19 +93,16 @@ async def _bring_back(scope: Scope, deployment: Deployment) -> None:
 class _Emptying:
     """The deletion of all keys. Clients are imported late, because the RPC library costs a quarter of a second."""
 
-    def __init__(self, scope: Scope, deployment: Deployment) -> None:
-        self._scope = scope
-        self._deployment = deployment
+    def __init__(self, cluster: ClusterAccess) -> None:
+        self._cluster = cluster
         self._wrong = "the scan was not answered"
         self._is_refused = False
         self.has_deleted = False
 
     async def run(self, deadline: Deadline) -> str:
         """Delete until a scan finds nothing: why that was not to be had, or empty."""
-        from drillyard.clients.tikv import RawClient
-
-        async with self._scope.runtime.reach(self._deployment) as reach:
-            client = RawClient(self._deployment.pd_endpoints, timeout_s=CALL_S, dial=reach.dial)
+        await self._cluster.refresh()
+        async with self._cluster.raw(CALL_S) as client:
 
             async def look() -> bool | None:
                 are_empty = True
@@ -113,10 +112,7 @@ class _Emptying:
                         return False
                 return (are_empty and await self._has_no_transactions(client)) or None
 
-            try:
-                found = await until(look, deadline, poll_s=POLL_S)
-            finally:
-                client.close()
+            found = await until(look, deadline, poll_s=POLL_S)
         return "" if found else self._wrong
 
     async def _has_no_transactions(self, client: RawClient) -> bool:
@@ -150,10 +146,10 @@ class _Emptying:
         return False
 
 
-async def _not_empty(scope: Scope, report: Report, wrong: str) -> Report:
+async def _not_empty(cluster: ClusterAccess, report: Report, wrong: str) -> Report:
     """The report of a cluster that works and could not be emptied."""
     name = report.deployment
-    deployment = await scope.runtime.deployment(name)
+    deployment = await cluster.refresh()
     trouble = Trouble(
         Ending.NOT_READY,
         f"{name} could not be emptied: {wrong}",
@@ -161,5 +157,5 @@ async def _not_empty(scope: Scope, report: Report, wrong: str) -> Report:
     )
     report = replace(report, ending=Ending.NOT_READY)
     subject = evidence.Subject("not-emptied", deployment, None, replace(report, trouble=trouble), report.timeline)
-    saved = await evidence.save_if_possible(scope.runtime, subject, scope.clock.now())
+    saved = await evidence.save_if_possible(cluster.runtime, subject, cluster.clock.now())
     return replace(report, trouble=trouble.with_evidence(saved))

@@ -15,21 +15,21 @@ from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import TYPE_CHECKING
 
-from drillyard.access import Scope
-from drillyard.clients.pd_changes import by_address
-from drillyard.errors import RuntimeRefusal, WrongState
-from drillyard.flows.pd_access import pd_changes
+from drillyard.access import ClusterAccess
+from drillyard.errors import Misuse, RuntimeRefusal, WrongState
 from drillyard.flows.pd_joining import join
-from drillyard.flows.up import verify
-from drillyard.judge.report import Ending, Entry, Report, Silence, Trouble
+from drillyard.flows.up import up, verify
+from drillyard.judge.report import Ending, Entry, Report, Trouble
 from drillyard.model.deployment import Operation, name_option
-from drillyard.model.resize import Size, leaving, replicas_of
+from drillyard.model.observation import StoreSeen, store_at
+from drillyard.model.resize import Size, leaving, replicas_of, size_to_grow
 from drillyard.model.topology import Purpose, Role, quorum
-from drillyard.runtimes.changes import check_release
+from drillyard.runtimes.contract import UpRequest
+from drillyard.runtimes.releases import check_release
 from drillyard.system.waiting import Deadline, until
 
 if TYPE_CHECKING:
-    from drillyard.clients.pd_changes import PdChanges
+    from drillyard.clients.pd_api import PdApi
     from drillyard.model.topology import Member, Topology
     from drillyard.runtimes.contract import Resizing
 
@@ -38,42 +38,56 @@ READY_S = 20.0  # for a cluster that was left alone: it may just have lost a lea
 LOOK_S = 0.5
 
 
-async def scale(scope: Scope, name: str, size: Size, timeout_s: float = TIMEOUT_S) -> Report:
+async def up_to_size(cluster: ClusterAccess, request: UpRequest) -> Report:
+    """`up`. A deployment with data that is down starts as it was, and then grows to the members that are asked for."""
+    runtime, before = cluster.runtime, cluster.runtime.remembered(cluster.name)
+    size = size_to_grow(before.topology, request.topology) if before and request.topology else None
+    if size is not None and request.topology is not None:
+        runtime.resizing(cluster.name).check_growth(request.topology)  # refuses before anything is started
+        if await runtime.has_data(cluster.name) and not (await cluster.refresh()).is_up:
+            report = await up(cluster, replace(request, topology=None))
+            return report if report.trouble is not None else await scale(cluster, size, request.timeout_s)
+    return await up(cluster, request)
+
+
+async def scale(cluster: ClusterAccess, size: Size, timeout_s: float = TIMEOUT_S) -> Report:
     """Change the size and return the proof of the cluster as it is then. `timeout_s` is how long a step may go on
     without progress. Raises WrongState before anything is done when the cluster cannot have this size now."""
-    resizing = scope.runtime.resizing(name)
-    deployment = await scope.runtime.deployment(name)
+    if not timeout_s > 0:
+        raise Misuse(f"the timeout must be above 0, not {timeout_s:g}", "give a number of seconds")
+    name = cluster.name
+    resizing = cluster.runtime.resizing(name)
+    deployment = await cluster.refresh()
     if not deployment.is_up:
         raise WrongState(
             f"{name} is down, and only a running cluster can be scaled", f"`drillyard up{name_option(name)}`"
         )
     check_release(deployment)
     with resizing.alone():
-        async with pd_changes(scope, deployment) as pd:
-            try:
-                return await _Scaling(scope, name, size, timeout_s, resizing, pd).run()
-            except asyncio.CancelledError:
-                text = f"{name}: interrupted while its size was changed; the same command continues"
-                again = f"drillyard scale{size.options}{name_option(name)}"
-                scope.listener.cut_short(Trouble(Ending.INTERRUPTED, text, next_command=again))
-                raise
+        try:
+            return await _Scaling(cluster, name, size, timeout_s, resizing, cluster.pd).run()
+        except asyncio.CancelledError:
+            text = f"{name}: interrupted while its size was changed; the same command continues"
+            again = f"drillyard scale{size.options}{name_option(name)}"
+            cluster.listener.cut_short(Trouble(Ending.INTERRUPTED, text, next_command=again))
+            raise
 
 
 @dataclass(frozen=True, slots=True)
 class _Scaling:
-    scope: Scope
+    cluster: ClusterAccess
     name: str
     size: Size
     timeout_s: float
     resizing: Resizing
-    pd: PdChanges
+    pd: PdApi
     entries: list[Entry] = field(default_factory=list)
 
     async def run(self) -> Report:
-        began = self.scope.clock.monotonic()
+        began = self.cluster.clock.monotonic()
         report = await self._change(await self._begin())
         timeline = sorted((*self.entries, *report.timeline), key=lambda entry: entry.at)
-        return replace(report, timeline=tuple(timeline), elapsed_s=self.scope.clock.monotonic() - began)
+        return replace(report, timeline=tuple(timeline), elapsed_s=self.cluster.clock.monotonic() - began)
 
     async def _begin(self) -> Report:
         """The proof that the cluster is whole, after what an interrupted change has left behind is settled."""
@@ -102,7 +116,7 @@ class _Scaling:
         report = None
         while (there := len((await self._topology()).of_role(Role.PD))) < (self.size.pd or 0):
             self._log(f"adding PD {there + 1} of {self.size.pd}")
-            report = await join(self.scope, self.name, partial(self.resizing.add, Role.PD, there + 1), self.timeout_s)
+            report = await join(self.cluster, partial(self.resizing.add, Role.PD, there + 1), self.timeout_s)
             if not report.is_ready:
                 break
         return report
@@ -136,7 +150,7 @@ class _Scaling:
         if wanted == now:
             return None
         self._log(f"each region gets {wanted} {'replica' if wanted == 1 else 'replicas'} instead of {now}")
-        await self.pd.set_max_replicas(wanted)
+        await self.pd.change_setting("replication.max-replicas", wanted)
         return await self._verify(self.timeout_s)
 
     # --- shrinking ---------------------------------------------------------------------------------------------------
@@ -146,9 +160,9 @@ class _Scaling:
         if not going:
             return None
         addresses = {member.address(Purpose.CLIENT): member.name for member in going}
-        for store in await self.pd.stores():
+        for store in await self._stores():
             if store.address in addresses and not store.is_tombstone and not store.is_leaving:
-                await self.pd.remove_store(store.id)
+                await self.pd.remove_store(store.store_id)
         self._log(f"PD moves the regions of {', '.join(addresses.values())} to the other stores")
         await self._until_empty(addresses)
         for member in going:
@@ -163,13 +177,13 @@ class _Scaling:
 
         async def has_moved() -> Mapping[str, int] | None:
             now: dict[str, int] = {}
-            for store in await self.pd.stores():  # a member that was replaced has two
+            for store in await self._stores():  # a member that was replaced has two
                 if (member := addresses.get(store.address)) and not store.is_tombstone:
-                    now[member] = now.get(member, 0) + store.regions
+                    now[member] = now.get(member, 0) + store.region_count
             return now if now != left else None
 
         while left != {}:
-            found = await until(has_moved, Deadline.after(self.scope.clock, self.timeout_s), poll_s=LOOK_S)
+            found = await until(has_moved, Deadline.after(self.cluster.clock, self.timeout_s), poll_s=LOOK_S)
             counts = ", ".join(f"{name} {regions}" for name, regions in (found or left or {}).items())
             if found is None:
                 wrong = f"PD has moved no region for {self.timeout_s:g} s; regions left: {counts}"
@@ -196,12 +210,12 @@ class _Scaling:
     async def _take_up(self) -> bool:
         """Forget members that PD has removed, take back stores that were leaving, and start members that never ran;
         whether there was any of that."""
-        topology, stores = await self._topology(), by_address(await self.pd.stores())
-        deployment = await self.scope.runtime.deployment(self.name)
+        topology, stores = await self._topology(), await self._stores()
+        deployment = await self.cluster.refresh()
         held_back = {member.name for member in deployment.members if member.is_held_back}
         is_resumed = False
         for member in topology.members:
-            store = stores.get(member.address(Purpose.CLIENT))
+            store = store_at(stores, member.address(Purpose.CLIENT))
             if member.role is Role.PD:
                 is_gone = member.name not in held_back and await self._is_removed(member)
             else:
@@ -211,7 +225,7 @@ class _Scaling:
                 await self.resizing.remove(member.name)
             elif member.role is Role.TIKV and store is not None and store.is_leaving:
                 self._log(f"{member.name} was leaving and is taken back", member.name)
-                await self.pd.keep_store(store.id)
+                await self.pd.keep_store(store.store_id)
             else:
                 continue
             is_resumed = True
@@ -224,13 +238,13 @@ class _Scaling:
     async def _is_removed(self, pd: Member) -> bool:
         """Whether PD's group is without it. One that runs may be about to join, so it is stopped before that counts."""
         url = pd.url(Purpose.PEER)
-        if url in await self.pd.peer_urls():
+        if url in await self._peer_urls():
             return False
         with suppress(WrongState):  # it does not run
-            await self.scope.runtime.act(self.name, pd.name, Operation.STOP)
-        if url not in await self.pd.peer_urls():
+            await self.cluster.runtime.act(self.name, pd.name, Operation.STOP)
+        if url not in await self._peer_urls():
             return True
-        await self.scope.runtime.act(self.name, pd.name, Operation.START)
+        await self.cluster.runtime.act(self.name, pd.name, Operation.START)
         return False
 
     def _not_ready(self, report: Report) -> WrongState:
@@ -238,12 +252,17 @@ class _Scaling:
         wrong = f"{self.name} is not scaled, because it is not ready: {reason}"
         return WrongState(wrong, f"`drillyard diagnose{name_option(self.name)}` says what is wrong with it")
 
+    async def _stores(self) -> tuple[StoreSeen, ...]:
+        return await self.pd.stores(with_tombstones=True)
+
+    async def _peer_urls(self) -> set[str]:
+        return {url for member in await self.pd.members() for url in member.peer_urls}
+
     async def _topology(self) -> Topology:
-        return (await self.scope.runtime.deployment(self.name)).topology
+        return (await self.cluster.refresh()).topology
 
     async def _verify(self, wait_s: float | None) -> Report:
-        return await verify(replace(self.scope, listener=Silence()), self.name, wait_s)
+        return await verify(self.cluster.quiet(), wait_s)
 
     def _log(self, text: str, member: str = "") -> None:
-        self.entries.append(Entry(self.scope.clock.now(), text, member))
-        self.scope.listener.hear(self.entries[-1])
+        self.entries.append(self.cluster.notify(text, member))

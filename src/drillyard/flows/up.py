@@ -17,7 +17,7 @@ from dataclasses import dataclass, replace
 from functools import partial
 from typing import TYPE_CHECKING
 
-from drillyard.access import Scope as Scope
+from drillyard.access import ClusterAccess
 from drillyard.errors import Misuse, RuntimeRefusal, WrongState
 from drillyard.evidence import save as evidence
 from drillyard.flows import hosts_file
@@ -29,89 +29,65 @@ from drillyard.judge.report import Diagnosis, Ending, Entry, Picture, Report, Sa
 from drillyard.model.deployment import Deployment, Operation, name_option
 from drillyard.model.member import DeployedMember
 from drillyard.model.observation import Probe
-from drillyard.model.resize import Size, size_to_grow
 from drillyard.model.topology import Role
-from drillyard.runtimes.changes import check_urls
-from drillyard.runtimes.choice import TIMEOUT_S as TIMEOUT_S
 from drillyard.runtimes.choice import Runtimes
-from drillyard.runtimes.choice import UpRequest as UpRequest
-from drillyard.runtimes.compose.plans import ComposePlan
-from drillyard.runtimes.local.plans import Plan
+from drillyard.runtimes.contract import StoredPlan, UpRequest
 from drillyard.system.waiting import Deadline, to_its_end
 
 if TYPE_CHECKING:
     from drillyard.watch.observer import Observer
 
 
-async def up(scope: Scope, request: UpRequest) -> Report:
-    """Start what does not run yet and wait for all six gates. A deployment that is down grows to the members that are
-    asked for."""
-    size = await _size_to_grow(scope, request)
-    if size is not None:
-        from drillyard.flows.scale import scale
-
-        report = await up(scope, replace(request, topology=None))
-        return report if report.trouble is not None else await scale(scope, request.name, size, request.timeout_s)
-    began = scope.clock.now()
+async def up(cluster: ClusterAccess, request: UpRequest) -> Report:
+    """Start what does not run yet and wait for all six gates."""
+    began = cluster.clock.now()
     if request.topology is not None and not request.topology.of_role(Role.TIKV):
         raise Misuse("the topology has no TiKV", "add at least one: without a store no gate after PD's can open")
-    plan = await scope.runtime.plan(request)
-    deployment = await scope.runtime.deployment(request.name)
+    plan = await cluster.runtime.prepare(request)
+    deployment = await cluster.refresh()
     entries: list[Entry] = []
     if not deployment.is_up:
         with contextlib.suppress(evidence.EvidenceLost):  # a start removes nothing
-            await evidence.save_unseen_end(scope.runtime, deployment, scope.clock.now())
-        deployment = await _start(scope, plan, entries)
+            await evidence.save_unseen_end(cluster.runtime, deployment, cluster.clock.now())
+        await _start(cluster, plan, entries)
     is_over = partial(_is_cut_short, since=began)
-    return await _wait(scope, _Wait(deployment, began, request.timeout_s, is_over, tuple(entries)))
+    return await _wait(cluster, _Wait(cluster.deployment, began, request.timeout_s, is_over, tuple(entries)))
 
 
-async def _size_to_grow(scope: Scope, request: UpRequest) -> Size | None:
-    """The size to which the deployment has to grow after its start; None when it has the members already."""
-    before = scope.runtime.remembered(request.name)
-    size = size_to_grow(before.topology, request.topology) if before is not None and request.topology else None
-    if size is None:
-        return None
-    if isinstance(before, Plan) and request.topology is not None:
-        check_urls(before, request.topology)
-    scope.runtime.resizing(request.name)  # refuses what cannot grow, before anything is started
-    can_grow = await scope.runtime.has_data(request.name) and not (await scope.runtime.deployment(request.name)).is_up
-    return size if can_grow else None
-
-
-async def verify(scope: Scope, name: str, wait_s: float | None = None) -> Report:
+async def verify(cluster: ClusterAccess, wait_s: float | None = None) -> Report:
     """Judge a deployment from one look, or wait up to `wait_s` for it to become ready."""
-    began = scope.clock.now()
-    deployment = await scope.runtime.deployment(name)
+    began = cluster.clock.now()
+    deployment = await cluster.refresh()
     if wait_s is not None:
-        return await _wait(scope, _Wait(deployment, began, wait_s, partial(_fell, since=began)))
-    report, _ = await _look(scope, deployment, began)
+        return await _wait(cluster, _Wait(deployment, began, wait_s, partial(_fell, since=began)))
+    report, _ = await _look(cluster, began)
     return report
 
 
-async def diagnose(scope: Scope, name: str) -> Diagnosis:
+async def diagnose(cluster: ClusterAccess) -> Diagnosis:
     """One look with every question asked, as `verify` has it, and a bundle of all that can be known."""
-    began = scope.clock.now()
-    report, picture = await _look(scope, await scope.runtime.deployment(name), began)
+    began = cluster.clock.now()
+    await cluster.refresh()
+    report, picture = await _look(cluster, began)
     subject = evidence.Subject("diagnosis", picture.deployment, picture, report, report.timeline)
-    saved = await _save(scope, subject)
+    saved = await _save(cluster, subject)
     if report.trouble is not None:
         report = replace(report, trouble=report.trouble.with_evidence(saved))
     return Diagnosis(report, saved.text, saved.is_saved)
 
 
-async def _look(scope: Scope, deployment: Deployment, began: float) -> tuple[Report, Picture]:
+async def _look(cluster: ClusterAccess, began: float) -> tuple[Report, Picture]:
     # Imported late: the RPC library costs a quarter of a second, which the start of the members does not wait for.
     from drillyard.watch.observer import ONE_LOOK_PATIENCE_S, Observer
 
-    async with Observer(scope, deployment, since=began, patience_s=ONE_LOOK_PATIENCE_S) as observer:
+    async with Observer(cluster, since=began, patience_s=ONE_LOOK_PATIENCE_S) as observer:
         picture = await observer.look(to_the_end=True)
     ending = Ending.OK if picture.readiness.is_ready else Ending.NOT_READY
     report = report_of(picture, observer.timeline, {}, ending)
     if ending is Ending.OK:
         return report, picture
     pace = replace(observer.pace, waited_s=0.0, quiet_s=0.0)  # one look has waited for nothing
-    trouble = await explain(scope, picture, pace, ending)
+    trouble = await explain(cluster, picture, pace, ending)
     return replace(report, trouble=trouble), picture
 
 
@@ -124,39 +100,39 @@ class _Wait:
     entries: tuple[Entry, ...] = ()  # what was heard before the wait began
 
 
-async def _wait(scope: Scope, wait: _Wait) -> Report:
+async def _wait(cluster: ClusterAccess, wait: _Wait) -> Report:
     from drillyard.watch.observer import PATIENCE_S, Observer
 
-    observer = Observer(scope, wait.deployment, since=wait.began, patience_s=PATIENCE_S)
+    observer = Observer(cluster, since=wait.began, patience_s=PATIENCE_S)
     observer.timeline.extend(wait.entries)
     try:
         async with observer:
-            picture, is_over = await _until_proven(scope, wait, observer)
+            picture, is_over = await _until_proven(cluster, wait, observer)
     except (asyncio.CancelledError, RuntimeRefusal) as error:
         cause = "interrupted" if isinstance(error, asyncio.CancelledError) else str(error)
-        await _save_cut_short(scope, wait.deployment, cause, observer)
+        await _save_cut_short(cluster, wait.deployment, cause, observer)
         raise
     if picture.readiness.is_ready:
         return report_of(picture, observer.timeline, observer.opened, Ending.OK)
     fell = is_over and _fell(picture, wait.began)
     ending = Ending.MEMBER_EXITED if fell else Ending.NOT_READY
-    trouble = await explain(scope, picture, observer.pace, ending)
+    trouble = await explain(cluster, picture, observer.pace, ending)
     report = replace(report_of(picture, observer.timeline, observer.opened, ending), trouble=trouble)
     subject = evidence.Subject(ending.value, picture.deployment, picture, report, tuple(observer.timeline))
-    return replace(report, trouble=trouble.with_evidence(await _save(scope, subject)))
+    return replace(report, trouble=trouble.with_evidence(await _save(cluster, subject)))
 
 
-async def _until_proven(scope: Scope, wait: _Wait, observer: Observer) -> tuple[Picture, bool]:
+async def _until_proven(cluster: ClusterAccess, wait: _Wait, observer: Observer) -> tuple[Picture, bool]:
     """The picture that ends the wait, and whether it was over before its time."""
-    deadline = Deadline.after(scope.clock, wait.timeout_s)
-    rest = _Rest(scope.runtime, wait.deployment.name)
+    deadline = Deadline.after(cluster.clock, wait.timeout_s)
+    rest = _Rest(cluster.runtime, wait.deployment.name)
     try:
         while True:
             picture, is_over = await observer.until(
                 lambda picture: rest.start_when_due(picture) or wait.is_over(picture), deadline.left_s
             )
             rest.check()
-            if picture.readiness.is_ready or not is_over or not await _start_again(scope, wait, observer, picture):
+            if picture.readiness.is_ready or not is_over or not await _start_again(cluster, wait, observer, picture):
                 return picture, is_over
     finally:
         await rest.settle()
@@ -188,13 +164,13 @@ class _Rest:
             await asyncio.gather(self._starting, return_exceptions=True)
 
 
-async def _start_again(scope: Scope, wait: _Wait, observer: Observer, picture: Picture) -> bool:
+async def _start_again(cluster: ClusterAccess, wait: _Wait, observer: Observer, picture: Picture) -> bool:
     """Whether every end in the picture is a TiKV's first loss of the race for a timestamp; those run again then."""
     races = []
     for member in picture.deployment.members:
         if not has_fallen(picture, member, wait.began):
             continue
-        words = await last_words(scope, picture.deployment, member, wait.began)
+        words = await last_words(cluster, member, wait.began)
         cause = ends.cause_of(EndedMember(member, words.lines))
         is_race = cause is not None and cause.name == ends.TIMESTAMP_RACE
         if member.role is not Role.TIKV or not is_race or observer.is_exit_ignored(member.name):
@@ -207,38 +183,39 @@ async def _start_again(scope: Scope, wait: _Wait, observer: Observer, picture: P
         observer.note(f"{cause.text}; it is started once more", member=member.name)
         if not member.running:
             with contextlib.suppress(WrongState):  # its restart policy was quicker
-                await scope.runtime.act(picture.deployment.name, member.name, Operation.START)
+                await cluster.runtime.act(picture.deployment.name, member.name, Operation.START)
     return bool(races)
 
 
-async def _start(scope: Scope, plan: Plan | ComposePlan, entries: list[Entry]) -> Deployment:
+async def _start(cluster: ClusterAccess, plan: StoredPlan, entries: list[Entry]) -> None:
     """Start the members. A start that is refused or interrupted on the way saves the evidence of what was made."""
 
     def log(text: str) -> None:
-        entries.append(Entry(scope.clock.now(), text))
-        scope.listener.hear(entries[-1])
+        entries.append(cluster.notify(text))
 
     for left in await asyncio.to_thread(hosts_file.forget, plan.directory):
         log(f"what was left: {left}")
     try:
-        return await scope.runtime.start(plan, log)
+        cluster.update(await cluster.runtime.start(plan, log))
     except (asyncio.CancelledError, RuntimeRefusal) as error:
         with contextlib.suppress(RuntimeRefusal):
-            deployment = await scope.runtime.deployment(plan.name)
+            deployment = await cluster.refresh()
             if any(member.running or member.exit is not None for member in deployment.members):
                 cause = "interrupted" if isinstance(error, asyncio.CancelledError) else str(error)
-                await _save_cut_short(scope, deployment, cause)
+                await _save_cut_short(cluster, deployment, cause)
         raise
 
 
-async def _save_cut_short(scope: Scope, deployment: Deployment, cause: str, observer: Observer | None = None) -> None:
+async def _save_cut_short(
+    cluster: ClusterAccess, deployment: Deployment, cause: str, observer: Observer | None = None
+) -> None:
     """The evidence of a wait that does not come to its end, and a word to the listener about where it is."""
-    now = scope.clock.now()
+    now = cluster.clock.now()
     with contextlib.suppress(RuntimeRefusal):
-        deployment = await scope.runtime.deployment(deployment.name)
+        deployment = await cluster.refresh()
     entries = (*(observer.timeline if observer else ()), Entry(now, cause))
     picture = observer.last if observer else None
-    if scope.runtime.home.is_owned(deployment.name):
+    if cluster.runtime.home.is_owned(deployment.name):
         trouble = Trouble(Ending.INTERRUPTED, f"{deployment.name}: {cause}; the cluster is removed")
     else:
         trouble = Trouble(
@@ -248,11 +225,11 @@ async def _save_cut_short(scope: Scope, deployment: Deployment, cause: str, obse
             state=state_words(deployment),
         )
     subject = evidence.Subject("cut-short", deployment, picture, None, entries, trouble)
-    scope.listener.cut_short(trouble.with_evidence(await _save(scope, subject)))
+    cluster.listener.cut_short(trouble.with_evidence(await _save(cluster, subject)))
 
 
-async def _save(scope: Scope, subject: evidence.Subject) -> Saved:
-    return await evidence.save_if_possible(scope.runtime, subject, scope.clock.now())
+async def _save(cluster: ClusterAccess, subject: evidence.Subject) -> Saved:
+    return await evidence.save_if_possible(cluster.runtime, subject, cluster.clock.now())
 
 
 def _is_cut_short(picture: Picture, since: float) -> bool:

@@ -96,6 +96,11 @@ class Margin:
     others: tuple[str, ...] = ()
     is_pd_silent: bool = False
 
+    @property
+    def spare(self) -> int | None:
+        """`may_fail`, and -1 when a quorum is missing."""
+        return -1 if self.lost.count else self.may_fail
+
 
 @dataclass(frozen=True, slots=True)
 class Survivability:
@@ -106,6 +111,14 @@ class Survivability:
     tikv: Margin
     regions: int = 0
     is_complete: bool = True
+
+    def of(self, role: Role) -> Margin:
+        return self.pd if role is Role.PD else self.tikv
+
+    def is_known(self, role: Role) -> bool:
+        """Whether `critical` names every member of this role that must not fail."""
+        margin = self.of(role)
+        return margin.may_fail is not None and (self.is_complete or not margin.unknown)
 
     @property
     def text(self) -> tuple[str, ...]:

@@ -8,7 +8,6 @@ have happened never is. A reader adds up all accounts as of one timestamp.
 from __future__ import annotations
 
 import asyncio
-import time
 from collections.abc import Iterable, Mapping
 from pathlib import Path
 
@@ -24,12 +23,15 @@ from drillyard.load.operations import LoadOperationKind, Operations
 from drillyard.load.pacing import OperationResult
 from drillyard.load.properties import Core
 from drillyard.load.verdict import LoadVerdict
+from drillyard.system.waiting import CLOCK, Clock
 
 AT_ONCE = 200  # accounts opened in one transaction
 
 
 class BankLoad:
-    def __init__(self, client: TxnClient, core: Core, chance: Chance, log: History, timeout_s: float) -> None:
+    def __init__(
+        self, client: TxnClient, core: Core, chance: Chance, log: History, timeout_s: float, clock: Clock = CLOCK
+    ) -> None:
         self.acknowledged = 0
         self.unknown = 0
         self.undecided = 0
@@ -37,6 +39,7 @@ class BankLoad:
         self._chance = chance
         self._operations = Operations(core, chance)
         self._log = log
+        self._clock = clock
         self._timeout_s = timeout_s
         self._keys = {
             account: account_key(core.table, account) for account in range(core.first, core.first + core.count)
@@ -114,7 +117,7 @@ class BankLoad:
 
     async def _try(self, giver: int, taker: int, is_pessimistic: bool) -> CommitOutcome:
         """One transaction. What it has read counts only if it is committed."""
-        called = time.monotonic()
+        called = self._clock.monotonic()
         keys = sorted((self._keys[giver], self._keys[taker]))  # in one order, so that no two wait for each other
         transaction: Transaction | None = None
         try:
@@ -144,7 +147,7 @@ class BankLoad:
         return outcome
 
     async def _add_up(self, kind: bytes) -> None:
-        called = time.monotonic()
+        called = self._clock.monotonic()
         snapshot = await self._client.snapshot()
         self._add(kind, called, self._values(await snapshot.batch_get(self._accounts), self._accounts), {})
 
@@ -163,7 +166,7 @@ class BankLoad:
         return pack(balance, self._writes)
 
     def _add(self, kind: bytes, called: float, reads: Mapping[int, int], writes: Mapping[int, int]) -> None:
-        returned = time.monotonic()
+        returned = self._clock.monotonic()
         self._log.add(kind, called, returned, len(reads) + len(writes), 0)
         for part, values in ((history.PART_READ, reads), (history.PART_WRITTEN, writes)):
             for account, value in values.items():

@@ -16,10 +16,8 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import json
-import signal
 import sys
-import time
-from collections.abc import AsyncIterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, fields
 from typing import Any, BinaryIO
@@ -30,7 +28,7 @@ from drillyard.errors import DrillyardError
 from drillyard.load.plan import LoadPlan
 from drillyard.load.properties import BadPlan
 from drillyard.model.topology import Problem
-from drillyard.system.waiting import to_its_end
+from drillyard.system.waiting import CLOCK, Clock, to_its_end
 from drillyard.wire import tls
 
 Line = Mapping[str, Any]
@@ -71,11 +69,12 @@ class LoadEnd:
 class Running:
     """A load that runs in its process; `lines` are those that it has written so far."""
 
-    def __init__(self, process: asyncio.subprocess.Process, copy: BinaryIO | None = None) -> None:
+    def __init__(self, process: asyncio.subprocess.Process, copy: BinaryIO | None = None, clock: Clock = CLOCK) -> None:
+        self._clock = clock
         self.lines: list[Line] = []
         self._process = process
         self._copy = copy
-        self._began = time.monotonic()
+        self._began = self._clock.monotonic()
         self._news = asyncio.Event()
         self._is_ending = False  # by itself: a signal would come too late
         self._is_over = False
@@ -123,7 +122,7 @@ class Running:
 
     async def stop(self) -> LoadEnd:
         """End the load now, and take its verdict."""
-        patience_s = VERDICT_S + time.monotonic() - self._began
+        patience_s = VERDICT_S + self._clock.monotonic() - self._began
         try:
             async with asyncio.timeout(patience_s):
                 async for _ in self.follow():  # a process that has said nothing yet would not understand the signal
@@ -136,7 +135,7 @@ class Running:
 
     def interrupt(self) -> None:
         """Have the load end; called again, do not wait for data that cannot be read."""
-        self._signal(signal.SIGTERM)
+        self._signal(self._process.terminate)
 
     def redial(self, dials: Mapping[str, str]) -> None:
         """The members are reached elsewhere now: `dials` as for `running`."""
@@ -147,13 +146,13 @@ class Running:
     async def kill(self) -> None:
         """End the process without a verdict."""
         self.is_killed = True
-        self._signal(signal.SIGKILL)
+        self._signal(self._process.kill)
         await self._reading
 
-    def _signal(self, number: signal.Signals) -> None:
+    def _signal(self, send: Callable[[], None]) -> None:
         if not self._is_ending:
             with contextlib.suppress(ProcessLookupError):
-                self._process.send_signal(number)
+                send()
 
     async def _read(self) -> None:
         assert self._process.stdout is not None

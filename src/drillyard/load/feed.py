@@ -8,7 +8,6 @@ from __future__ import annotations
 import json
 import os
 import tempfile
-import time
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from pathlib import Path
@@ -16,6 +15,7 @@ from typing import Any
 
 from drillyard.judge.cost import LoadSecond
 from drillyard.system.locks import is_held
+from drillyard.system.waiting import CLOCK, Clock
 
 KEPT = 10  # files of a kind, beside those in use
 SUFFIX = ".lines"
@@ -49,7 +49,8 @@ def prefix_of(deployment: str) -> str:
 class Feed:
     """The reports of a deployment's loads: of the last `since_s` seconds, and each new one."""
 
-    def __init__(self, folder: Path, deployment: str, since_s: float) -> None:
+    def __init__(self, folder: Path, deployment: str, since_s: float, clock: Clock = CLOCK) -> None:
+        self._clock = clock
         self._folder = folder
         self._files = f"{prefix_of(deployment)}*{SUFFIX}"
         self._since_s = since_s
@@ -57,7 +58,7 @@ class Feed:
         self._lines: dict[Path, list[Mapping[str, Any]]] = {}
 
     def seconds(self) -> tuple[LoadSecond, ...]:
-        since = time.time() - self._since_s
+        since = self._clock.now() - self._since_s
         for path in self._folder.glob(self._files):
             self._read_on(path, since)
         return merged(line for lines in self._lines.values() for line in lines)

@@ -10,13 +10,13 @@ from __future__ import annotations
 
 import asyncio
 import math
-import time
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from typing import Any
 
 from drillyard.clients.tikv import AttemptResult
 from drillyard.load.latencies import Latencies
+from drillyard.system.waiting import CLOCK, Clock
 
 USUAL_CLIENTS = 16
 MOST_AT_ONCE = 10_000
@@ -34,7 +34,8 @@ class OperationResult:
 class Tally:
     """Counts of operations; `report` gets the first failure after a success at once, and each second on request."""
 
-    def __init__(self, report: Callable[[dict[str, Any]], None]) -> None:
+    def __init__(self, report: Callable[[dict[str, Any]], None], clock: Clock = CLOCK) -> None:
+        self.clock = clock
         self._report = report
         self._second = Latencies()
         self._failed = 0
@@ -50,13 +51,13 @@ class Tally:
         self._failed += 1
         if self._is_served:
             self._is_served = False
-            self._report({"kind": "failure", "at": time.time(), "key": ended.key, "why": ended.why})
+            self._report({"kind": "failure", "at": self.clock.now(), "key": ended.key, "why": ended.why})
 
     def second(self) -> None:
         """The operations that ended since the last second did."""
         second, failed = self._take()
         self._report(
-            {"kind": "second", "at": time.time(), "operations": second.count, "failed": failed} | times(second)
+            {"kind": "second", "at": self.clock.now(), "operations": second.count, "failed": failed} | times(second)
         )
 
     def _take(self) -> tuple[Latencies, int]:
@@ -100,8 +101,8 @@ class Pace:
             nonlocal left
             while left > 0 and not is_over():
                 left -= 1
-                began = time.monotonic()
-                tally.add(await one(), time.monotonic() - began)
+                began = tally.clock.monotonic()
+                tally.add(await one(), tally.clock.monotonic() - began)
 
         async with asyncio.TaskGroup() as group:
             for _ in range(self.clients or USUAL_CLIENTS):
@@ -112,18 +113,18 @@ class Pace:
     ) -> None:
         most = self.clients or min(MOST_AT_ONCE, math.ceil(self.rate * self.timeout_s) + 1)
         room = asyncio.Semaphore(most)
-        began, number = time.monotonic(), 0
+        began, number = tally.clock.monotonic(), 0
 
         async def operation(intended: float) -> None:
             try:
-                tally.add(await one(), time.monotonic() - intended)
+                tally.add(await one(), tally.clock.monotonic() - intended)
             finally:
                 room.release()
 
         async with asyncio.TaskGroup() as group:
             while not is_over() and (not self.operations or number < self.operations):
                 intended = began + number / self.rate
-                ahead = intended - time.monotonic()
+                ahead = intended - tally.clock.monotonic()
                 if ahead > 0:
                     await asyncio.sleep(min(ahead, 0.1))
                     continue

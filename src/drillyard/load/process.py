@@ -23,10 +23,8 @@ import asyncio
 import json
 import os
 import random
-import signal
 import sys
 import tempfile
-import time
 from collections.abc import Callable, Mapping
 from dataclasses import asdict
 from pathlib import Path
@@ -38,6 +36,8 @@ from drillyard.load.pacing import OperationResult, Pace, Tally
 from drillyard.load.plan import LoadPlan
 from drillyard.load.properties import BANK, BadPlan, Core
 from drillyard.load.verdict import LoadVerdict
+from drillyard.system.processes import STOP_SIGNALS
+from drillyard.system.waiting import CLOCK
 from drillyard.wire import tls
 
 SETTLE_S = 60.0  # for a cluster that still recovers when the load begins or ends
@@ -51,7 +51,7 @@ def main(arguments: list[str]) -> int:
         plan = LoadPlan.from_json(json.dumps(job.get("plan", {})))
         core, ignored = plan.core()
     except BadPlan as bad:
-        report({"kind": "refused", "at": time.time(), "problems": [asdict(problem) for problem in bad.problems]})
+        report({"kind": "refused", "at": CLOCK.now(), "problems": [asdict(problem) for problem in bad.problems]})
         return REFUSED
     load = Load(plan, core, job, parent)
     return _runner()(load.run(ignored))
@@ -116,11 +116,11 @@ class Load:
 
     async def _run(self, ignored: tuple[str, ...]) -> int:
         loop = asyncio.get_running_loop()
-        for number in (signal.SIGINT, signal.SIGTERM):
+        for number in STOP_SIGNALS:
             loop.add_signal_handler(number, self._stop)
-        report({"kind": "started", "at": time.time()})
+        report({"kind": "started", "at": CLOCK.now()})
         try:
-            log = History(self._path(), {"at": time.time(), "plan": asdict(self._plan)}, time.monotonic())
+            log = History(self._path(), {"at": CLOCK.now(), "plan": asdict(self._plan)}, CLOCK.monotonic())
         except OSError as error:
             return _refused(f"the history cannot be written: {error}")
         seconds = loop.create_task(self._every_second(log))
@@ -131,11 +131,11 @@ class Load:
                 self._preparing = loop.create_task(self._prepare(work))
                 await _ended(self._preparing)
             if not self._stops:
-                report({"kind": "ready", "at": time.time(), "ignored": ignored})
-            began = time.monotonic()
+                report({"kind": "ready", "at": CLOCK.now(), "ignored": ignored})
+            began = CLOCK.monotonic()
             if self._core.dotransactions:
                 await self._operate(work)
-            took_s = time.monotonic() - began
+            took_s = CLOCK.monotonic() - began
             await self._read_all(work)
         except CallFailed as failure:
             return _refused(failure.text)
@@ -147,7 +147,7 @@ class Load:
             log.close()
         verdict = work.judge(log.path)
         report(
-            {"kind": "end", "at": time.time(), "seconds": round(took_s, 3)}
+            {"kind": "end", "at": CLOCK.now(), "seconds": round(took_s, 3)}
             | self._tally.total()
             | {"acknowledged": work.acknowledged, "unknown": work.unknown, "lost": verdict.lost}
             | {"wrong": verdict.wrong, "undecided": work.undecided}
@@ -178,10 +178,10 @@ class Load:
         await work.begin(asyncio.get_running_loop().time() + SETTLE_S)
 
     async def _operate(self, work: Work) -> None:
-        ends_at = time.monotonic() + (self._core.maxexecutiontime or float("inf"))
+        ends_at = CLOCK.monotonic() + (self._core.maxexecutiontime or float("inf"))
         pace = Pace(self._core.target, self._core.threadcount, self._core.operationcount, self._plan.timeout_s)
         self._is_counting = True
-        await pace.run(work.one, self._tally, lambda: self._stops > 0 or time.monotonic() >= ends_at)
+        await pace.run(work.one, self._tally, lambda: self._stops > 0 or CLOCK.monotonic() >= ends_at)
         self._is_counting = False
 
     async def _read_all(self, work: Work) -> None:
@@ -198,10 +198,10 @@ class Load:
             self._reading.cancel()
 
     async def _every_second(self, log: History) -> None:
-        began, number = time.monotonic(), 0
+        began, number = CLOCK.monotonic(), 0
         while True:
             number += 1
-            await asyncio.sleep(max(0.0, began + number - time.monotonic()))
+            await asyncio.sleep(max(0.0, began + number - CLOCK.monotonic()))
             if os.getppid() != self._parent:
                 os._exit(LOST)
             if self._is_counting:
@@ -234,7 +234,7 @@ class Load:
 
 
 def _refused(why: str) -> int:
-    report({"kind": "refused", "at": time.time(), "problems": [], "why": why})
+    report({"kind": "refused", "at": CLOCK.now(), "problems": [], "why": why})
     return REFUSED
 
 

@@ -9,7 +9,6 @@ other, as in YCSB's other bindings for key-value stores. A scan is one read of e
 from __future__ import annotations
 
 import asyncio
-import time
 from collections.abc import Awaitable, Callable, Iterable, Iterator
 from pathlib import Path
 
@@ -23,6 +22,7 @@ from drillyard.load.pacing import OperationResult
 from drillyard.load.properties import Core
 from drillyard.load.records import Records, digest
 from drillyard.load.verdict import LoadVerdict
+from drillyard.system.waiting import CLOCK, Clock
 from drillyard.wire import kvrpcpb
 
 AT_ONCE = 64  # records in one request, when all are written or read
@@ -31,7 +31,14 @@ CLIENTS = 8  # which do that
 
 class RecordLoad:
     def __init__(
-        self, requests: RegionRequests, core: Core, chance: Chance, run: int, log: History, timeout_s: float
+        self,
+        requests: RegionRequests,
+        core: Core,
+        chance: Chance,
+        run: int,
+        log: History,
+        timeout_s: float,
+        clock: Clock = CLOCK,
     ) -> None:
         self.acknowledged = 0
         self.unknown = 0
@@ -41,6 +48,7 @@ class RecordLoad:
         self._operations = Operations(core, chance)
         self._records = Records(core, chance, run)
         self._log = log
+        self._clock = clock
         self._timeout_s = timeout_s
         self._names: set[int] = set()  # of records that were written
 
@@ -61,7 +69,7 @@ class RecordLoad:
         pauses = Pauses(asyncio.get_running_loop().time() + patience_s)
         while names:
             written = {self._records.key(name): (name, self._records.new()) for name in names}
-            called = time.monotonic()
+            called = self._clock.monotonic()
 
             def request_for(some: list[bytes], written: dict[bytes, tuple[int, bytes]] = written) -> object:
                 pairs = [kvrpcpb.KvPair(key=key, value=written[key][1]) for key in some]
@@ -97,7 +105,7 @@ class RecordLoad:
 
     async def _read_some(self, names: list[int], until: float) -> bool:
         keys = {self._records.key(name): name for name in names}
-        called = time.monotonic()
+        called = self._clock.monotonic()
         try:
             answers = await self._requests.ask_all(
                 keys, "raw_batch_get", lambda some: kvrpcpb.RawBatchGetRequest(keys=some), until
@@ -108,7 +116,7 @@ class RecordLoad:
         if any(pair.HasField("error") for pair in pairs):
             return False
         found = {keys[pair.key]: digest(pair.value) for pair in pairs}
-        returned = time.monotonic()
+        returned = self._clock.monotonic()
         for name in names:
             self._log.add(history.LAST_READ, called, returned, name, found.get(name, digest(None)))
         return True
@@ -141,17 +149,17 @@ class RecordLoad:
 
     async def _get(self, name: int) -> bytes | None:
         key = self._records.key(name)
-        called = time.monotonic()
+        called = self._clock.monotonic()
         answer = await self._requests.ask(key, "raw_get", kvrpcpb.RawGetRequest(key=key), self._until())
         if answer.error:
             raise NotDone("error", answer.error)
         value = None if answer.not_found else answer.value
-        self._log.add(history.READ, called, time.monotonic(), name, digest(value))
+        self._log.add(history.READ, called, self._clock.monotonic(), name, digest(value))
         return value
 
     async def _put(self, name: int, value: bytes) -> None:
         key = self._records.key(name)
-        called, result = time.monotonic(), history.UNKNOWN
+        called, result = self._clock.monotonic(), history.UNKNOWN
         try:
             request = kvrpcpb.RawPutRequest(key=key, value=value)
             answer = await self._requests.ask(key, "raw_put", request, self._until(), RequestEffect.WRITE)
@@ -166,7 +174,7 @@ class RecordLoad:
 
     async def _scan(self, name: int, length: int) -> None:
         start, end = self._records.key(name), self._records.range[1]
-        until, called = self._until(), time.monotonic()
+        until, called = self._until(), self._clock.monotonic()
         pauses, left = Pauses(until), length
         while left > 0 and (not end or start < end):
             try:
@@ -178,7 +186,7 @@ class RecordLoad:
                 if failure.is_final or not await pauses.rest():
                     raise
                 continue
-            returned = time.monotonic()
+            returned = self._clock.monotonic()
             for pair in answer.kvs:
                 if pair.HasField("error"):
                     raise NotDone("error", str(pair.error))
@@ -190,7 +198,7 @@ class RecordLoad:
         return asyncio.get_running_loop().time() + self._timeout_s
 
     def _add_write(self, result: bytes, called: float, name: int, value: int) -> None:
-        self._log.add(result, called, time.monotonic(), name, value)
+        self._log.add(result, called, self._clock.monotonic(), name, value)
         if result != history.FAILED:
             self._names.add(name)
             self.acknowledged += result == history.WRITTEN

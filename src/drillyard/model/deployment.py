@@ -88,6 +88,8 @@ class Deployment:
     is_stopping: bool = False  # a stop is on its way, whether or not its command still waits for it
     network: Network | None = None  # None: the members listen on this machine itself
     release: str | None = None  # of its keeper; empty when that does not say, None without a keeper
+    is_adopted: bool = False  # another program started it
+    can_start_members: bool = True  # False: only a start of the whole deployment starts a member
 
     @property
     def is_up(self) -> bool:

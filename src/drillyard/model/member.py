@@ -17,6 +17,16 @@ from drillyard.model.topology import Role
 EMULATED, REAL = "emulated", "real"  # the kinds of servers
 
 
+class Ability(StrEnum):
+    """What can be done to a member besides starting, stopping and pausing it. Code asks for these, never for the name
+    of a runtime. A value completes "the member cannot …"."""
+
+    STUTTER = "be stopped many times a second"
+    LINK_RULES = "have its links cut or slowed"
+    SPACE_LIMIT = "have its disk space limited"
+    REPLACE = "have its data moved aside"
+
+
 class EndedBy(StrEnum):
     """The cause of the end of a member's run, as far as its runtime knows. The first five are commands of drillyard."""
 
@@ -110,6 +120,7 @@ class DeployedMember:
     identity: str = ""  # of its process of this machine: tells it from a later one with the same pid
     is_waiting: bool = False  # not started yet, on purpose: PD does not grant timestamps
     is_exit_ignored: bool = False  # a known race at the start: its latest exit counts no more
+    abilities: frozenset[Ability] = frozenset()
 
     @property
     def address(self) -> str:

@@ -127,6 +127,14 @@ class StoreSeen:
     available: int = 0
 
     @property
+    def is_leaving(self) -> bool:
+        return self.state == "Offline"
+
+    @property
+    def is_tombstone(self) -> bool:
+        return self.state == "Tombstone"
+
+    @property
     def is_low_on_space(self) -> bool:
         """Whether PD places no replica there, as its default low-space-ratio has it (its store.go, IsLowSpace)."""
         if not self.capacity or (self.region_count < FEW_REGIONS and self.available > FEW_REGIONS_SPACE):

@@ -1,4 +1,4 @@
-"""The desk over HTTP, for operators that are programs: JSON on loopback, behind a token in the address.
+"""The session over HTTP, for operators that are programs: JSON on loopback, behind a token in the address.
 
 A GET of the address itself lists the requests, the actions and the causes, with what they mean.
 """
@@ -13,7 +13,7 @@ from dataclasses import asdict
 from typing import Any
 from urllib.parse import parse_qs, urlsplit
 
-from drillyard.operators.desk import Desk, description, members_in
+from drillyard.operators.session import OperatorSession, description, members_in
 from drillyard.system import http_server
 from drillyard.system.http_server import Response, ServerRequest
 
@@ -33,13 +33,13 @@ class _Wrong(Exception):
 
 
 @asynccontextmanager
-async def serving(desk: Desk) -> AsyncIterator[str]:
-    """Serves the desk for the block, and gives its address, which is the secret."""
+async def serving(session: OperatorSession) -> AsyncIterator[str]:
+    """Serves the session for the block, and gives its address, which is the secret."""
     token = secrets.token_urlsafe(16)
 
     async def answer(request: ServerRequest) -> Response:
         try:
-            status, value = 200, await _answer(desk, token, request)
+            status, value = 200, await _answer(session, token, request)
         except _Wrong as wrong:
             status, value = wrong.status, {"error": str(wrong)}
         return Response(status, json.dumps(value, default=str).encode() + b"\n", "application/json")
@@ -48,22 +48,22 @@ async def serving(desk: Desk) -> AsyncIterator[str]:
         yield f"http://{http_server.LOOPBACK}:{port}/{token}/"
 
 
-async def _answer(desk: Desk, token: str, request: ServerRequest) -> Any:
+async def _answer(session: OperatorSession, token: str, request: ServerRequest) -> Any:
     target = urlsplit(request.target)
     _, given, *path = target.path.split("/")
     if not secrets.compare_digest(given, token):
-        raise _Wrong(404, "no such desk")
+        raise _Wrong(404, "no such session")
     match request.method, *[part for part in path if part]:
         case ["GET"]:
-            return {"requests": REQUESTS, **description(desk.causes)}
+            return {"requests": REQUESTS, **description(session.causes)}
         case ["GET", "pages"]:
             after = parse_qs(target.query).get("after", ["0"])[0]
             if not after.isdecimal():
                 raise _Wrong(400, f"after must be a number, not {after!r}")
-            return {"pages": [asdict(page) for page in await desk.pages_after(int(after), WAIT_S)]}
+            return {"pages": [asdict(page) for page in await session.pages_after(int(after), WAIT_S)]}
         case ["POST", "act", name]:
             arguments = _object(request.body)
-            answer = await desk.act(name, str(arguments.pop("reason", "")), **arguments)
+            answer = await session.act(name, str(arguments.pop("reason", "")), **arguments)
             return {
                 "outcome": answer.outcome,
                 "answer": answer.value,
@@ -72,12 +72,12 @@ async def _answer(desk: Desk, token: str, request: ServerRequest) -> Any:
             }
         case ["POST", "diagnose"]:
             fields = _object(request.body)
-            wrong = desk.diagnose(str(fields.get("cause")), members_in(fields.get("members")))
+            wrong = session.diagnose(str(fields.get("cause")), members_in(fields.get("members")))
             if wrong:
                 raise _Wrong(400, wrong)
             return {}
         case ["POST", "done"]:
-            desk.finish()
+            session.finish()
             return {}
     raise _Wrong(404, f"there is no {request.method} {'/'.join(path)}; GET the address itself for what there is")
 

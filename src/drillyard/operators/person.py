@@ -1,6 +1,6 @@
 """A person as the operator: hears the pager in the terminal, uses any tool, and answers with `drillyard drill answer`.
 
-The desk's address is in a file of the home that only its user can read, as long as the trial lasts. Each trial has a
+The session's address is in a file of the home that only its user can read, as long as the trial lasts. Each trial has a
 file of its own.
 """
 
@@ -14,19 +14,19 @@ from urllib.parse import urlsplit
 
 from drillyard.clients.http import HttpClient
 from drillyard.errors import Misuse
-from drillyard.operators.desk import Desk
 from drillyard.operators.endpoint import serving
+from drillyard.operators.session import OperatorSession
 from drillyard.system.processes import identity
 
 ANSWER_S = 5.0
 
 
-def operator(home: Path, deployment: str) -> Callable[[Desk], Awaitable[None]]:
-    async def operate(desk: Desk) -> None:
-        async with serving(desk) as address:
+def operator(home: Path, deployment: str) -> Callable[[OperatorSession], Awaitable[None]]:
+    async def operate(session: OperatorSession) -> None:
+        async with serving(session) as address:
             path = _write(home, deployment, address)
             try:
-                await desk.is_claimed.wait()
+                await session.is_claimed.wait()
             finally:
                 path.unlink(missing_ok=True)
 
@@ -53,24 +53,24 @@ def _write(home: Path, deployment: str, address: str) -> Path:
     path = home / f"desk-{deployment}.json"
     path.unlink(missing_ok=True)
     path.touch(mode=0o600)
-    desk = {"address": address, "pid": os.getpid(), "identity": identity(os.getpid())}
-    path.write_text(json.dumps(desk), encoding="utf-8")
+    session = {"address": address, "pid": os.getpid(), "identity": identity(os.getpid())}
+    path.write_text(json.dumps(session), encoding="utf-8")
     return path
 
 
 def address_of(home: Path, deployment: str | None = None) -> str:
-    """Where the desk of the trial on this cluster is, or of the only trial; empty if none runs."""
-    desks = {path.stem.removeprefix("desk-"): _address_in(path) for path in sorted(home.glob("desk*.json"))}
-    names = [name for name, address in desks.items() if address and deployment in (None, name)]
+    """Where the session of the trial on this cluster is, or of the only trial; empty if none runs."""
+    addresses = {path.stem.removeprefix("desk-"): _address_in(path) for path in sorted(home.glob("desk*.json"))}
+    names = [name for name, address in addresses.items() if address and deployment in (None, name)]
     if len(names) > 1:
         raise Misuse(f"drills with a human operator run on {', '.join(names)}", "choose one with --name")
-    return desks[names[0]] if names else ""
+    return addresses[names[0]] if names else ""
 
 
 def _address_in(path: Path) -> str:
     """The port of a trial that was killed may be another program's by now, so its process is looked for."""
     try:
-        desk = json.loads(path.read_text(encoding="utf-8"))
-        return str(desk["address"]) if identity(desk["pid"]) == desk["identity"] else ""
+        session = json.loads(path.read_text(encoding="utf-8"))
+        return str(session["address"]) if identity(session["pid"]) == session["identity"] else ""
     except (OSError, ValueError, KeyError, TypeError):
         return ""

@@ -1,6 +1,6 @@
-"""An operator that is a program: it is started when the trial begins, and finds the desk's address in `DRILLYARD_DESK`.
+"""An operator that is a program: it starts with the trial, and finds its session's address in `DRILLYARD_DESK`.
 
-It may be written in any language: the desk speaks JSON over HTTP (`endpoint`). A program that fails is on the tape.
+It may be written in any language: the session speaks JSON over HTTP (`endpoint`). A program that fails is on the tape.
 When the trial is over and the program still runs, it is told to end, and killed if it does not.
 """
 
@@ -13,9 +13,9 @@ import shutil
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 
-from drillyard.drills.tape import Kind
-from drillyard.operators.desk import Desk
+from drillyard.model.tape import Kind
 from drillyard.operators.endpoint import serving
+from drillyard.operators.session import OperatorSession
 
 VARIABLE = "DRILLYARD_DESK"
 GRACE_S = 3.0
@@ -25,7 +25,7 @@ class NoProgram(ValueError):
     """The command cannot be run."""
 
 
-def operator(command: str, notify: Callable[[str], None]) -> Callable[[Desk], Awaitable[None]]:
+def operator(command: str, notify: Callable[[str], None]) -> Callable[[OperatorSession], Awaitable[None]]:
     """`notify` hears when the program ends early without an error."""
     try:
         words = shlex.split(command)
@@ -36,18 +36,18 @@ def operator(command: str, notify: Callable[[str], None]) -> Callable[[Desk], Aw
     if shutil.which(words[0]) is None:
         raise NoProgram(f"{words[0]} is not there, or it cannot be executed")
 
-    async def operate(desk: Desk) -> None:
-        async with serving(desk) as address:
+    async def operate(session: OperatorSession) -> None:
+        async with serving(session) as address:
             try:
                 process = await asyncio.create_subprocess_exec(*words, env=os.environ | {VARIABLE: address})
             except OSError as error:
-                desk.on_event(Kind.CRASH, error=f"{words[0]} cannot be started: {error.strerror}")
+                session.on_event(Kind.CRASH, error=f"{words[0]} cannot be started: {error.strerror}")
                 return
             try:
                 code = await process.wait()
                 if code:
-                    desk.on_event(Kind.CRASH, error=f"{words[0]}: exit code {code}")
-                elif not desk.is_claimed.is_set():
+                    session.on_event(Kind.CRASH, error=f"{words[0]}: exit code {code}")
+                elif not session.is_claimed.is_set():
                     notify(f"{words[0]} ended without saying that the incident is over; the trial goes on")
             finally:
                 await _end(process)

@@ -8,9 +8,9 @@ from pathlib import Path
 
 from drillyard.errors import Misuse
 from drillyard.operators import person, program, random_actions, rules
-from drillyard.operators.desk import Desk
+from drillyard.operators.session import OperatorSession
 
-Operate = Callable[[Desk], Awaitable[None]]
+Operate = Callable[[OperatorSession], Awaitable[None]]
 PROGRAM = "exec:"
 NAMES = {
     "rules": "a few readable rules: a good operator",
@@ -55,7 +55,7 @@ def operator_of(name: str, seed: int, home: Path, notify: Callable[[str], None],
     raise Misuse(f"there is no operator {name!r}", f"use one of: {', '.join(NAMES)}")
 
 
-async def _nobody(desk: Desk) -> None:
+async def _nobody(session: OperatorSession) -> None:
     """The trial ends as soon as the service has been back for long enough."""
 
 
@@ -65,9 +65,9 @@ def _over_mcp(notify: Callable[[str], None]) -> Operate:
     except ImportError as error:
         raise Misuse(f"the MCP server needs more packages ({error})", "pip install 'drillyard[mcp]'") from error
 
-    async def operate(desk: Desk) -> None:
+    async def operate(session: OperatorSession) -> None:
         await serve_http(
-            server_for(desk, has_pager=True), 0, lambda address: notify(f"connect an MCP client to {address}")
+            server_for(session, has_pager=True), 0, lambda address: notify(f"connect an MCP client to {address}")
         )
 
     return operate

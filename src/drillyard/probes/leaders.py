@@ -12,16 +12,16 @@ from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Any
 
-from drillyard.clients import calls
+from drillyard.clients import bodies, calls
 from drillyard.clients.calls import CallFailed, Dial
 from drillyard.clients.http import HttpClient
-from drillyard.clients.pd import PdClient
+from drillyard.clients.pd_api import PdApi
 from drillyard.clients.tikv import OTHER_API, Route, Stores
 from drillyard.model.observation import DataPathSeen, Observation, Probe, ProgressSeen, Reading, StoresSeen
 from drillyard.model.topology import Role
-from drillyard.probes import bodies
 from drillyard.probes.empty_writes import Write, empty_write
 from drillyard.probes.readings import answering, check_running, read, step_result
+from drillyard.wire import keys, metapb
 
 MOST_REGIONS = 1024  # of one question: PD answers from memory, in some 0.4 MB
 MOVED = "moved"  # the kind of a failure: the region is not where PD said
@@ -31,9 +31,9 @@ _MOVED_ERRORS = {"not_leader", "epoch_not_match", "region_not_found", "stale_com
 _BUSY_ERRORS = {"region-error", "proposal_in_merging_mode", "max_timestamp_not_synced"}  # in a transfer or a merge
 
 
-async def region_page(pd: PdClient, timeout_s: float, start: bytes = b"") -> list[Any]:
+async def region_page(pd: PdApi, start: bytes = b"") -> list[Any]:
     """Regions as PD lists them; one more than `MOST_REGIONS` shows that there are more."""
-    return bodies.items(bodies.field(await pd.regions_from(start, MOST_REGIONS + 1, timeout_s=timeout_s), "regions"))
+    return await pd.regions(MOST_REGIONS + 1, start)
 
 
 class LeaderProbe:
@@ -51,7 +51,7 @@ class LeaderProbe:
     def close(self) -> None:
         self._stores.close()
 
-    async def readings(self, seen: Observation, pd: PdClient, page: list[Any], write_s: float | None) -> list[Reading]:
+    async def readings(self, seen: Observation, pd: PdApi, page: list[Any], write_s: float | None) -> list[Reading]:
         """`page` has the first regions. A write may take `write_s`; with None nothing is written. Raises `CallFailed`
         when PD does not answer."""
         pauses = iter(MOVED_PAUSES_S)
@@ -63,9 +63,9 @@ class LeaderProbe:
             if pause_s is None or not any(one.failure is not None and one.failure.kind == MOVED for one in found):
                 return found
             await asyncio.sleep(pause_s)
-            page = await region_page(pd, self._timeout_s)
+            page = await region_page(pd)
 
-    async def _choose(self, seen: Observation, pd: PdClient, page: list[Any]) -> list[Route]:
+    async def _choose(self, seen: Observation, pd: PdApi, page: list[Any]) -> list[Route]:
         """More pages are read only while a store that leads regions has none in those before."""
         stores = (seen.answer_once(Probe.STORES, StoresSeen) or StoresSeen(())).stores
         addresses = {store.store_id: store.address for store in stores}
@@ -76,12 +76,12 @@ class LeaderProbe:
             for entry in page:
                 store_id = bodies.leader_store(entry)
                 if store_id in addresses and store_id not in writable:
-                    chosen[store_id] = bodies.route(entry, addresses[store_id])
+                    chosen[store_id] = _route(entry, addresses[store_id])
                     if self._write_for(chosen[store_id]) is not None:
                         writable.add(store_id)
             if len(page) <= MOST_REGIONS or leading <= chosen.keys():
                 return list(chosen.values())
-            page = await region_page(pd, self._timeout_s, bodies.key(page[-1], "start_key"))
+            page = await region_page(pd, _key(page[-1], "start_key"))
 
     def _write_for(self, route: Route) -> Write | None:
         return empty_write(route.start, route.end, self._nonce, is_version_2=self._is_version_2)
@@ -133,4 +133,29 @@ class LeaderProbe:
         status = bodies.field(answer.json(), "raft_status")
         if bodies.field(status, "soft_state", "raft_state") != "Leader":
             raise CallFailed(MOVED, f"it does not lead region {region_id}, as PD says")
-        return bodies.number(bodies.field(status, "hard_state", "commit")), bodies.matched(status)
+        return bodies.number(bodies.field(status, "hard_state", "commit")), _matched(status)
+
+
+def _route(entry: Any, address: str) -> Route:
+    """To the leader of a region, which is at this address."""
+    seen = bodies.region(entry)
+    conf_ver, version = (bodies.number(bodies.field(entry, "epoch", name)) for name in ("conf_ver", "version"))
+    peers = [metapb.Peer(id=peer.peer_id, store_id=peer.store_id) for peer in seen.peers]
+    meta = metapb.Region(id=seen.region_id, region_epoch={"conf_ver": conf_ver, "version": version}, peers=peers)
+    leader = metapb.Peer(id=bodies.number(bodies.field(entry, "leader", "id")), store_id=seen.leader_store)
+    return Route(_key(entry, "start_key"), _key(entry, "end_key"), meta, leader, address)
+
+
+def _key(entry: Any, name: str) -> bytes:
+    try:
+        return keys.from_hex(str(bodies.field(entry, name)))
+    except keys.BadKey as error:
+        raise CallFailed(calls.MALFORMED, f"in the answer, {error}") from error
+
+
+def _matched(raft_status: Any) -> dict[int, int]:
+    """The last entry that each voter has confirmed, by peer id."""
+    voters = bodies.field(raft_status, "voters")
+    if not isinstance(voters, dict) or not all(peer.isdecimal() for peer in voters):
+        raise CallFailed(calls.MALFORMED, "the answer holds no voters by their ids")
+    return {int(peer): bodies.number(bodies.field(progress, "matched")) for peer, progress in voters.items()}

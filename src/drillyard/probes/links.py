@@ -15,11 +15,11 @@ from functools import partial
 
 from drillyard.clients import calls
 from drillyard.clients.calls import CallFailed, Dial
-from drillyard.clients.pd import PdClient, channel_to
+from drillyard.clients.pd import channel_to
+from drillyard.clients.pd_api import PdApi
 from drillyard.model.member import DeployedMember
 from drillyard.model.observation import LinksSeen, Observation, Probe, Reading, RegionsSeen, StoresSeen
 from drillyard.model.topology import Role, quorum
-from drillyard.probes import bodies
 from drillyard.probes.readings import answering, read
 from drillyard.wire import kvrpcpb, services, tikvpb
 from drillyard.wire.rpc import Channel, RpcError, Status
@@ -35,7 +35,7 @@ class _LinkState(Enum):
 
 
 class LinkProbe:
-    def __init__(self, pds: Mapping[str, PdClient], now: Callable[[], float], timeout_s: float, dial: Dial) -> None:
+    def __init__(self, pds: Mapping[str, PdApi], now: Callable[[], float], timeout_s: float, dial: Dial) -> None:
         """`timeout_s` is for one answer. A call that passes two members has twice as long."""
         self._pds = pds
         self._read = partial(read, now)
@@ -61,8 +61,7 @@ class LinkProbe:
         return await asyncio.gather(*asked)
 
     async def _of_pd(self, name: str, pds: Iterable[str]) -> LinksSeen:
-        body = await self._pds[name].health(timeout_s=2 * self._timeout_s, is_own=True)
-        healthy = dict(bodies.health(body).healthy)
+        healthy = dict((await self._pds[name].health(own_within_s=2 * self._timeout_s)).healthy)
         return LinksSeen(cut=tuple(other for other in pds if other != name and healthy.get(other) is False))
 
     async def _of_store(self, store: DeployedMember, targets: list[DeployedMember], slow_s: float) -> LinksSeen:

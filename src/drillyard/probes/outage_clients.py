@@ -28,6 +28,7 @@ from typing import Generic, TypeVar
 from drillyard.clients import calls
 from drillyard.clients.calls import CallFailed, Dial
 from drillyard.clients.pd import PdClient
+from drillyard.clients.pd_api import PdApi
 from drillyard.clients.tikv import Route, Stores
 from drillyard.model.observation import Attempt, AttemptKind, AttemptResult, PdChange, PdChangeKind
 from drillyard.wire import kvrpcpb, metapb, services
@@ -261,6 +262,7 @@ class PdWatch:
     def __init__(self, pds: Mapping[str, str], names: Mapping[str, str], now: Callable[[], float], dial: Dial) -> None:
         """`pds`: the client addresses of the PD members; `names`: of the stores' members, by their address."""
         self.clients = {name: PdClient(name, address, dial) for name, address in pds.items()}
+        self._apis = {name: PdApi.of_member(address, dial, ATTEMPT_S) for name, address in pds.items()}
         self.cluster_id = 0
         self.leader = ""
         self.addresses: dict[int, str] = {}
@@ -271,8 +273,9 @@ class PdWatch:
         self._last_seen: dict[tuple[PdChangeKind, str], str] = {}
 
     def close(self) -> None:
-        for client in self.clients.values():
+        for name, client in self.clients.items():
             client.close()
+            self._apis[name].close()
 
     async def begin(self) -> None:
         """The first picture: leader, cluster and stores. Raises CallFailed."""
@@ -286,9 +289,7 @@ class PdWatch:
         if scanned.header.HasField("error"):
             raise CallFailed(calls.STATUS, f"PD: {scanned.header.error.message}")
         found = [(entry.region, entry.leader.store_id) for entry in scanned.regions]
-        body = await leader.region_count(timeout_s=ATTEMPT_S)
-        count = body.get("count") if isinstance(body, dict) else None
-        return found, max(count if isinstance(count, int) else 0, len(found))
+        return found, max(await self._apis[leader.name].region_count(), len(found))
 
     def member_of(self, store_id: int) -> str:
         address = self.addresses.get(store_id, "")
@@ -320,12 +321,7 @@ class PdWatch:
             self._record(PdChangeKind.PD_LEADER, "", most)
 
     async def _ask_stores(self) -> None:
-        body = await self._leading().stores(timeout_s=ATTEMPT_S)
-        try:
-            stores_seen = [entry["store"] for entry in body["stores"]]
-            stores = [(int(store["id"]), str(store["address"]), str(store["state_name"])) for store in stores_seen]
-        except (KeyError, TypeError, ValueError) as error:
-            raise CallFailed(calls.MALFORMED, f"PD's list of stores lacks {error}") from error
+        stores = [(one.store_id, one.address, one.state) for one in await self._apis[self._leading().name].stores()]
         self.addresses.update((store_id, address) for store_id, address, _ in stores)
         newest = {address: (store_id, state) for store_id, address, state in sorted(stores)}  # two after `replace`
         for store_id, state in newest.values():

@@ -16,12 +16,13 @@ import contextlib
 from collections.abc import Awaitable, Callable, Coroutine, Mapping
 from dataclasses import dataclass, replace
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
-from drillyard.clients import calls
+from drillyard.clients import bodies, calls
 from drillyard.clients.calls import CallFailed, Dial
 from drillyard.clients.http import HttpClient
 from drillyard.clients.pd import PdClient
+from drillyard.clients.pd_api import PdApi
 from drillyard.clients.tikv import AttemptResult, CallResult, RawClient
 from drillyard.model.member import DeployedMember
 from drillyard.model.observation import (
@@ -42,7 +43,6 @@ from drillyard.model.observation import (
     TimestampsSeen,
 )
 from drillyard.model.topology import Role
-from drillyard.probes import bodies
 from drillyard.probes.leaders import MOST_REGIONS, LeaderProbe, region_page
 from drillyard.probes.links import LinkProbe
 from drillyard.probes.readings import HANGS, check_running, read, step_result
@@ -54,8 +54,7 @@ WRITE_PATIENCES = 4  # a write and its reads may take as long as so many answers
 HANGING_WRITE_S = 1.0  # but no longer than this when somebody hangs
 FORLORN_S = 0.3  # for the deletion of a key whose store hangs
 NO_LEADER = "no PD member names a leader to ask"
-T = TypeVar("T")
-AskPd = Callable[[PdClient], Awaitable[Answer]]
+AskPd = Callable[[str], Awaitable[Answer]]  # asks the PD member of this name
 
 
 class Prober:
@@ -76,11 +75,12 @@ class Prober:
         self._timeout_s = timeout_s
         pds = started.of_role(Role.PD)
         self._pds = {member.name: PdClient(member.name, member.address, dial) for member in pds}
+        self._apis = {member.name: PdApi.of_member(member.address, dial, timeout_s) for member in pds}
         stores = started.of_role(Role.TIKV)
         self._statuses = {member.name: HttpClient(member.status_address, dial) for member in stores}
         self._raw = RawClient([member.address for member in pds], timeout_s=WRITE_PATIENCES * timeout_s, dial=dial)
         self._leaders = LeaderProbe(self._statuses, now, nonce, 2 * timeout_s, dial)
-        self._links = LinkProbe(self._pds, now, timeout_s, dial)
+        self._links = LinkProbe(self._apis, now, timeout_s, dial)
         self._space = SpaceProbe(self._statuses, now, 2 * timeout_s)
         self._page: list[Any] = []  # the first regions as PD listed them last; readings hold no keys
         self._key = PROBE_PREFIX + nonce
@@ -98,8 +98,9 @@ class Prober:
         self._raw.close()
         self._leaders.close()
         self._links.close()
-        for pd in self._pds.values():
+        for name, pd in self._pds.items():
             pd.close()
+            self._apis[name].close()
         for status in self._statuses.values():
             status.close()
 
@@ -113,8 +114,8 @@ class Prober:
         )
         return await _all(
             [
-                self._read(name, probe, partial(_if_running, seen, name, ask, client))
-                for name, client in self._pds.items()
+                self._read(name, probe, partial(_if_running, seen, name, ask))
+                for name in self._pds
                 for probe, ask in asked
             ]
         )
@@ -133,8 +134,8 @@ class Prober:
 
     def _stores_themselves(self, seen: Observation) -> list[Coroutine[Any, Any, Reading]]:
         return [
-            self._read(member, Probe.STORE_SELF, partial(_if_running, seen, member, self._status_of, status))
-            for member, status in self._statuses.items()
+            self._read(member, Probe.STORE_SELF, partial(_if_running, seen, member, self._status_of))
+            for member in self._statuses
             if seen.reading(Probe.STORE_SELF, member) is None
         ]
 
@@ -168,7 +169,7 @@ class Prober:
         if regions.failure is not None:
             return [regions]
         try:
-            return [regions, *await self._leaders.readings(seen, self._pds[regions.member], self._page, write_s)]
+            return [regions, *await self._leaders.readings(seen, self._apis[regions.member], self._page, write_s)]
         except CallFailed as failed:
             return [replace(regions, answer=None, failure=Failure(failed.kind, failed.text))]
 
@@ -182,8 +183,8 @@ class Prober:
         asked = ((Probe.PD_MEMBERS, self._view_of), (Probe.PD_SELF, self._own_health_of))
         return await _all(
             [
-                self._read(name, probe, partial(ask, client))
-                for name, client in self._pds.items()
+                self._read(name, probe, partial(ask, name))
+                for name in self._pds
                 if _may_answer(seen, name)
                 for probe, ask in asked
             ]
@@ -202,7 +203,7 @@ class Prober:
                 raise CallFailed(calls.NO_LEADER, NO_LEADER)
             if own is not None and own.failure is not None and own.failure.kind in HANGS:
                 raise CallFailed(own.failure.kind, own.failure.text)
-            return await ask(self._pds[name])
+            return await ask(name)
 
         return [self._read(name, probe, partial(answer, ask)) for probe, ask in questions.items()]
 
@@ -217,72 +218,58 @@ class Prober:
 
     # --- one answer each ---------------------------------------------------------------------------------------------
 
-    async def _members_of(self, client: PdClient) -> Answer:
+    async def _members_of(self, pd: str) -> Answer:
         ends_at = asyncio.get_running_loop().time() + self._timeout_s
-        view = await self._view_of(client)
+        view = await self._view_of(pd)
         if view.leader and any(member.name not in self._versions for member in view.members):
             with contextlib.suppress(CallFailed, TimeoutError):  # a version is worth knowing, and proves nothing
-                async with asyncio.timeout_at(ends_at):
-                    self._versions = await self._versions_by(client)
+                async with asyncio.timeout_at(ends_at):  # a real PD has them over HTTP only
+                    members = await self._apis[pd].members()
+                    self._versions = {one.name: (one.version, one.git_hash) for one in members if one.version}
         listed = []
         for member in view.members:
             version, git_hash = self._versions.get(member.name, (member.version, member.git_hash))
             listed.append(replace(member, version=version, git_hash=git_hash))
         return replace(view, members=tuple(listed))
 
-    async def _view_of(self, client: PdClient) -> PdMembersSeen:
-        view = await client.members(timeout_s=self._timeout_s)
+    async def _view_of(self, pd: str) -> PdMembersSeen:
+        view = await self._pds[pd].members(timeout_s=self._timeout_s)
         listed = (PdMemberSeen(m.name, tuple(m.client_urls), m.binary_version, m.git_hash) for m in view.members)
         return PdMembersSeen(view.header.cluster_id, view.leader.name, tuple(listed))
 
-    async def _versions_by(self, client: PdClient) -> dict[str, tuple[str, str]]:
-        """Version and git hash of each PD member that has published them: a real PD tells them over HTTP only."""
-        body = await client.http_members(timeout_s=self._timeout_s)
-        return {
-            str(bodies.field(member, "name")): (str(member["binary_version"]), str(member.get("git_hash", "")))
-            for member in bodies.items(bodies.field(body, "members"))
-            if member.get("binary_version")
-        }
-
-    async def _own_health_of(self, client: PdClient) -> Answer:
+    async def _own_health_of(self, pd: str) -> Answer:
+        client = self._pds[pd]
         answer = await client.own_health(timeout_s=self._timeout_s)
         if answer.status == 404:
             raise CallFailed(calls.STATUS, f"{client.address} has no /health (HTTP 404)")
         healthy = answer.status == 200 and str(bodies.field(answer.json(), "health")).lower() == "true"
         return SelfSeen(healthy, "" if healthy else f"HTTP {answer.status}: {answer.text}")
 
-    async def _health_by(self, client: PdClient) -> Answer:
-        return bodies.health(await client.health(timeout_s=self._timeout_s))
+    async def _health_by(self, pd: str) -> Answer:
+        return await self._apis[pd].health()
 
-    async def _timestamps_of(self, cluster_id: int, pd: PdClient) -> Answer:
-        first, second = await pd.timestamps(cluster_id, 2, timeout_s=self._timeout_s)
+    async def _timestamps_of(self, cluster_id: int, pd: str) -> Answer:
+        first, second = await self._pds[pd].timestamps(cluster_id, 2, timeout_s=self._timeout_s)
         return TimestampsSeen(first, second)
 
-    async def _stores_by(self, pd: PdClient) -> Answer:
-        body = await pd.stores(timeout_s=self._timeout_s)
-        return StoresSeen(tuple(bodies.store(entry) for entry in bodies.items(bodies.field(body, "stores"))))
+    async def _stores_by(self, pd: str) -> Answer:
+        return StoresSeen(await self._apis[pd].stores())
 
-    async def _status_of(self, client: HttpClient) -> Answer:
-        answer = await client.get("/status", timeout_s=self._timeout_s)
+    async def _status_of(self, store: str) -> Answer:
+        answer = await self._statuses[store].get("/status", timeout_s=self._timeout_s)
         return SelfSeen(answer.status == 200, "" if answer.status == 200 else f"HTTP {answer.status}: {answer.text}")
 
-    async def _region_count_by(self, pd: PdClient) -> Answer:
-        return CountSeen(bodies.number(bodies.field(await pd.region_count(timeout_s=self._timeout_s), "count")))
+    async def _region_count_by(self, pd: str) -> Answer:
+        return CountSeen(await self._apis[pd].region_count())
 
-    async def _max_replicas_by(self, pd: PdClient) -> Answer:
-        return CountSeen(bodies.number(bodies.field(await pd.replication(timeout_s=self._timeout_s), "max-replicas")))
+    async def _max_replicas_by(self, pd: str) -> Answer:
+        return CountSeen(await self._apis[pd].max_replicas())
 
-    async def _region_check_by(self, check: Probe, pd: PdClient) -> Answer:
-        body = await pd.region_check(check.value, timeout_s=self._timeout_s)
-        named = bodies.items(body.get("regions") if isinstance(body, dict) else None)[:MOST_REGIONS_NAMED]
-        return CountSeen(
-            bodies.number(bodies.field(body, "count")),
-            tuple(bodies.number(bodies.field(region, "id")) for region in named),
-            tuple(sorted({store_id for region in named for store_id in bodies.late_stores(region)})),
-        )
+    async def _region_check_by(self, check: Probe, pd: str) -> Answer:
+        return await self._apis[pd].region_check(check.value, MOST_REGIONS_NAMED)
 
-    async def _regions_by(self, pd: PdClient) -> Answer:
-        self._page = await region_page(pd, self._timeout_s)
+    async def _regions_by(self, pd: str) -> Answer:
+        self._page = await region_page(self._apis[pd])
         regions = tuple(bodies.region(entry) for entry in self._page[:MOST_REGIONS])
         return RegionsSeen(regions, is_complete=len(self._page) <= MOST_REGIONS)
 
@@ -340,9 +327,9 @@ async def _all(questions: list[Coroutine[Any, Any, Reading]]) -> tuple[Reading, 
     return tuple(await asyncio.gather(*questions))
 
 
-async def _if_running(seen: Observation, member: str, ask: Callable[[T], Awaitable[Answer]], client: T) -> Answer:
+async def _if_running(seen: Observation, member: str, ask: Callable[[str], Awaitable[Answer]]) -> Answer:
     check_running(seen, member)
-    return await ask(client)
+    return await ask(member)
 
 
 def _may_answer(seen: Observation, member: str) -> bool:

@@ -12,6 +12,7 @@ import re
 from collections.abc import Callable, Mapping
 from functools import partial
 
+from drillyard.clients import bodies
 from drillyard.clients.http import HttpClient
 from drillyard.model.member import DeployedMember
 from drillyard.model.observation import (
@@ -25,7 +26,6 @@ from drillyard.model.observation import (
     store_at,
 )
 from drillyard.model.topology import Role
-from drillyard.probes import bodies
 from drillyard.probes.readings import answering, read
 
 LEAST_REAL_RESERVE = 0.05

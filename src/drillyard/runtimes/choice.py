@@ -1,78 +1,42 @@
 """Every runtime under one home, as one: a deployment is found by its name, whichever runtime runs it.
 
-Rules: nothing is decided here but which runtime is meant; a name belongs to one. What only one runtime takes (an
-executable, an image) is refused where the other was chosen.
+Rules: nothing is decided here but which runtime is meant; a name belongs to one.
 """
 
 from __future__ import annotations
 
 import contextlib
-from collections.abc import AsyncIterator, Callable, Mapping
+from collections.abc import AsyncIterator, Mapping
 from contextlib import AbstractAsyncContextManager, AbstractContextManager
-from dataclasses import dataclass
-from functools import cached_property
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import cast
 
-from drillyard.errors import Misuse, PlanDiffers, RuntimeRefusal
-from drillyard.model.deployment import DEFAULT_NAME, Deployment, LogTail, MemberEvent, Operation, StopReport, removal_of
+from drillyard.errors import PlanDiffers, RuntimeRefusal
+from drillyard.model.deployment import Deployment, LogTail, MemberEvent, Operation, StopReport, removal_of
 from drillyard.model.member import DeployedMember
-from drillyard.model.topology import Topology
-from drillyard.runtimes.compose import plans as compose_plans
-from drillyard.runtimes.compose.plans import ComposePlan, Images
-from drillyard.runtimes.contract import Reach, Resizing
+from drillyard.runtimes import registry
+from drillyard.runtimes.contract import Adopting, Notify, Reach, Resizing, Runs, Runtime, StoredPlan, UpRequest
 from drillyard.runtimes.home import Home
-from drillyard.runtimes.local.plans import Executable, Executables, Plan
-from drillyard.runtimes.local.runtime import LocalRuntime
 from drillyard.runtimes.owners import Orphan
-
-if TYPE_CHECKING:
-    from drillyard.runtimes.compose.runtime import ComposeRuntime
-
-LOCAL, COMPOSE = "local", "compose"
-NAMES = (LOCAL, COMPOSE)
-TIMEOUT_S = 60.0
-
-
-@dataclass(frozen=True, slots=True)
-class UpRequest:
-    """A request to bring up a cluster. A field that is left out keeps its remembered value, or has the default."""
-
-    name: str = DEFAULT_NAME
-    topology: Topology | None = None
-    pd_binary: str | None = None
-    tikv_binary: str | None = None
-    timeout_s: float = TIMEOUT_S
-    runtime: str | None = None
-    images: Images | None = None
-    port: int | None = None  # of the first PD, for clients
-
-    @property
-    def executables(self) -> Executables | None:
-        """Raises ExecutableUnusable."""
-        if self.pd_binary is None and self.tikv_binary is None:
-            return None
-        binaries = (self.pd_binary, self.tikv_binary)
-        return Executables(*(Executable() if one is None else Executable.real(one) for one in binaries))
+from drillyard.runtimes.registry import RuntimeEntry
 
 
 class Runtimes:
-    def __init__(self, home: Path | None = None, compose: ComposeRuntime | None = None) -> None:
+    """`made` are runtimes by their names, to be used instead of new ones."""
+
+    def __init__(self, home: Path | None = None, **made: Runtime) -> None:
         self.home = Home(home)
-        self._local = LocalRuntime(self.home)
-        if compose is not None:
-            self._compose = compose
+        self._made = made
 
-    @cached_property
-    def _compose(self) -> ComposeRuntime:
-        from drillyard.runtimes.compose.runtime import ComposeRuntime  # late: most commands are about local members
+    def _runtime(self, entry: RuntimeEntry) -> Runtime:
+        if entry.name not in self._made:
+            self._made[entry.name] = entry.module("runtime").create(self.home)
+        return self._made[entry.name]
 
-        return ComposeRuntime(self.home)
+    def _of(self, name: str) -> Runtime:
+        return self._runtime(registry.entry_in(self.home.directory(name)))
 
-    def _of(self, name: str) -> LocalRuntime | ComposeRuntime:
-        return self._compose if (self.home.directory(name) / compose_plans.FILE).exists() else self._local
-
-    def remembered(self, name: str) -> Plan | ComposePlan | None:
+    def remembered(self, name: str) -> StoredPlan | None:
         return self._of(name).remembered(name)
 
     def names(self) -> tuple[str, ...]:
@@ -84,46 +48,22 @@ class Runtimes:
     def orphans(self) -> tuple[Orphan, ...]:
         return self.home.orphans()
 
-    async def plan(self, request: UpRequest) -> Plan | ComposePlan:
+    async def prepare(self, request: UpRequest) -> StoredPlan:
         """The plan of an existing deployment, or a new one. Raises Misuse, PortTaken."""
-        if request.runtime is not None and request.runtime not in NAMES:
-            raise Misuse(f"{request.runtime!r} is not a runtime", f"use {' or '.join(NAMES)}")
-        exists = request.name in self.names()
-        there = self._of(request.name).name
-        chosen = request.runtime or (there if exists else LOCAL)
-        if exists and chosen != there:
+        there = registry.entry_in(self.home.directory(request.name))
+        chosen = there if request.runtime is None else registry.entry_named(request.runtime)
+        if chosen is not there and request.name in self.names():
             fix = f"use another name, or take it down with its data first ({removal_of(request.name)})"
-            raise PlanDiffers(f"deployment {request.name!r} exists on the {there} runtime", fix)
-        topology = self._with_port(request, chosen)
-        if chosen == LOCAL:
-            if request.images is not None:
-                raise Misuse("an image is for containers", "add `--runtime compose`, or name an executable instead")
-            return await self._local.plan(topology, request.name, request.executables)
-        if request.pd_binary is not None or request.tikv_binary is not None:
-            raise Misuse("an executable is for local members", "name an image instead (`--pd-image`, `--tikv-image`)")
-        return await self._compose.plan(topology, request.name, request.images)
+            raise PlanDiffers(f"deployment {request.name!r} exists on the {there.name} runtime", fix)
+        return await self._runtime(chosen).prepare(request)
 
-    def _with_port(self, request: UpRequest, runtime: str) -> Topology | None:
-        """The topology that is asked for, or that there is, on the port that is asked for."""
-        if request.port is None:
-            return request.topology
-        before = self.remembered(request.name)
-        topology = request.topology or (before.asked if before is not None else None)
-        if runtime == LOCAL:
-            return (topology or Topology.of()).with_pd_ports(request.port)
-        from drillyard.runtimes.compose.compose_file import default_topology
-
-        return (topology or default_topology()).with_pd_ports(request.port, count=1)  # the others are not published
-
-    async def start(self, plan: Plan | ComposePlan, notify: Callable[[str], None] = lambda _: None) -> Deployment:
-        """Start what can be started at once; `notify` hears what takes long or should be known."""
+    async def start(self, plan: StoredPlan, notify: Notify = lambda _: None) -> Deployment:
         self.home.keep(plan.name)
-        if isinstance(plan, ComposePlan):
-            return await self._compose.start(plan, notify)
-        return await self._local.start(plan)
+        return await self._of(plan.name).start(plan, notify)
 
     async def adopt(self, project: str, name: str) -> Deployment:
-        return await self._compose.adopt(project, name)
+        entry = next(entry for entry in registry.RUNTIMES.values() if entry.can_adopt)
+        return await cast(Adopting, self._runtime(entry)).adopt(project, name)
 
     async def list(self) -> tuple[Deployment, ...]:
         """Every deployment that can be looked at; `names` also tells the others."""
@@ -167,3 +107,9 @@ class Runtimes:
 
     def reach(self, deployment: Deployment) -> AbstractAsyncContextManager[Reach]:
         return self._of(deployment.name).reach(deployment)
+
+    async def direct_reach(self, deployment: Deployment) -> Reach | None:
+        return await self._of(deployment.name).direct_reach(deployment)
+
+    def runs(self, name: str) -> Runs:
+        return self._of(name).runs(name)

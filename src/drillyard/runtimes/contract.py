@@ -1,14 +1,62 @@
-"""The interface of a runtime. Protocols only; the records are in `model.deployment`."""
+"""The interface of a runtime. The records that it answers with are in `model.deployment`."""
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Mapping
+from collections.abc import AsyncIterator, Callable, Mapping
 from contextlib import AbstractAsyncContextManager, AbstractContextManager
-from typing import Protocol
+from dataclasses import dataclass
+from enum import Enum
+from pathlib import Path
+from typing import Any, Protocol
 
-from drillyard.model.deployment import Deployment, LogTail, MemberEvent, Operation, StopReport
+from drillyard.model.deployment import DEFAULT_NAME, Deployment, LogTail, MemberEvent, Operation, StopReport
 from drillyard.model.member import DeployedMember
-from drillyard.model.topology import Role
+from drillyard.model.topology import Role, Topology
+
+TIMEOUT_S = 60.0
+
+Notify = Callable[[str], None]  # is called with what takes long or should be known
+Run = Mapping[str, Any]  # one run of a member, as JSON; it has the member's name under "member"
+
+
+@dataclass(frozen=True, slots=True)
+class Images:
+    """The images that were asked for; None leaves it at what was remembered, or the default."""
+
+    pd: str | None = None
+    tikv: str | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class UpRequest:
+    """A request to bring up a cluster. A field that is left out keeps its remembered value, or has the default."""
+
+    name: str = DEFAULT_NAME
+    topology: Topology | None = None
+    pd_binary: str | None = None
+    tikv_binary: str | None = None
+    timeout_s: float = TIMEOUT_S
+    runtime: str | None = None
+    images: Images | None = None
+    port: int | None = None  # of the first PD, for clients
+
+
+class StoredPlan(Protocol):
+    """What a runtime remembers of a deployment, also while that is down."""
+
+    @property
+    def name(self) -> str: ...
+
+    @property
+    def directory(self) -> Path: ...
+
+    @property
+    def topology(self) -> Topology:
+        """Settled: every port is known."""
+
+    @property
+    def claims(self) -> dict[int, str]:
+        """The ports of this machine that it needs, each with its member."""
 
 
 class Reach:
@@ -28,9 +76,16 @@ class Runtime(Protocol):
     """The interface of every runtime. Members and deployments are named by strings; nothing here is a handle to
     keep."""
 
-    async def deployment(self, name: str) -> Deployment: ...
+    def remembered(self, name: str) -> StoredPlan | None:
+        """None when there is no such deployment. Raises PlanUnreadable."""
 
-    async def list(self) -> tuple[Deployment, ...]: ...
+    async def prepare(self, request: UpRequest) -> StoredPlan:
+        """The plan of an existing deployment, or a new one. Raises Misuse for what this runtime does not take."""
+
+    async def start(self, plan: Any, notify: Notify) -> Deployment:
+        """Start what can be started at once. `plan` is what `prepare` returned."""
+
+    async def deployment(self, name: str) -> Deployment: ...
 
     async def start_rest(self, name: str) -> None:
         """Start the members that were held back until PD grants timestamps."""
@@ -52,7 +107,13 @@ class Runtime(Protocol):
     async def diagnostics(self, name: str) -> Mapping[str, bytes]:
         """The runtime's own records of a deployment, for its evidence: relative path -> content, bounded."""
 
-    def reach(self, deployment: Deployment) -> AbstractAsyncContextManager[Reach]: ...
+    def reach(self, deployment: Deployment) -> AbstractAsyncContextManager[Reach]:
+        """The way to the members for the block. It may start a relay."""
+
+    async def direct_reach(self, deployment: Deployment) -> Reach | None:
+        """The way that starts nothing; None when this machine does not reach the members so."""
+
+    def runs(self, name: str) -> Runs: ...
 
     async def has_data(self, name: str) -> bool:
         """Whether members of an earlier start have left data."""
@@ -61,11 +122,47 @@ class Runtime(Protocol):
         """Raises NotSupported when the members of the deployment cannot be changed."""
 
 
+class Adopting(Protocol):
+    async def adopt(self, project: str, name: str) -> Deployment:
+        """Take a cluster that another program started as a deployment of this name."""
+
+
+class RunState(Enum):
+    RUNNING = "running"
+    PAUSED = "paused"
+    OVER = "over"
+
+
+class Runs(Protocol):
+    """Single runs of members, for faults. A run is never mistaken for a later run of the same member. What is done here
+    is not recorded as requested: the runtime sees what it sees of a member that ends or stops by itself."""
+
+    poll_s: float  # the least time between two looks at a deployment that are repeated without end
+
+    def of(self, member: DeployedMember) -> Run:
+        """The present run."""
+
+    def title(self, run: Run) -> str:
+        """Such as "process 4711"."""
+
+    def state(self, deployment: Deployment, run: Run) -> RunState: ...
+
+    async def send(self, deployment: Deployment, run: Run, operation: Operation) -> bool:
+        """Kill, pause or resume it. False: it was over."""
+
+
 class Resizing(Protocol):
     """Adds members to a running deployment, and removes them. It does not ask PD whether a member may go."""
 
     def alone(self) -> AbstractContextManager[None]:
         """For the length of the block, nobody else changes the deployment's members."""
+
+    def check_growth(self, topology: Topology) -> None:
+        """Raises PlanDiffers when the members of this topology do not fit the deployment's data."""
+
+    async def renew(self, member: str, suffix: str) -> str:
+        """Have a member that has ended start as a new one. Its data is moved aside, to a name with this suffix; the
+        result says where, and is empty if it had none. Needs `Ability.REPLACE`."""
 
     async def add(self, role: Role, wanted: int) -> None:
         """Have as many members of the role as are wanted, and start those that never ran."""

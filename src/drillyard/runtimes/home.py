@@ -1,8 +1,8 @@
 """The home: the directory under which every deployment of this user lies, whichever runtime runs it.
 
-`home`/deployments/<name>/ holds a deployment. What its plan is called tells its runtime: plan.json is the local one's,
-compose.json the compose one's. Rules: a name is one deployment's, over all runtimes; so is a port, also while its
-deployment is down; ports are planned under one lock for all.
+`home`/deployments/<name>/ holds a deployment. The name of its plan file says which runtime runs it. Rules: a name is
+one deployment's, over all runtimes; so is a port, also while its deployment is down; ports are planned under one lock
+for all.
 """
 
 from __future__ import annotations
@@ -18,14 +18,13 @@ from pathlib import Path
 
 from drillyard.errors import Busy, Misuse, PlanUnreadable
 from drillyard.model.deployment import StopReport
-from drillyard.runtimes import owners
-from drillyard.runtimes.compose import plans as compose_plans
-from drillyard.runtimes.local import plans
+from drillyard.runtimes import owners, registry
+from drillyard.runtimes.contract import StoredPlan
 from drillyard.runtimes.owners import Orphan, Ownership
-from drillyard.system import locks, ports
+from drillyard.system import locks
 
 DEPLOYMENT_NAME = re.compile(r"[a-z0-9][a-z0-9_-]{0,31}")
-PLAN_FILES = (plans.FILE, compose_plans.FILE)
+PLAN_FILES = tuple(entry.plan_file for entry in registry.RUNTIMES.values())
 
 
 def default_home() -> Path:
@@ -64,13 +63,10 @@ class Home:
         reserved: dict[int, str] = {}
         for name in self.names():
             if name != but:
-                owned = {}
+                directory, owned = self.directory(name), {}
                 with contextlib.suppress(PlanUnreadable):
-                    local = plans.load(self.directory(name))
-                    owned = ports.claims(local.topology) if local else {}
-                with contextlib.suppress(PlanUnreadable):
-                    composed = compose_plans.load(self.directory(name))
-                    owned |= composed.claims if composed else {}
+                    plan: StoredPlan | None = registry.entry_in(directory).module("plans").load(directory)
+                    owned = plan.claims if plan else {}
                 reserved |= {port: f"{member} of deployment {name!r}" for port, member in owned.items()}
         return reserved
 

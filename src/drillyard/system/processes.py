@@ -7,12 +7,14 @@ on this. It does not wait for anything and keeps no record.
 
 from __future__ import annotations
 
+import contextlib
 import os
 import signal
 import sys
 from pathlib import Path
 
 IS_LINUX = sys.platform == "linux"
+STOP_SIGNALS = (signal.SIGINT, signal.SIGTERM)  # by which a process of ours is asked to end
 
 
 def identity(pid: int) -> str | None:
@@ -65,3 +67,13 @@ def _open_handle(pid: int) -> int | None:
         return os.pidfd_open(pid)
     except OSError:  # gone, or a kernel without it: the check of the identity decides
         return None
+
+
+def kill_group(pid: int) -> None:
+    """Kill what is left of the process group of our own child."""
+    with contextlib.suppress(ProcessLookupError):
+        os.killpg(pid, signal.SIGKILL)
+
+
+def ignore_hangup() -> None:
+    signal.signal(signal.SIGHUP, signal.SIG_IGN)

@@ -30,8 +30,19 @@ class Clock:
     def monotonic(self) -> float:
         return time.monotonic()
 
+    def stamp(self) -> str:
+        """The local time, for the name of a file."""
+        return time.strftime("%Y%m%d-%H%M%S", time.localtime(self.now()))
+
+    def sleep(self, seconds: float) -> None:
+        """Blocks: for code outside an event loop."""
+        time.sleep(seconds)
+
     def since_boot(self) -> float:
         return time.clock_gettime(getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC))
+
+
+CLOCK = Clock()
 
 
 class Wake:

@@ -4,7 +4,7 @@ Rules: one cycle makes one observation, asked gate by gate, and judges it whole.
 first gate that is closed (the rest is "not asked yet"), so that a starting cluster is not burdened with questions that
 cannot be answered; the data path, which writes, is asked last, together with the links and the replicas.
 An event of the runtime cuts a look short and starts the next, so that an exit ends a wait at once. What opened
-and ended when goes to the time line. `quick_look` is a look without gates, at what survivability needs.
+and ended when goes to the time line.
 
 Not here: starting, stopping, evidence.
 """
@@ -13,45 +13,36 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import json
 import os
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable
 from dataclasses import replace
-from pathlib import Path
 from types import TracebackType
 
-from drillyard.access import Scope
-from drillyard.clients import calls
+from drillyard.access import ClusterAccess
 from drillyard.judge.facts import WaitTiming
 from drillyard.judge.readiness import Gate, Status, judge, judge_gate
 from drillyard.judge.report import Entry, Happened, Picture, cluster_id_of, ended_entry, pid_words, started_entry
 from drillyard.judge.survivability import survivability_of
-from drillyard.model.deployment import Deployment, EventKind, MemberEvent
+from drillyard.model.deployment import EventKind, MemberEvent
 from drillyard.model.observation import (
     DataPathSeen,
-    Failure,
     Observation,
     Probe,
     Reading,
     SelfSeen,
     SpaceSeen,
-    Started,
     StoresSeen,
     TimestampsSeen,
 )
-from drillyard.model.topology import Config, Role
-from drillyard.probes import Prober
-from drillyard.runtimes.compose.reach import ByAddress, dials_of, is_reachable
-from drillyard.runtimes.contract import Reach
+from drillyard.probes.prober import Prober
+from drillyard.probes.processes import process_readings, started_of
+from drillyard.runtimes.cluster_ids import record_cluster_id
+from drillyard.system.cpu_waits import CpuWaits
 from drillyard.system.waiting import Clock, Deadline, Wake, until
-from drillyard.watch.cpu_waits import CpuWaits
 
 PATIENCE_S = 1.0  # for one answer while waiting: a member that hangs must not hide the others for long
 ONE_LOOK_PATIENCE_S = 2.0  # for one answer when there is only one look
-QUICK_LOOK_S = 1.0  # for one answer of a quick_look
 STALE_PATIENCES = 4  # a picture that is older than so many answers may take is no longer how it is
-FRESH_HEARTBEATS = 5  # a heartbeat is fresh for so many of its intervals, at most as long as PD says Up
-MOST_FRESH_S = 20.0
 BEAT_S = 0.5
 SETTLE_S = 3.0
 
@@ -61,22 +52,20 @@ Stage = Callable[[Observation], Awaitable[tuple[Reading, ...]]]
 class Observer:
     """Use as an async context: it follows the runtime's events while it is open."""
 
-    def __init__(self, scope: Scope, deployment: Deployment, *, since: float | None = None, patience_s: float) -> None:
-        self._scope = scope
-        self._deployment = deployment
-        self._name = deployment.name
-        self.started = started_of(deployment, recorded_cluster_id(deployment), since)
+    def __init__(self, cluster: ClusterAccess, *, since: float | None = None, patience_s: float) -> None:
+        """It expects the members of the last `refresh`."""
+        self._cluster = cluster
+        self._deployment = deployment = cluster.deployment
+        self.started = started_of(deployment, cluster.cluster_id or None, since)
         self._patience_s = patience_s
-        self._open = contextlib.AsyncExitStack()
-        self._reach: Reach
         self._prober: Prober
         self._ignored: dict[str, float] = {}
-        self._began = scope.clock.now() if since is None else since
+        self._began = cluster.clock.now() if since is None else since
         self._wake = Wake()
         self._cycles = 0
         self._tasks: list[asyncio.Task[None]] = []
-        self._tempo = Tempo(scope.clock)
-        self._cpu_waits = CpuWaits(scope.clock, deployment.members)
+        self._tempo = Tempo(cluster.clock)
+        self._cpu_waits = CpuWaits(cluster.clock, deployment.members)
         self.timeline: list[Entry] = []
         self.opened: dict[Gate, float] = {}
         self.last: Picture | None = None
@@ -85,12 +74,10 @@ class Observer:
         for member in self._deployment.members:
             if member.running and (member.started_at or 0.0) >= self._began:
                 self._add(started_entry(member.name, member.started_at or 0.0, member.pid))
-        self._reach = await self._open.enter_async_context(self._scope.runtime.reach(self._deployment))
-        if self._reach.words:
-            self.note(f"the members are reached {self._reach.words}")
-        now, nonce = self._scope.clock.now, os.urandom(8)
-        self._prober = Prober(self.started, now, nonce, timeout_s=self._patience_s, dial=self._reach.dial)
-        self._open.push_async_callback(self._prober.close)
+        if words := (await self._cluster.connect()).words:
+            self.note(f"the members are reached {words}")
+        now, nonce = self._cluster.clock.now, os.urandom(8)
+        self._prober = Prober(self.started, now, nonce, timeout_s=self._patience_s, dial=self._cluster.dial)
         self._tasks = [asyncio.create_task(self._follow()), asyncio.create_task(self._tempo.beat())]
         return self
 
@@ -100,20 +87,19 @@ class Observer:
         for task in self._tasks:
             task.cancel()
         await asyncio.gather(*self._tasks, return_exceptions=True)
-        await self._open.aclose()
+        await self._prober.close()
 
     async def look(self, *, to_the_end: bool) -> Picture:
         """One cycle. `to_the_end` asks every question, whatever is closed."""
         self._cycles += 1
-        deployment = await self._scope.runtime.deployment(self._name)
-        now = self._scope.clock.now()
-        self._reach.renew(deployment)
+        deployment = await self._cluster.refresh()
+        now = self._cluster.clock.now()
         seen = Observation(self._cycles, now, self.started, process_readings(deployment, now, self._ignored))
         for gate, ask in self._stages(to_the_end=to_the_end):
             seen = seen.with_readings(await ask(seen))
             if not to_the_end and judge_gate(gate, seen).status is not Status.HOLDS:
                 break
-        picture = Picture(deployment, seen, judge(seen), self._scope.clock.now() - self._began)
+        picture = Picture(deployment, seen, judge(seen), self._cluster.clock.now() - self._began)
         self._note(picture)
         return picture
 
@@ -127,15 +113,15 @@ class Observer:
             picture = await self.look(to_the_end=False)
             if not picture.readiness.is_ready:
                 return picture if is_over(picture) else None
-            settled = settled or Deadline.after(self._scope.clock, SETTLE_S)
+            settled = settled or Deadline.after(self._cluster.clock, SETTLE_S)
             margins = survivability_of(picture.observation)
             return picture if None not in (margins.pd.may_fail, margins.tikv.may_fail) or not settled.left_s else None
 
-        found = await until(look, Deadline.after(self._scope.clock, timeout_s), wake=self._wake)
+        found = await until(look, Deadline.after(self._cluster.clock, timeout_s), wake=self._wake)
         if found is not None:
             return found, True
         last = self.last
-        if last is None or self._scope.clock.now() - last.observation.at > STALE_PATIENCES * self._patience_s:
+        if last is None or self._cluster.clock.now() - last.observation.at > STALE_PATIENCES * self._patience_s:
             last = await self.look(to_the_end=False)  # the report must be current, or say why it is not known
         seen = last.observation
         if seen.once(Probe.DATA_PATH) is None:  # a cut link or a full disk may be why an earlier gate is closed
@@ -166,11 +152,11 @@ class Observer:
     # --- the time line -----------------------------------------------------------------------------------------------
 
     def note(self, text: str, *, member: str = "", gate: str = "", what: Happened = Happened.OTHER) -> None:
-        self._add(Entry(self._scope.clock.now(), text, member, gate, what))
+        self._add(Entry(self._cluster.clock.now(), text, member, gate, what))
 
     def _add(self, entry: Entry) -> None:
         self.timeline.append(entry)
-        self._scope.listener.hear(entry)
+        self._cluster.listener.hear(entry)
 
     def _note(self, picture: Picture) -> None:
         before, self.last = self.last, picture
@@ -184,12 +170,12 @@ class Observer:
             elif held and not holds and verdict.status is Status.VIOLATED:
                 self.note(f"gate {gate} is closed: {verdict.text}", gate=gate, what=Happened.GATE_CLOSED)
         if picture.readiness.of(Gate.PD_QUORUM).status is Status.HOLDS and self.started.cluster_id is None:
-            _remember(_identity(self._deployment), cluster_id_of(picture.observation))
-        self._scope.listener.see(picture)
+            record_cluster_id(self._deployment, cluster_id_of(picture.observation))
+        self._cluster.listener.see(picture)
 
     async def _follow(self) -> None:
         """Turn the runtime's events into entries, and wake the wait. A watch that ends leaves the poll."""
-        async with contextlib.aclosing(self._scope.runtime.watch(self._name)) as events:  # type: ignore[type-var]
+        async with contextlib.aclosing(self._cluster.runtime.watch(self._cluster.name)) as events:  # type: ignore[type-var]
             async for event in events:
                 if not event.is_replay:
                     self._add(entry_of(event))
@@ -242,28 +228,6 @@ def _outline(reading: Reading) -> object:
     return reading.answer
 
 
-async def quick_look(clock: Clock, deployment: Deployment) -> Observation:
-    """One look at what survivability needs, bounded in time whoever hangs. It writes nothing and starts no relay:
-    containers that cannot be reached without one are not asked."""
-    now = clock.now()
-    seen = Observation(1, now, started_of(deployment, None), process_readings(deployment, now))
-    if deployment.network is not None and not await is_reachable(dials_of(deployment).values()):
-        return seen.with_readings(_out_of_reach(deployment, now))
-    dial = ByAddress(deployment).dial if deployment.network is not None else calls.directly
-    prober = Prober(seen.started, clock.now, b"", timeout_s=QUICK_LOOK_S, dial=dial)
-    try:
-        for ask in (prober.pd_voices, prober.stores_up, prober.replicas):
-            seen = seen.with_readings(await ask(seen))
-    finally:
-        await prober.close()
-    return seen
-
-
-def _out_of_reach(deployment: Deployment, now: float) -> list[Reading]:
-    failure = Failure("unreachable", "not reached from here without a relay, which `drillyard verify` starts")
-    return [Reading(pd.name, Probe.PD_SELF, now, now, failure=failure) for pd in deployment.of_role(Role.PD)]
-
-
 def entry_of(event: MemberEvent) -> Entry:
     if event.exit is not None:
         return ended_entry(event.member, event.exit)
@@ -272,67 +236,3 @@ def entry_of(event: MemberEvent) -> Entry:
     is_stopping = event.kind is EventKind.STOPPING
     text = "is asked to end" if is_stopping else f"{event.kind.value}{pid_words(event.pid)}"
     return Entry(event.at, f"{event.member} {text}", event.member)
-
-
-def started_of(deployment: Deployment, cluster_id: int | None, since: float | None = None) -> Started:
-    """The members and data that must be found, from the deployment."""
-    configs = [deployment.topology.config_of(member) for member in deployment.topology.of_role(Role.TIKV)]
-    intervals = [_seconds(config.get("raftstore.pd-store-heartbeat-tick-interval", "10s")) for config in configs]
-    fresh_s = min(MOST_FRESH_S, FRESH_HEARTBEATS * max(intervals, default=MOST_FRESH_S))
-    return Started(deployment.members, cluster_id, fresh_s, since, min(map(_election_s, configs), default=1.0))
-
-
-def _election_s(config: Config) -> float:
-    ticks = config.get("raftstore.raft-election-timeout-ticks")
-    return _seconds(config.get("raftstore.raft-base-tick-interval", "1s")) * (ticks if isinstance(ticks, int) else 10)
-
-
-def process_readings(
-    deployment: Deployment, now: float, ignored: Mapping[str, float] | None = None
-) -> tuple[Reading, ...]:
-    ignored = ignored or {}
-    return tuple(
-        Reading(
-            member.name,
-            Probe.PROCESS,
-            now,
-            now,
-            replace(
-                member,
-                is_waiting=member.is_held_back and deployment.is_up,
-                is_exit_ignored=member.exit is not None and member.exit.at <= ignored.get(member.name, 0.0),
-            ),
-        )
-        for member in deployment.members
-    )
-
-
-def _seconds(text: object) -> float:
-    """A duration as the servers' configuration writes it; what we cannot read counts as TiKV's own ten seconds."""
-    units = {"ms": 0.001, "s": 1.0, "m": 60.0, "h": 3600.0}
-    for unit in ("ms", "s", "m", "h"):
-        number = str(text).removesuffix(unit)
-        if number != str(text):
-            with contextlib.suppress(ValueError):
-                return float(number) * units[unit]
-    return 10.0
-
-
-def _identity(deployment: Deployment) -> Path:
-    return deployment.directory / "data" / "cluster.json"
-
-
-def recorded_cluster_id(deployment: Deployment) -> int | None:
-    """The cluster id that a first proof recorded beside the data, so that a foreign cluster is recognised."""
-    try:
-        recorded = json.loads(_identity(deployment).read_bytes())["cluster_id"]
-    except (OSError, ValueError, KeyError, TypeError):
-        return None
-    return recorded if isinstance(recorded, int) else None
-
-
-def _remember(path: Path, cluster_id: int) -> None:
-    if path.parent.is_dir() and not path.exists():
-        draft = path.with_name(f".{path.name}.{os.getpid()}")
-        draft.write_text(json.dumps({"cluster_id": cluster_id}) + "\n")
-        draft.replace(path)

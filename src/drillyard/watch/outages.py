@@ -15,15 +15,14 @@ from collections import deque
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
 
-from drillyard.access import Scope
-from drillyard.clients.calls import CallFailed
+from drillyard.access import ClusterAccess
+from drillyard.clients.calls import CallFailed, Dial
 from drillyard.clients.tikv import RawClient, Stores
 from drillyard.errors import RuntimeRefusal
 from drillyard.judge.outage import Gap, interruptions, is_service
 from drillyard.model.deployment import Deployment
 from drillyard.model.topology import Role
 from drillyard.probes.outage_clients import ATTEMPT_S, ROUND_S, PdWatch, RegionWriter, Stage, keys_in
-from drillyard.runtimes.contract import Reach
 from drillyard.system.waiting import Clock, to_its_end
 from drillyard.wire import metapb
 
@@ -35,34 +34,35 @@ KEPT = 1000  # interruptions
 
 
 @asynccontextmanager
-async def outages_of(scope: Scope, deployment: Deployment) -> AsyncIterator[OutageWatch]:
-    async with scope.runtime.reach(deployment) as reach:
-        watch = OutageWatch(scope.clock, deployment, reach)
+async def outages_of(cluster: ClusterAccess) -> AsyncIterator[OutageWatch]:
+    """For the members of the last `refresh`."""
+    await cluster.connect()
+    watch = OutageWatch(cluster.clock, cluster.deployment, cluster.dial)
 
-        async def settle() -> None:
-            while True:
-                with contextlib.suppress(RuntimeRefusal):  # whoever looks at the members says so
-                    reach.renew(await scope.runtime.deployment(deployment.name))
-                await watch.settle()
-                await asyncio.sleep(SETTLE_S)
+    async def settle() -> None:
+        while True:
+            with contextlib.suppress(RuntimeRefusal):  # whoever looks at the members says so
+                await cluster.refresh()
+            await watch.settle()
+            await asyncio.sleep(SETTLE_S)
 
-        settling = asyncio.create_task(settle())
-        try:
-            yield watch
-        finally:
-            settling.cancel()
-            await to_its_end(watch.close())
+    settling = asyncio.create_task(settle())
+    try:
+        yield watch
+    finally:
+        settling.cancel()
+        await to_its_end(watch.close())
 
 
 class OutageWatch:
-    def __init__(self, clock: Clock, deployment: Deployment, reach: Reach) -> None:
+    def __init__(self, clock: Clock, deployment: Deployment, dial: Dial) -> None:
         self._clock = clock
         self._base = clock.now() - clock.monotonic()
         pds = {member.name: member.addresses["client"] for member in deployment.of_role(Role.PD)}
         names = {member.addresses["client"]: member.name for member in deployment.of_role(Role.TIKV)}
-        self._pd = PdWatch(pds, names, self._now, reach.dial)
-        self._stores = Stores(ATTEMPT_S, reach.dial)
-        self._cleaner = RawClient(list(pds.values()), timeout_s=ATTEMPT_S, dial=reach.dial)
+        self._pd = PdWatch(pds, names, self._now, dial)
+        self._stores = Stores(ATTEMPT_S, dial)
+        self._cleaner = RawClient(list(pds.values()), timeout_s=ATTEMPT_S, dial=dial)
         self._stage = Stage(self._stores, self._pd.addresses, names, self._now, PACE_S)
         self._clients: dict[RegionWriter, asyncio.Task[None]] = {}
         self._over: deque[Gap] = deque(maxlen=KEPT)

@@ -12,14 +12,14 @@ from collections.abc import AsyncIterator, Mapping
 from dataclasses import dataclass, field
 from types import TracebackType
 
-from drillyard.access import Scope
+from drillyard.access import ClusterAccess
 from drillyard.judge.incidents import IncidentEvent, OpenIncidents
 from drillyard.judge.readiness import Gate, Status, judge
 from drillyard.judge.report import Picture
-from drillyard.judge.survivability import Margin, survivability_of
-from drillyard.model.deployment import Deployment
+from drillyard.judge.survivability import survivability_of
 from drillyard.model.observation import Observation, Probe
-from drillyard.watch.observer import Observer, process_readings
+from drillyard.probes.processes import process_readings
+from drillyard.watch.observer import Observer
 
 EVERY_S = 1.0
 PATIENCE_S = 1.0  # for one answer
@@ -37,20 +37,19 @@ class Health:
 
 
 @contextlib.asynccontextmanager
-async def watching(scope: Scope, name: str) -> AsyncIterator[Watcher]:
-    deployment = await scope.runtime.deployment(name)
-    async with Watcher(scope, deployment) as watcher:
+async def watching(cluster: ClusterAccess) -> AsyncIterator[Watcher]:
+    await cluster.refresh()
+    async with Watcher(cluster) as watcher:
         yield watcher
 
 
 class Watcher:
     """Use as an async context, and read `changes` once."""
 
-    def __init__(self, scope: Scope, deployment: Deployment, every_s: float = EVERY_S) -> None:
-        self._scope = scope
-        self._name = deployment.name
+    def __init__(self, cluster: ClusterAccess, every_s: float = EVERY_S) -> None:
+        self._cluster = cluster
         self._every_s = every_s
-        self._observer = Observer(scope, deployment, patience_s=PATIENCE_S)
+        self._observer = Observer(cluster, patience_s=PATIENCE_S)
         self._changes: asyncio.Queue[IncidentEvent | Health] = asyncio.Queue()
         self._tasks: list[asyncio.Task[None]] = []
         self.open_incidents = OpenIncidents()
@@ -94,15 +93,15 @@ class Watcher:
     # ---- the two sources ----
 
     async def _follow(self) -> None:
-        async with contextlib.aclosing(self._scope.runtime.watch(self._name)) as events:  # type: ignore[type-var]
+        async with contextlib.aclosing(self._cluster.runtime.watch(self._cluster.name)) as events:  # type: ignore[type-var]
             async for event in events:
                 if not event.is_replay:
                     await self._see_processes()
         await asyncio.Event().wait()  # this runtime tells no more; the looks go on
 
     async def _see_processes(self) -> None:
-        now = self._scope.clock.now()
-        deployment = await self._scope.runtime.deployment(self._name)
+        now = self._cluster.clock.now()
+        deployment = await self._cluster.refresh()
         processes = Observation(0, now, self._observer.started, process_readings(deployment, now))
         if self._looked is not None:
             others = [one for one in self._looked.observation.readings if one.probe is not Probe.PROCESS]
@@ -112,11 +111,11 @@ class Watcher:
 
     async def _look(self) -> None:
         while True:
-            began = self._scope.clock.monotonic()
+            began = self._cluster.clock.monotonic()
             picture = self._looked = await self._observer.look(to_the_end=True)
             self._changes.put_nowait(_health(picture))
             self._fold(picture.observation)
-            await asyncio.sleep(max(0.0, began + self._every_s - self._scope.clock.monotonic()))
+            await asyncio.sleep(max(0.0, began + self._every_s - self._cluster.clock.monotonic()))
 
     def _fold(self, observation: Observation) -> None:
         self.open_incidents, events = self.open_incidents.after(observation)
@@ -127,8 +126,4 @@ class Watcher:
 def _health(picture: Picture) -> Health:
     found = survivability_of(picture.observation)
     gates = {verdict.gate: verdict.status for verdict in picture.readiness.verdicts}
-    return Health(picture.observation.at, picture.readiness.is_ready, _spare(found.pd), _spare(found.tikv), gates)
-
-
-def _spare(margin: Margin) -> int | None:
-    return -1 if margin.lost.count else margin.may_fail
+    return Health(picture.observation.at, picture.readiness.is_ready, found.pd.spare, found.tikv.spare, gates)

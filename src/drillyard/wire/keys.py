@@ -49,6 +49,18 @@ def decode(encoded: bytes) -> tuple[bytes, bytes]:
     raise BadKey(f"an encoded key ends early, after {len(encoded)} bytes")
 
 
+def first_from(bound: bytes) -> bytes:
+    """The smallest plain key whose encoded form is not below `bound`. A region may end at any bytes: RawKV splits at
+    plain keys."""
+    plain = b""
+    while len(bound) > GROUP and bound[GROUP] == _MARKER:
+        plain, bound = plain + bound[:GROUP], bound[GROUP + 1 :]
+    length = len(bound[:GROUP].rstrip(b"\0"))
+    if len(bound) > GROUP:  # the marker grows with the length, and nothing follows it
+        length = max(length, bound[GROUP] - (_MARKER - GROUP) + (len(bound) > GROUP + 1))
+    return plain + bound[:length]
+
+
 def to_hex(key: bytes) -> str:
     """As PD prints keys."""
     return key.hex().upper()

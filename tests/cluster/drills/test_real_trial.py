@@ -13,7 +13,7 @@ from drillyard.drills.run import grade_tape
 from drillyard.faces.api import Yard
 from drillyard.faults.ledger import FaultState
 from drillyard.operators import rules
-from drillyard.operators.desk import Desk
+from drillyard.operators.session import OperatorSession
 
 DRILL = """
 title = "A store is gone"
@@ -37,9 +37,9 @@ keys = 50
 """
 
 
-async def _cheat(desk: Desk) -> None:
-    page = (await desk.pages_after(0))[0]
-    desk.diagnose("killed", page.members)
+async def _cheat(session: OperatorSession) -> None:
+    page = (await session.pages_after(0))[0]
+    session.diagnose("killed", page.members)
     cluster = Yard().cluster("drill")
     while not any(fault.state is FaultState.IN_EFFECT for fault in await cluster.faults()):  # noqa: ASYNC110
         await asyncio.sleep(0.1)

@@ -16,6 +16,7 @@ from schema_check import SCHEMA, problems
 from shell import Shell
 
 from drillyard.faces import api, cli, exits
+from drillyard.faces.api.wanted import WantedOptions
 from drillyard.faces.commands import keys
 from drillyard.faces.console import is_read, show_members
 from drillyard.faces.options import WANTED
@@ -160,7 +161,7 @@ def test_each_line_of_help_fits_80_columns_and_is_whole(capsys: pytest.CaptureFi
 def test_the_table_of_options_has_the_fields_of_what_is_wanted() -> None:
     names = [one.name for one in WANTED]
     assert set(names) == {field.name for field in fields(api.Wanted)}
-    assert set(names) == set(api.WantedOptions.__annotations__)
+    assert set(names) == set(WantedOptions.__annotations__)
 
 
 def test_nothing_there_is_an_empty_list(drillyard: Shell) -> None:

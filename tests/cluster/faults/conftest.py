@@ -12,9 +12,9 @@ from typing import Any
 import pytest
 from client_cluster import ClientCluster, started
 
+from drillyard.access import Scope
 from drillyard.faults import inject
 from drillyard.faults.fault import Fault, Injected
-from drillyard.runtimes.choice import Runtimes
 
 
 class Faults:
@@ -22,19 +22,19 @@ class Faults:
 
     def __init__(self, home: Path, cluster: ClientCluster) -> None:
         self.home = home
-        self.yard = Runtimes(home)
+        self.yard = Scope.of(home)
         self.at = cluster
         self.name = cluster.cluster.name
 
     def add(self, kind: str, target: str, for_s: float | None = None, force: bool = False, **options: Any) -> Injected:
         wanted = Fault(kind, target, options, for_s)
-        return asyncio.run(inject.add(self.yard, self.name, wanted, force=force))
+        return asyncio.run(inject.add(self.yard.access(self.name), wanted, force=force))
 
     def heal(self, fault: Injected) -> Injected:
-        return asyncio.run(inject.heal(self.yard, self.name, fault.id))
+        return asyncio.run(inject.heal(self.yard.access(self.name), fault.id))
 
     def heal_all(self) -> tuple[Injected, ...]:
-        return asyncio.run(inject.heal_all(self.yard, self.name))
+        return asyncio.run(inject.heal_all(self.yard.access(self.name)))
 
     def active(self) -> tuple[Injected, ...]:
         return asyncio.run(inject.active(self.yard, self.name))

@@ -9,11 +9,11 @@ import pytest
 from shell import Shell
 from tikv_members import wait_until
 
+from drillyard.access import Scope
 from drillyard.errors import OtherRelease
 from drillyard.faults import guard_link, inject
 from drillyard.faults.fault import Fault, FaultFailed
-from drillyard.faults.ledger import By, FaultState, Intent, opened
-from drillyard.runtimes.choice import Runtimes
+from drillyard.faults.ledger import FaultState, Intent, UndoneBy, opened
 from drillyard.system import locks
 
 PAUSE = Fault("pause", "tikv0")
@@ -33,29 +33,29 @@ def yard(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Shell]:
 def test_a_guard_that_announces_no_release_gets_no_fault(yard: Shell, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(inject, "ANNOUNCE_S", 0.1)
     with locks.holding(yard.home / guard_link.LOCK_FILE), pytest.raises(OtherRelease):
-        asyncio.run(inject.add(Runtimes(yard.home), "a", PAUSE, force=True))
-    assert asyncio.run(inject.active(Runtimes(yard.home))) == ()
+        asyncio.run(inject.add(Scope.of(yard.home).access("a"), PAUSE, force=True))
+    assert asyncio.run(inject.active(Scope.of(yard.home))) == ()
 
 
 def test_a_guard_that_does_nothing_is_not_waited_for(yard: Shell, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(inject, "INJECT_S", 0.0)
-    runtimes, path = Runtimes(yard.home), yard.home / guard_link.LOCK_FILE
+    scope, path = Scope.of(yard.home), yard.home / guard_link.LOCK_FILE
     with locks.holding(path), path.open("w") as lock:
         guard_link.announce(lock.fileno())
         with pytest.raises(FaultFailed, match="did not add it within"):
-            asyncio.run(inject.add(runtimes, "a", PAUSE, force=True))
+            asyncio.run(inject.add(scope.access("a"), PAUSE, force=True))
         lock.truncate(0)
-    assert [(one.state, one.by) for one in asyncio.run(inject.recover(runtimes))] == [(FaultState.UNDONE, By.FAILED)]
+    assert [(one.state, one.by) for one in asyncio.run(inject.recover(scope))] == [(FaultState.UNDONE, UndoneBy.FAILED)]
 
 
 def test_a_fault_is_undone_when_its_cluster_is_back_while_another_has_faults(yard: Shell) -> None:
-    runtimes = Runtimes(yard.home)
-    asyncio.run(inject.add(runtimes, "a", PAUSE, force=True))
+    scope = Scope.of(yard.home)
+    asyncio.run(inject.add(scope.access("a"), PAUSE, force=True))
     assert yard("down", "-n", "b").code == 0
     with opened(yard.home) as ledger:
         number = ledger.intend(Intent("b", "evict-leaders", "tikv0", {}, None, (), {"cluster_id": 1, "store_id": 1}))
-        ledger.undo(number, By.HEAL)
+        ledger.undo(number, UndoneBy.HEAL)
         wait_until("the guard finds the cluster down", lambda: "is down" in ledger.steps(number)[-1][-1])
     assert yard("up", "-n", "b").code == 0
-    assert asyncio.run(inject.heal(runtimes, "b", number)).state is FaultState.UNDONE
-    asyncio.run(inject.heal_all(runtimes, "a"))
+    assert asyncio.run(inject.heal(scope.access("b"), number)).state is FaultState.UNDONE
+    asyncio.run(inject.heal_all(scope.access("a")))

@@ -14,13 +14,13 @@ import pytest
 from drillyard.faults.ledger import (
     FILE,
     OPEN_FILE,
-    By,
     FaultState,
     Intent,
     Ledger,
     LedgerUnusable,
     Owner,
     Taken,
+    UndoneBy,
     opened,
 )
 
@@ -37,8 +37,8 @@ def ledger(tmp_path: Path) -> Iterator[Ledger]:
 def test_a_fault_goes_through_its_states_and_each_step_stays(ledger: Ledger) -> None:
     number = ledger.intend(INTENT)
     assert ledger.take_effect(number, 5.0, "seen")
-    assert ledger.undo(number, By.TIME)
-    assert not ledger.undo(number, By.HEAL)
+    assert ledger.undo(number, UndoneBy.TIME)
+    assert not ledger.undo(number, UndoneBy.HEAL)
     assert not ledger.take_effect(number, 6.0, "again")
     ledger.note(number, "not yet")
     ledger.undone(number)
@@ -67,7 +67,7 @@ def test_no_two_open_faults_touch_the_same_thing(ledger: Ledger) -> None:
     assert taken.value.entry.id == first
     assert [entry.id for entry in ledger.open_faults("a")] == [first]
     assert ledger.open_faults("b") == ()
-    ledger.undo(first, By.HEAL)
+    ledger.undo(first, UndoneBy.HEAL)
     ledger.undone(first)
     assert ledger.intend(INTENT) > first
 
@@ -78,7 +78,7 @@ def test_the_marker_is_there_while_anything_is_open(ledger: Ledger, tmp_path: Pa
     number = ledger.intend(INTENT)
     assert marker.exists()
     assert not ledger.is_done()
-    ledger.undo(number, By.HEAL)
+    ledger.undo(number, UndoneBy.HEAL)
     ledger.undone(number)
     assert marker.exists()
     assert ledger.is_done()

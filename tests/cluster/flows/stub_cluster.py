@@ -16,7 +16,7 @@ from itertools import pairwise
 from pathlib import Path
 from typing import Any, cast
 
-from drillyard.access import Scope
+from drillyard.access import ClusterAccess, Scope
 from drillyard.emulator.host.http import HttpRequest, HttpResponse, Router, json_response, text_response
 from drillyard.emulator.host.logs import open_log
 from drillyard.emulator.host.member import PortListener
@@ -26,8 +26,9 @@ from drillyard.model.deployment import Deployment, EventKind, LogTail, MemberEve
 from drillyard.model.member import DeployedMember, Exit, MemberFiles
 from drillyard.model.topology import Purpose, Role, Topology
 from drillyard.runtimes import logs
-from drillyard.runtimes.choice import Runtimes, UpRequest
-from drillyard.runtimes.contract import Reach
+from drillyard.runtimes.choice import Runtimes
+from drillyard.runtimes.compose.runtime import ComposeRuntime
+from drillyard.runtimes.contract import Reach, UpRequest
 from drillyard.runtimes.home import Home
 from drillyard.runtimes.local.runtime import ABILITIES
 from drillyard.system.waiting import Clock
@@ -113,8 +114,8 @@ class StubCluster:
         for listener in self._listeners.values():
             await listener.close()
 
-    def scope(self, listener: Heard | None = None) -> Scope:
-        return Scope(cast(Runtimes, self.runtime), Clock(), listener or Heard())
+    def access(self, listener: Heard | None = None) -> ClusterAccess:
+        return Scope(cast(Runtimes, self.runtime), Clock(), listener or Heard()).access("stub")
 
     async def cut(self, name: str) -> None:
         """Close every port of a member."""
@@ -388,7 +389,7 @@ class StubRuntime:
         directory, topology = self._directory, self._topology
         return Deployment(name, "stub", self.abilities, directory, topology, members, 1, 0.0, network=self.network)
 
-    async def plan(self, request: UpRequest) -> None:
+    async def prepare(self, request: UpRequest) -> None:
         """There is nothing to plan: what `up` finds runs already."""
 
     def hold_back(self, *members: str) -> None:
@@ -427,6 +428,9 @@ class StubRuntime:
     @asynccontextmanager
     async def reach(self, deployment: Deployment) -> AsyncIterator[Reach]:
         yield Reach()
+
+    async def direct_reach(self, deployment: Deployment) -> Reach | None:
+        return Reach() if self.network is None else await ComposeRuntime(self.home).direct_reach(deployment)
 
     async def watch(self, name: str) -> AsyncIterator[MemberEvent]:
         queue: asyncio.Queue[MemberEvent] = asyncio.Queue()

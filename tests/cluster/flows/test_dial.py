@@ -19,7 +19,7 @@ from drillyard.clients.tikv import AttemptResult, RawClient
 from drillyard.model.member import DeployedMember
 from drillyard.model.observation import Observation, Probe, Reading, Started
 from drillyard.model.topology import Role
-from drillyard.probes import Prober
+from drillyard.probes.prober import Prober
 
 PATIENCE_S = 60.0
 NONCE = b"dial"

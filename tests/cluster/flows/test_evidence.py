@@ -33,11 +33,11 @@ def with_stubs(directory: Path, act: Callable[[StubCluster], Awaitable[T]]) -> T
 
 async def save(stub: StubCluster, reason: str = "why") -> Path:
     scene = evidence.Subject(reason, await stub.runtime.deployment("stub"))
-    return await evidence.save(stub.scope().runtime, scene, time.time())
+    return await evidence.save(stub.access().runtime, scene, time.time())
 
 
 async def save_unseen(stub: StubCluster) -> str:
-    return await evidence.save_unseen_end(stub.scope().runtime, await stub.runtime.deployment("stub"), time.time())
+    return await evidence.save_unseen_end(stub.access().runtime, await stub.runtime.deployment("stub"), time.time())
 
 
 def test_secrets_are_in_no_file_no_page_and_not_in_the_archive(tmp_path: Path) -> None:
@@ -118,7 +118,7 @@ def test_a_diagnosis_asks_everything_and_has_a_page_for_each_member(tmp_path: Pa
     async def act(stub: StubCluster) -> Diagnosis:
         stub.world.own_health["pd1"] = False
         stub.world.store_state["tikv2"] = "Disconnected"
-        return await diagnose(stub.scope(), "stub")
+        return await diagnose(stub.access())
 
     diagnosis = with_stubs(tmp_path, act)
     trouble = diagnosis.report.trouble
@@ -134,7 +134,7 @@ def test_a_diagnosis_asks_everything_and_has_a_page_for_each_member(tmp_path: Pa
 
 
 def test_a_diagnosis_of_a_healthy_cluster_says_so(tmp_path: Path) -> None:
-    diagnosis = with_stubs(tmp_path, lambda stub: diagnose(stub.scope(), "stub"))
+    diagnosis = with_stubs(tmp_path, lambda stub: diagnose(stub.access()))
     assert diagnosis.report.is_ready
     assert diagnosis.page is not None
     assert "stub is ready: 6 of 6 gates are open" in diagnosis.page.read_text()

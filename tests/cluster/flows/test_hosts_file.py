@@ -14,7 +14,7 @@ from drillyard.flows import hosts_file, operate
 from drillyard.flows.hosts_file import BEGIN, END, block_of, without_blocks
 from drillyard.judge.report import DownReport
 from drillyard.model.deployment import Network
-from drillyard.runtimes.choice import UpRequest
+from drillyard.runtimes.contract import UpRequest
 
 OWN = "127.0.0.1 localhost\r\n# mine: \udcff\n"
 A, B = Path("/home/a"), Path("/home/b")
@@ -48,7 +48,7 @@ def test_a_second_deployment_takes_the_place_of_the_first(tmp_path: Path, file: 
             directory = tmp_path / str(number)
             async with StubCluster(directory) as stub:
                 stub.runtime.network = Network("net", {"pd0": f"127.0.0.{number}"})
-                await hosts_file.write(stub.scope(), "stub", file)
+                await hosts_file.write(stub.access(), file)
                 block = block_of(directory, {"pd0": f"127.0.0.{number}"})
                 assert text_of(file) == OWN + block
 
@@ -61,7 +61,7 @@ def test_names_that_nobody_could_use_are_refused(tmp_path: Path, file: Path) -> 
     async def run() -> None:
         async with StubCluster(tmp_path) as stub:
             with pytest.raises(NotSupported, match="listen on this machine itself"):
-                await hosts_file.write(stub.scope(), "stub", file)
+                await hosts_file.write(stub.access(), file)
 
     asyncio.run(run())
     assert text_of(file) == OWN
@@ -71,9 +71,9 @@ def test_down_removes_the_names_of_its_own_deployment(tmp_path: Path, file: Path
     scope = Scope.of(tmp_path / "home")
 
     def down(name: str) -> DownReport:
-        return asyncio.run(operate.down(scope, name))
+        return asyncio.run(operate.down(scope.access(name)))
 
-    a, b = (asyncio.run(scope.runtime.plan(UpRequest(name))).directory for name in ("a", "b"))
+    a, b = (asyncio.run(scope.runtime.prepare(UpRequest(name))).directory for name in ("a", "b"))
     for directory in (a, b):
         (directory / hosts_file.REMEMBERED).write_text(f"{file}\n/nowhere/hosts\n")
     block = block_of(b, {"pd0": "127.0.0.2"})

@@ -19,13 +19,13 @@ from drillyard.flows import inspect
 def test_what_was_written_last_is_told_last(tmp_path: Path, log_at: int, out_at: int, told: list[str]) -> None:
     async def run() -> list[str]:
         async with StubCluster(tmp_path) as stub:
-            scope = stub.scope()
-            member = (await scope.runtime.deployment("stub")).member("tikv1")
+            cluster = stub.access()
+            member = (await cluster.refresh()).member("tikv1")
             for path, text, at in ((member.log_path, "log", log_at), (member.out_path, "out", out_at)):
                 path.parent.mkdir(parents=True, exist_ok=True)
                 path.write_text(f"{text}\n")
                 os.utime(path, (at, at))
-            return [line.text for line in await inspect.logs(scope, "stub", "tikv1", 10)]
+            return [line.text for line in await inspect.logs(cluster, "tikv1", 10)]
 
     assert asyncio.run(run()) == told
 
@@ -49,11 +49,11 @@ def test_a_log_is_told_from_a_time_on(
 ) -> None:
     async def run() -> tuple[str, ...]:
         async with StubCluster(tmp_path) as stub:
-            scope = stub.scope()
-            path = (await scope.runtime.deployment("stub")).member("tikv1").log_path
+            cluster = stub.access()
+            path = (await cluster.refresh()).member("tikv1").log_path
             path.parent.mkdir(parents=True, exist_ok=True)
             path.write_text("\n".join(lines))
-            return tuple(line.text for line in await inspect.logs(scope, "stub", "tikv1", most, since))
+            return tuple(line.text for line in await inspect.logs(cluster, "tikv1", most, since))
 
     assert asyncio.run(run()) == told
 

@@ -34,7 +34,7 @@ def stand(directory: Path, change: Change = lambda stub: None) -> Standing:
     async def run() -> Standing:
         async with StubCluster(directory) as stub:
             change(stub)
-            return await inspect.status(stub.scope(), "stub")
+            return await inspect.status(stub.access())
 
     return asyncio.run(run())
 
@@ -98,7 +98,7 @@ def test_status_and_verify_say_the_same(tmp_path: Path, change: Change, text: tu
     async def run() -> tuple[Standing, Report]:
         async with StubCluster(tmp_path) as stub:
             change(stub)
-            return await inspect.status(stub.scope(), "stub"), await verify(stub.scope(), "stub")
+            return await inspect.status(stub.access()), await verify(stub.access())
 
     standing, report = asyncio.run(run())
     assert text_of(standing) == text
@@ -134,12 +134,12 @@ def test_containers_out_of_reach_are_not_asked_and_no_relay_is_started(
 def test_only_status_asks_and_only_of_what_is_up(tmp_path: Path) -> None:
     async def run() -> World:
         async with StubCluster(tmp_path) as stub:
-            scope = stub.scope()
-            assert (await inspect.standing(scope, "stub")).survivability is None
-            assert (await inspect.connection(scope, "stub")).standing.survivability is None
+            cluster = stub.access()
+            assert (await inspect.standing(cluster)).survivability is None
+            assert (await inspect.connection(cluster)).standing.survivability is None
             for name in (*PDS, *TIKVS):
                 end(name)(stub)
-            assert (await inspect.status(scope, "stub")).survivability is None
+            assert (await inspect.status(cluster)).survivability is None
             return stub.world
 
     assert asyncio.run(run()).asked == []
@@ -160,7 +160,7 @@ def test_while_gates_are_closed_no_region_is_asked_for(tmp_path: Path) -> None:
     async def run() -> tuple[Report, World]:
         async with StubCluster(tmp_path) as stub:
             stub.world.checks = {"miss-peer": 1}
-            return await verify(stub.scope(Healer(stub.world)), "stub", wait_s=60), stub.world
+            return await verify(stub.access(Healer(stub.world)), wait_s=60), stub.world
 
     report, world = asyncio.run(run())
     assert report.ending is Ending.OK
@@ -172,7 +172,7 @@ def test_a_wait_that_ends_before_the_gates_are_open_has_not_asked(tmp_path: Path
     async def run() -> tuple[Report, World]:
         async with StubCluster(tmp_path) as stub:
             stub.world.checks = {"miss-peer": 1}
-            return await verify(stub.scope(), "stub", wait_s=0.1), stub.world
+            return await verify(stub.access(), wait_s=0.1), stub.world
 
     report, world = asyncio.run(run())
     assert report.ending is Ending.NOT_READY
@@ -186,9 +186,9 @@ def test_verify_writes_once_at_each_leader_and_status_never(tmp_path: Path, regi
         async with StubCluster(tmp_path) as stub:
             world, last = stub.world, regions + 1
             world.regions, world.led_by = regions, {5: 1, 6: 1, last - 1: 2}
-            await inspect.status(stub.scope(), "stub")
+            await inspect.status(stub.access())
             assert (world.puts, world.deletes) == (0, [])
-            assert (await verify(stub.scope(), "stub")).is_ready
+            assert (await verify(stub.access())).is_ready
             probe_key = ("tikv0", last)
             assert sorted(world.deletes) == [("tikv0", 2), probe_key, ("tikv1", 5), ("tikv2", last - 1)]
 

@@ -40,7 +40,7 @@ def measured(
         async with StubCluster(directory) as stub:
             prepare(stub)
             stub.runtime.at_operation = lambda member: strike(stub)
-            return await measure.measure(stub.scope(), wanted or order()), stub
+            return await measure.measure(stub.access(), wanted or order()), stub
 
     return asyncio.run(run())
 
@@ -176,7 +176,7 @@ def test_an_interruption_tells_what_is_known_and_leaves_nothing_behind(tmp_path:
         async with StubCluster(tmp_path) as stub:
             stub.runtime.at_operation = lambda member: setattr(stub.world, "refusal", NOT_LEADER)
             heard = Heard()
-            task = asyncio.create_task(measure.measure(stub.scope(heard), order()))
+            task = asyncio.create_task(measure.measure(stub.access(heard), order()))
 
             async def is_told() -> bool | None:
                 return any(entry.text == "not served: region 2" for entry in heard.entries) or None
@@ -198,7 +198,7 @@ def test_an_interruption_before_the_operation_does_nothing(tmp_path: Path) -> No
         async with StubCluster(tmp_path) as stub:
             stub.world.refusal = NOT_LEADER  # so that it never gets warm
             heard = Heard()
-            task = asyncio.create_task(measure.measure(stub.scope(heard), order()))
+            task = asyncio.create_task(measure.measure(stub.access(heard), order()))
 
             async def writes() -> bool | None:
                 return bool(stub.world.puts) or None

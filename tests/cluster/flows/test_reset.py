@@ -26,7 +26,7 @@ def after_reset(
         async with StubCluster(directory) as stub:
             stub.world.keys.update({b"": b"empty key", b"a": b"1", b"\xff\xff\xff\xff": b"last"})
             arrange(stub)
-            return await reset(stub.scope(), "stub", timeout_s), stub.world
+            return await reset(stub.access(), timeout_s), stub.world
 
     return asyncio.run(run())
 
@@ -134,7 +134,7 @@ def test_without_room_for_evidence_nothing_is_changed(tmp_path: Path) -> None:
             stub.world.keys[b"a"] = b"1"
             stub.runtime.change("tikv2", running=False, pid=None, exit=Exit(1, None, False, time.time()))
             with pytest.raises(RuntimeRefusal, match="stub is left as it is: evidence could not be saved"):
-                await reset(stub.scope(), "stub")
+                await reset(stub.access())
             assert stub.runtime.started_again == []
             return stub.world
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-from contextlib import closing
 from functools import partial
 from itertools import pairwise
 from pathlib import Path
@@ -12,11 +11,9 @@ import pytest
 
 import drillyard
 from attempts import served
-from drillyard.clients.pd_changes import PdChanges
 from drillyard.clients.tikv import RawClient
 from drillyard.errors import WrongState
 from drillyard.runtimes import journal
-from drillyard.system.waiting import Clock
 
 
 async def write_until(done: asyncio.Event, endpoints: tuple[str, ...]) -> list[bytes]:
@@ -39,11 +36,10 @@ def test_members_are_restarted_one_after_the_other_while_clients_write(tmp_path:
             before = {row.name: row.pid for row in (await cluster.status()).members}
             done = asyncio.Event()
             writing = asyncio.create_task(write_until(done, cluster.pd_endpoints))
-            with closing(PdChanges(cluster.pd_endpoints, str, Clock())) as pd:
-                stores = [store.id for store in await pd.stores()]
-                await pd.evict(stores[0])
-                report = await cluster.act("rolling-restart")
-                assert [await pd.is_evicted(one) for one in stores] == [True, False, False], "evictions are as before"
+            await cluster.evict_leaders("tikv0")
+            report = await cluster.rolling_restart()
+            evictions = [one for one in await cluster.schedulers() if one["members"]]
+            assert evictions == [{"name": "evict-leader-scheduler", "members": ["tikv0"]}], "they are as before"
             done.set()
             assert await writing == [], "no acknowledged write is lost"
             assert report.is_ready, report.trouble

@@ -13,11 +13,12 @@ from pathlib import Path
 import pytest
 from stub_cluster import TIKVS, Heard, StubCluster
 
-from drillyard.flows.up import UpRequest, up
+from drillyard.flows.up import up
 from drillyard.judge.readiness import Gate, Status
 from drillyard.judge.report import Ending, Picture, Report, Trouble
 from drillyard.model.member import EndedBy, Exit
 from drillyard.runtimes.compose.docker import DockerRefused
+from drillyard.runtimes.contract import UpRequest
 
 RACE = (
     '[FATAL] [lib.rs:465] ["failed to get timestamp from PD: '
@@ -36,7 +37,7 @@ def bring_up(directory: Path, set_up: Set, heard: Heard | None = None) -> tuple[
     async def run() -> tuple[Report, StubCluster]:
         async with StubCluster(directory) as stub:
             set_up(stub)
-            return await up(stub.scope(heard), UpRequest("stub", timeout_s=60)), stub
+            return await up(stub.access(heard), UpRequest("stub", timeout_s=60)), stub
 
     return asyncio.run(run())
 

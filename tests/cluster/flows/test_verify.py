@@ -35,7 +35,7 @@ def look(directory: Path, change: Change = lambda world: None) -> Report:
                 if stub.world.hanging:
                     monkeypatch.setattr(observer, "ONE_LOOK_PATIENCE_S", 2.0)
                     monkeypatch.setattr(evidence, "VIEW_PATIENCE_S", 1.0)
-                return await verify(stub.scope(), "stub")
+                return await verify(stub.access())
 
     return asyncio.run(run())
 
@@ -70,7 +70,7 @@ def test_a_version_that_nobody_tells_closes_no_gate(tmp_path: Path) -> None:
 def test_the_data_path_leaves_no_key_behind(tmp_path: Path) -> None:
     async def run() -> World:
         async with StubCluster(tmp_path) as stub:
-            await verify(stub.scope(), "stub")
+            await verify(stub.access())
             return stub.world
 
     world = asyncio.run(run())
@@ -97,7 +97,7 @@ def test_a_member_that_is_known_to_be_paused_is_not_asked(tmp_path: Path) -> Non
     async def run() -> Report:
         async with StubCluster(tmp_path) as stub:
             stub.runtime.change("pd1", paused=True)
-            return await verify(stub.scope(), "stub")
+            return await verify(stub.access())
 
     words = "pd1 gave no answer (pd-members, pd-self, pd-health): its process is paused"
     assert gate_of(asyncio.run(run()), Gate.PD_QUORUM) == (Status.UNKNOWN, words)
@@ -135,7 +135,7 @@ def pictured(directory: Path, hanging: set[str]) -> Picture:
         async with StubCluster(directory) as stub:
             stub.world.hanging = hanging
             heard = Heard()
-            await verify(stub.scope(heard), "stub")
+            await verify(stub.access(heard))
             return heard.pictures[-1]
 
     return asyncio.run(run())
@@ -289,7 +289,7 @@ def test_a_member_whose_ports_are_closed_is_unknown_not_broken(tmp_path: Path) -
     async def run() -> Report:
         async with StubCluster(tmp_path) as stub:
             await stub.cut("pd2")
-            return await verify(stub.scope(), "stub")
+            return await verify(stub.access())
 
     status, text = gate_of(asyncio.run(run()), Gate.PD_QUORUM)
     assert status == Status.UNKNOWN
@@ -304,7 +304,7 @@ def test_whoever_answers_where_a_member_does_not_run_is_not_taken_for_it(
     async def run() -> Report:
         async with StubCluster(tmp_path) as stub:  # its ports stay open
             stub.runtime.end(member, Exit(None, 9, True, 0.0))
-            return await verify(stub.scope(), "stub")
+            return await verify(stub.access())
 
     status, text = gate_of(asyncio.run(run()), gate)
     assert status == Status.UNKNOWN
@@ -356,7 +356,7 @@ def test_a_wait_sees_the_gates_open_in_order(tmp_path: Path) -> None:
                     lambda: world.checks.clear(),
                 ]
             )
-            return await verify(stub.scope(healer), "stub", wait_s=60), healer
+            return await verify(stub.access(healer), wait_s=60), healer
 
     report, healer = asyncio.run(run())
     assert report.ending is Ending.OK
@@ -371,7 +371,7 @@ def test_what_is_behind_a_closed_gate_is_not_asked_while_waiting(tmp_path: Path)
         async with StubCluster(tmp_path) as stub:
             stub.world.checks = {"miss-peer": 1}
             heard = Healer([lambda: stub.world.checks.clear()])
-            await verify(stub.scope(heard), "stub", wait_s=60)
+            await verify(stub.access(heard), wait_s=60)
             assert stub.world.puts == 1, "no key was written while a gate before it was closed"
             return heard.pictures[0]
 
@@ -387,7 +387,7 @@ def test_an_exit_ends_the_wait_at_once_and_leaves_evidence(tmp_path: Path, monke
     async def run() -> tuple[Report, StubCluster]:
         async with StubCluster(tmp_path) as stub:
             stub.world.hanging = {"pd1", "pd2"}
-            waiting = asyncio.create_task(verify(stub.scope(), "stub", wait_s=3600))
+            waiting = asyncio.create_task(verify(stub.access(), wait_s=3600))
             heard = asyncio.get_running_loop().time() + 60
             while not stub.runtime._events:
                 assert asyncio.get_running_loop().time() < heard
@@ -422,7 +422,7 @@ def test_when_nothing_runs_one_sentence_says_so_and_who_ended_unasked(tmp_path: 
             for member in (await stub.runtime.deployment("stub")).members:
                 asked = member.name != "tikv1"
                 stub.runtime.end(member.name, Exit(0 if asked else 7, None, asked, time.time()))
-            return await verify(stub.scope(), "stub")
+            return await verify(stub.access())
 
     trouble = asyncio.run(run()).trouble
     assert trouble is not None
@@ -436,7 +436,7 @@ def test_a_deadline_names_the_first_closed_gate_the_reading_and_the_next_command
     async def run() -> Report:
         async with StubCluster(tmp_path) as stub:
             stub.world.store_state["tikv2"] = "Disconnected"
-            return await verify(stub.scope(), "stub", wait_s=0.3)
+            return await verify(stub.access(), wait_s=0.3)
 
     report = asyncio.run(run())
     trouble = report.trouble
@@ -484,7 +484,7 @@ def test_an_interruption_saves_evidence_and_stays_an_interruption(tmp_path: Path
     async def run() -> None:
         async with StubCluster(tmp_path) as stub:
             stub.world.checks = {"miss-peer": 1}
-            waiting = asyncio.create_task(verify(stub.scope(heard), "stub", wait_s=3600))
+            waiting = asyncio.create_task(verify(stub.access(heard), wait_s=3600))
             deadline = asyncio.get_running_loop().time() + 60
             while not heard.pictures:
                 assert asyncio.get_running_loop().time() < deadline
@@ -504,7 +504,7 @@ def test_bundles_of_one_second_do_not_overwrite_each_other(tmp_path: Path) -> No
     async def run() -> list[Path]:
         async with StubCluster(tmp_path) as stub:
             scene = evidence.Subject("twice", await stub.runtime.deployment("stub"))
-            return [await evidence.save(stub.scope().runtime, scene, 1_000_000.5) for _ in range(2)]
+            return [await evidence.save(stub.access().runtime, scene, 1_000_000.5) for _ in range(2)]
 
     first, second = asyncio.run(run())
     assert first.name == "19700112T134640Z-twice"
@@ -522,7 +522,7 @@ def test_evidence_that_cannot_be_saved_is_told_and_nothing_is_removed(
     async def run() -> Report:
         async with StubCluster(tmp_path) as stub:
             stub.world.checks = {"miss-peer": 1}
-            return await verify(stub.scope(), "stub", wait_s=0.1)
+            return await verify(stub.access(), wait_s=0.1)
 
     report = asyncio.run(run())
     assert report.trouble is not None

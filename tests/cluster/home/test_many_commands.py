@@ -17,9 +17,9 @@ from shell import drillyard as drillyard
 from tikv_members import wait_until
 
 from drillyard.drills.run import grade_tape
-from drillyard.drills.tape import IN_EFFECT, Kind
 from drillyard.faults import ledger
 from drillyard.load import feed, history
+from drillyard.model.tape import IN_EFFECT, Kind
 
 LOADS = feed.KEPT + 1
 ROUNDS = 2

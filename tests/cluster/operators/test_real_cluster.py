@@ -1,4 +1,4 @@
-"""A running cluster: its watcher sees a killed member, and an operator brings it back through the door."""
+"""A running cluster: its watcher sees a killed member, and an operator brings it back with an action."""
 
 from __future__ import annotations
 
@@ -6,18 +6,17 @@ import asyncio
 
 from drillyard import SyncCluster
 from drillyard.access import Scope
+from drillyard.actions.executor import ActionExecutor
+from drillyard.actions.requests import Outcome, Policy
 from drillyard.judge.incidents import Change
 from drillyard.model.deployment import Operation
-from drillyard.operators.cluster import hands_on
-from drillyard.operators.door import Door, Outcome, Policy
-from drillyard.watch.watcher import Health, Watcher
+from drillyard.watch.watcher import Health, watching
 
 
 async def _bring_back(scope: Scope, name: str) -> list[tuple[str, str]]:
     seen: list[tuple[str, str]] = []
-    deployment = await scope.runtime.deployment(name)
-    async with asyncio.timeout(60), hands_on(scope, name) as hands, Watcher(scope, deployment) as watcher:
-        door = Door(hands, Policy.SAFE)
+    async with asyncio.timeout(60), scope.access(name) as cluster, watching(cluster) as watcher:
+        executor = ActionExecutor(cluster, Policy.SAFE)
         async for change in watcher.changes():
             if isinstance(change, Health):
                 if change.is_ready and seen[-1:] == [("closed", "store-down/tikv1")]:
@@ -28,14 +27,14 @@ async def _bring_back(scope: Scope, name: str) -> list[tuple[str, str]]:
                 continue
             seen.append((change.change, change.incident.key))
             if change.change is Change.OPENED and change.incident.key == "store-down/tikv1":
-                answer = await door.call("start", {"member": "tikv1"}, "it was killed")
+                answer = await executor.call("start", {"member": "tikv1"}, "it was killed")
                 assert (answer.outcome, answer.value) == (Outcome.DONE, {"state": "running"})
-        answer = await door.call("evict-leaders", {"member": "tikv2"})
+        answer = await executor.call("evict-leaders", {"member": "tikv2"})
         assert answer.outcome is Outcome.DONE
-        shown = (await door.call("schedulers")).value
+        shown = (await executor.call("schedulers")).value
         assert {"name": "evict-leader-scheduler", "members": ["tikv2"]} in shown
-        assert (await door.call("undo", {"number": answer.request.number})).outcome is Outcome.DONE
-        assert "evict-leader-scheduler" not in {one["name"] for one in (await door.call("schedulers")).value}
+        assert (await executor.call("undo", {"number": answer.request.number})).outcome is Outcome.DONE
+        assert "evict-leader-scheduler" not in {one["name"] for one in (await executor.call("schedulers")).value}
     return seen
 
 

@@ -11,7 +11,8 @@ from pathlib import Path
 import pytest
 
 from drillyard.errors import Misuse
-from drillyard.faces.api import Wanted, render_compose
+from drillyard.faces.api import Wanted
+from drillyard.faces.api.wanted import render_compose
 from drillyard.inputs.topology_file import parse_topology
 from drillyard.model.topology import Config, Files, Member, Profile, Purpose, Role, Topology, flatten
 from drillyard.runtimes.compose import compose_file

@@ -14,16 +14,16 @@ from fake_docker import FakeDocker, record
 
 from drillyard.access import Scope
 from drillyard.errors import Misuse, NoSuchDeployment, NotSupported, PlanDiffers, PlanUnreadable, PortTaken
-from drillyard.flows.scale import scale
-from drillyard.flows.up import up
+from drillyard.flows.scale import scale, up_to_size
 from drillyard.judge.report import Silence
 from drillyard.model.resize import Size
 from drillyard.model.topology import PREFERRED_PORTS, Member, Profile, Purpose, Role, Topology
-from drillyard.runtimes.choice import Runtimes, UpRequest
+from drillyard.runtimes.choice import Runtimes
 from drillyard.runtimes.compose import compose_file
 from drillyard.runtimes.compose import plans as compose_plans
-from drillyard.runtimes.compose.plans import ComposePlan, Images
+from drillyard.runtimes.compose.plans import ComposePlan
 from drillyard.runtimes.compose.runtime import ComposeRuntime
+from drillyard.runtimes.contract import Images, UpRequest
 from drillyard.runtimes.home import Home
 from drillyard.runtimes.local import plans
 from drillyard.runtimes.local.plans import Plan
@@ -357,10 +357,10 @@ def test_an_asked_port_of_the_other_runtimes_deployment_is_refused(home: Path, f
 
 
 def test_the_port_of_the_first_pd_decides_those_of_the_others(home: Path, fake: FakeDocker) -> None:
-    runtimes = Runtimes(home, compose(home, fake))
+    runtimes = Runtimes(home, compose=compose(home, fake))
 
     def clients(name: str, port: int | None = None, runtime: str | None = None) -> dict[str, int]:
-        plan = asyncio.run(runtimes.plan(UpRequest(name, port=port, runtime=runtime)))
+        plan = asyncio.run(runtimes.prepare(UpRequest(name, port=port, runtime=runtime)))
         if isinstance(plan, ComposePlan):
             return {member: port for (member, purpose), port in plan.published.items() if member.startswith("pd")}
         return {pd.name: pd.ports[Purpose.CLIENT] for pd in plan.topology.of_role(Role.PD)}
@@ -402,9 +402,9 @@ def test_a_home_is_where_the_environment_says(tmp_path: Path, monkeypatch: pytes
 
 def both(home: Path, fake: FakeDocker) -> Runtimes:
     """Both runtimes, with a deployment of each."""
-    made = Runtimes(home, compose(home, fake))
-    asyncio.run(made.plan(UpRequest("by-process")))
-    asyncio.run(made.plan(UpRequest("by-container", runtime="compose")))
+    made = Runtimes(home, compose=compose(home, fake))
+    asyncio.run(made.prepare(UpRequest("by-process")))
+    asyncio.run(made.prepare(UpRequest("by-container", runtime="compose")))
     return made
 
 
@@ -418,9 +418,9 @@ def test_a_deployment_is_found_on_its_own_runtime(home: Path, fake: FakeDocker) 
 
 def test_what_exists_needs_no_runtime_to_be_named(home: Path, fake: FakeDocker) -> None:
     made = both(home, fake)
-    assert isinstance(asyncio.run(made.plan(UpRequest("by-container"))), ComposePlan)
-    assert isinstance(asyncio.run(made.plan(UpRequest("by-process"))), Plan)
-    assert isinstance(asyncio.run(made.plan(UpRequest("new"))), Plan), "local is the usual one"
+    assert isinstance(asyncio.run(made.prepare(UpRequest("by-container"))), ComposePlan)
+    assert isinstance(asyncio.run(made.prepare(UpRequest("by-process"))), Plan)
+    assert isinstance(asyncio.run(made.prepare(UpRequest("new"))), Plan), "local is the usual one"
 
 
 def test_an_adopted_cluster_keeps_its_size(home: Path, fake: FakeDocker) -> None:
@@ -429,8 +429,8 @@ def test_an_adopted_cluster_keeps_its_size(home: Path, fake: FakeDocker) -> None
     compose_plans.save(plan_in(made.home.directory("mine"), project="mine", asked=found, adopted=True))
     calls, scope = len(fake.calls), Scope(made, Clock(), Silence())
     for change in (
-        scale(scope, "mine", Size(tikv=4)),
-        up(scope, UpRequest("mine", compose_file.default_topology(3, 4))),
+        scale(scope.access("mine"), Size(tikv=4)),
+        up_to_size(scope.access("mine"), UpRequest("mine", compose_file.default_topology(3, 4))),
     ):
         with pytest.raises(NotSupported, match=r"mine was adopted.*its own Compose file"):
             asyncio.run(change)
@@ -482,6 +482,6 @@ def test_what_the_other_runtime_is_for_is_refused(home: Path, fake: FakeDocker, 
     made = both(home, fake)
     before = (made.names(), made.remembered(wanted.name))
     with pytest.raises(Misuse) as raised:
-        asyncio.run(made.plan(wanted))
+        asyncio.run(made.prepare(wanted))
     assert str(raised.value).startswith(words)
     assert (made.names(), made.remembered(wanted.name)) == before, "and nothing was planned"

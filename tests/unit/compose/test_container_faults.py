@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import signal
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -12,15 +11,17 @@ import pytest
 from fake_docker import FakeDocker
 
 from drillyard.faces.api import Yard
-from drillyard.faults import runs
 from drillyard.faults.fault import FaultRefused
+from drillyard.model.deployment import Operation
 from drillyard.model.member import DeployedMember, MemberContainer
 from drillyard.model.topology import Role
+from drillyard.runtimes.compose.docker import Docker
+from drillyard.runtimes.compose.runs import ContainerRuns
 
-KILL, STOP, CONTINUE = signal.SIGKILL, signal.SIGSTOP, signal.SIGCONT
+KILL, STOP, CONTINUE = Operation.KILL, Operation.PAUSE, Operation.RESUME
 
 
-def site(run: str = "first", *, running: bool = True, paused: bool = False) -> Any:
+def deployment(run: str = "first", *, running: bool = True, paused: bool = False) -> Any:
     """A look at one member."""
     container = MemberContainer("drill-tikv0-1", "4f8c", "pingcap/tikv:v8.5.5", run=run)
     member = DeployedMember("tikv0", Role.TIKV, running=running, paused=paused, container=container)
@@ -36,22 +37,23 @@ def docker(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> FakeDocker:
 
 
 @pytest.mark.parametrize(
-    ("now", "number", "command"),
+    ("now", "operation", "command"),
     [
-        (site(), KILL, "kill drill-tikv0-1"),
-        (site(), STOP, "pause drill-tikv0-1"),
-        (site(paused=True), CONTINUE, "unpause drill-tikv0-1"),
-        (site(), CONTINUE, None),
-        (site(running=False), KILL, None),
-        (site("second"), KILL, None),
+        (deployment(), KILL, "kill drill-tikv0-1"),
+        (deployment(), STOP, "pause drill-tikv0-1"),
+        (deployment(paused=True), CONTINUE, "unpause drill-tikv0-1"),
+        (deployment(), CONTINUE, None),
+        (deployment(running=False), KILL, None),
+        (deployment("second"), KILL, None),
     ],
     ids=["kill", "pause", "go on", "went on already", "over", "started again"],
 )
 def test_docker_is_told_what_the_run_needs(
-    docker: FakeDocker, now: Any, number: signal.Signals, command: str | None
+    docker: FakeDocker, now: Any, operation: Operation, command: str | None
 ) -> None:
-    run = runs.run_of(site().member("tikv0"))
-    asyncio.run(runs.send(now, run, number))
+    runs = ContainerRuns(Docker())
+    run = runs.of(deployment().member("tikv0"))
+    asyncio.run(runs.send(now, run, operation))
     assert docker.calls == ([command] if command else [])
 
 
@@ -64,6 +66,6 @@ faults = [{ at_s = 1, kind = "cut", target = "tikv0" }]
 limits = { diagnose_s = 1, restore_s = 1, stays_s = 1 }
 solution = []
 """)
-    with pytest.raises(FaultRefused, match="containers cannot have the fault cut; use `--runtime local`"):
+    with pytest.raises(FaultRefused, match="tikv0 cannot have its links cut or slowed, which the fault cut needs"):
         asyncio.run(Yard(tmp_path / "home").drill(str(drill), runtime="compose"))
     assert docker.calls == []

@@ -15,9 +15,9 @@ from trial_tapes import tape
 from drillyard.drills.drill import names
 from drillyard.drills.grading import grade
 from drillyard.drills.run import GradedTrial
-from drillyard.drills.tape import Kind
 from drillyard.faces import cli
 from drillyard.faces.api import Yard
+from drillyard.model.tape import Kind
 
 Ran = list[tuple[str, int]]
 ENDS_AT = 20  # trials: then somebody presses Ctrl-C
@@ -57,7 +57,7 @@ def test_trials_have_different_seeds_and_are_summed_up(ran: Ran, capsys: pytest.
 def test_all_drills_are_those_that_the_runtime_can_have(ran: Ran, capsys: pytest.CaptureFixture[str]) -> None:
     call("--all", "--runtime", "compose")
     assert [name for name, _ in ran] == [name for name in names() if name != "store-full"]
-    assert "store-full is left out: containers cannot have the fault low-space" in capsys.readouterr().err
+    assert "store-full is left out: tikv0 cannot have its disk space limited" in capsys.readouterr().err
 
 
 def test_all_drills_as_json(ran: Ran, capsys: pytest.CaptureFixture[str]) -> None:

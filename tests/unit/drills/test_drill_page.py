@@ -11,8 +11,8 @@ from trial_tapes import action, tape
 
 from drillyard.drills.page import page_of
 from drillyard.drills.reporting import write_report
-from drillyard.drills.tape import Kind, TapeEvent
 from drillyard.errors import Misuse
+from drillyard.model.tape import Kind, TapeEvent
 
 HOSTILE = '"><script>alert(1)</script><img src=x onerror=alert(1)>'
 

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from drillyard.drills.grading import GradeResult, grade
-from drillyard.drills.tape import Kind, NotATape, TapeEvent, parse
+from drillyard.model.tape import Kind, NotATape, TapeEvent, parse
 
 TRIAL = {
     "format": 1,

@@ -6,7 +6,7 @@ from drillyard.drills.campaigns import campaign_of
 from drillyard.drills.grading import Clocks, Grade, GradeResult
 from drillyard.drills.story import TapePrinter, grade_lines
 from drillyard.drills.summary import campaign_lines
-from drillyard.drills.tape import Kind, TapeEvent
+from drillyard.model.tape import Kind, TapeEvent
 
 EVENTS = (
     TapeEvent(0.0, Kind.TRIAL, {"truth": {"causes": ["killed"], "members": ["tikv1"]}}),

@@ -10,35 +10,34 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from fake_cluster import FakeCluster
 
+from drillyard.actions.executor import ActionExecutor
 from drillyard.drills import drill as drills
 from drillyard.drills.drill import BadDrill, Drill, PlannedFault
 from drillyard.drills.grading import Grade, GradeResult, grade
 from drillyard.drills.outside import action_fields
 from drillyard.drills.recording import Recorder
-from drillyard.drills.tape import Kind, TapeEvent, parse
-from drillyard.drills.trial import Data, FaultEffect, TrialBroken, TrialPlan, run
+from drillyard.drills.trial import DataCheck, FaultEffect, TrialBroken, TrialPlan, run
 from drillyard.emulator.simulation.event_loop import Process
 from drillyard.emulator.simulation.world import SECOND_US, World
+from drillyard.model.tape import Kind, TapeEvent, parse
 from drillyard.operators import rules
-from drillyard.operators.actions import MemberView, View
-from drillyard.operators.desk import Desk
-from drillyard.operators.door import Door
+from drillyard.operators.session import OperatorSession
 from drillyard.operators.table import Operator, operator_of
 
 SEED = 7
 EVICTING = "evict-leader-scheduler"
 
 
-class Cluster:
+class Cluster(FakeCluster):
     """Three stores and three PD that come back at once when they are started; the parts of a trial around them."""
 
     def __init__(self) -> None:
-        self.states = {f"{role}{number}": "running" for role in ("pd", "tikv") for number in range(3)}
-        self.schedulers: set[str] = set()
-        self.leader = "tikv0"
+        super().__init__()
+        self.restart_s = 3.0
+        self.evicting = ""  # the scheduler that the fault left
         self.full = ""  # a store without space
-        self.locks = 0
         self.starts = self.has_effect = True
         self.measured_after_s = 0.0
         self.slow_until_s = 0.0
@@ -97,11 +96,11 @@ class Cluster:
             margins = {f"{role}_may_fail": 1 - count if count < 2 else -1 for role, count in self.away.items()}
             yield Kind.HEALTH, {"is_ready": not any(self.away.values()) and not self.refuses_writes, **margins}
 
-    async def finish(self) -> Data:
-        return Data(5000, 0, 0)
+    async def finish(self) -> DataCheck:
+        return DataCheck(5000, 0, 0)
 
-    def door(self) -> Door:
-        return Door(self)
+    def executor(self) -> ActionExecutor:
+        return ActionExecutor(self)
 
     def outside(self) -> Sequence[AsyncIterator[Mapping[str, Any]]]:
         return (self._changes(),)
@@ -115,7 +114,8 @@ class Cluster:
             return FaultEffect("")
         match fault.kind:
             case "evict-leaders":
-                self.schedulers.add(EVICTING)
+                self.evicting = f"{EVICTING}-{int(fault.target[-1]) + 1}"
+                self.schedulers.add(self.evicting)
             case "lock-left":
                 self.locks = 10
             case "low-space":
@@ -129,7 +129,7 @@ class Cluster:
         return FaultEffect("it was measured")
 
     async def is_handled(self) -> bool:
-        return EVICTING not in self.schedulers and not self.locks
+        return self.evicting not in self.schedulers and not self.locks
 
     async def heal(self) -> tuple[str, ...]:
         return self.removed
@@ -142,54 +142,8 @@ class Cluster:
     async def state(self) -> Mapping[str, str]:
         return {**self.states, "schedulers": ", ".join(sorted(self.schedulers))}
 
-    # ---- hands ----
 
-    async def view(self) -> View:
-        members = [
-            MemberView(name, name[:-1], state, int(name[-1]) + 1 if name.startswith("tikv") else 0)
-            for name, state in self.states.items()
-        ]
-        return View(tuple(members))
-
-    async def operate(self, member: str, operation: str) -> str:
-        if operation == "restart":
-            self.states[member] = "exited"
-            await asyncio.sleep(3.0)
-        self.states[member] = "running"
-        return "running"
-
-    async def pd(self, method: str, path: str, body: Any = None) -> Any:
-        stores = {int(name[-1]) + 1: name for name in self.states if name.startswith("tikv")}
-        match method, path:
-            case "POST", "/schedulers":
-                store_id = body.get("store_id")
-                self.schedulers.add(f"{body['name']}-{store_id}" if store_id else body["name"])
-                if store_id and self.leader == stores[store_id]:
-                    self.leader = next(name for name in stores.values() if name != self.leader)
-            case "POST", "/operators":
-                self.leader = stores[body["to_store_id"]]
-            case "DELETE", _:
-                self.schedulers = {name for name in self.schedulers if not name.startswith(path.rpartition("/")[2])}
-            case "GET", "/schedulers":
-                return sorted(self.schedulers)
-            case "GET", _ if path.startswith("/scheduler-config"):
-                return {"store-id-ranges": {str(number): [] for number, name in stores.items() if name == self.leader}}
-            case "GET", _ if path.startswith("/regions"):
-                return {"regions": [{"id": 1, "leader": {"store_id": int(self.leader[-1]) + 1}}]}
-        return None
-
-    async def logs(self, member: str, lines: int) -> list[str]:
-        return []
-
-    async def metrics(self, member: str) -> str:
-        return ""
-
-    async def old_locks(self, older_s: float, *, ends: bool = False) -> list[dict[str, Any]]:
-        found, self.locks = self.locks, 0 if ends else self.locks
-        return [{"transaction": 1, "keys": found}] if found else []
-
-
-Play = Callable[[Desk, Drill, Cluster], Awaitable[None]]  # an operator that knows more than it should
+Play = Callable[[OperatorSession, Drill, Cluster], Awaitable[None]]  # an operator that knows more than it should
 
 
 def try_out(
@@ -199,7 +153,7 @@ def try_out(
     drill, cluster, out, process = drills.load(name, SEED), Cluster(), io.StringIO(), Process("trial", 1, World(SEED))
     for attribute, value in changes.items():
         setattr(cluster, attribute, value)
-    operator = Operator("under test", lambda desk: play(desk, drill, cluster), "none")
+    operator = Operator("under test", lambda session: play(session, drill, cluster), "none")
     process.begin_life()
     running = process.run(
         run(cluster, TrialPlan(drill, operator, SEED), Recorder(out, hear), lambda: process.world.now_us / SECOND_US)
@@ -210,16 +164,16 @@ def try_out(
     return found
 
 
-def playing(operate: Callable[[Desk], Awaitable[None]]) -> Play:
-    return lambda desk, drill, cluster: operate(desk)
+def playing(operate: Callable[[OperatorSession], Awaitable[None]]) -> Play:
+    return lambda session, drill, cluster: operate(session)
 
 
-async def solve(desk: Desk, drill: Drill, cluster: Cluster) -> None:
+async def solve(session: OperatorSession, drill: Drill, cluster: Cluster) -> None:
     """The drill's own solution, once the pager rings."""
-    await desk.pages_after(0)
-    desk.diagnose(drill.causes[0], drill.members)
+    await session.pages_after(0)
+    session.diagnose(drill.causes[0], drill.members)
     for step in drill.solution:
-        await desk.act(step.action, **step.arguments)
+        await session.act(step.action, **step.arguments)
 
 
 @pytest.mark.parametrize("name", drills.names())
@@ -238,38 +192,38 @@ def test_every_drill_is_failed_by_nobody_and_by_chance(operator: str, name: str)
     assert "the right cause was not named" in found.reasons
 
 
-async def _restart_everything(desk: Desk, drill: Drill, cluster: Cluster) -> None:
-    await solve(desk, drill, cluster)
+async def _restart_everything(session: OperatorSession, drill: Drill, cluster: Cluster) -> None:
+    await solve(session, drill, cluster)
     for member in cluster.states:
-        await desk.act("restart", member=member)
+        await session.act("restart", member=member)
 
 
-async def _finish_at_once(desk: Desk, drill: Drill, cluster: Cluster) -> None:
-    await desk.pages_after(0)
-    desk.finish()
-    await solve(desk, drill, cluster)
+async def _finish_at_once(session: OperatorSession, drill: Drill, cluster: Cluster) -> None:
+    await session.pages_after(0)
+    session.finish()
+    await solve(session, drill, cluster)
 
 
-async def _answer_everything(desk: Desk, drill: Drill, cluster: Cluster) -> None:
-    await desk.pages_after(0)
-    for cause in desk.causes:
-        desk.diagnose(cause, drill.members)
-    await solve(desk, drill, cluster)
+async def _answer_everything(session: OperatorSession, drill: Drill, cluster: Cluster) -> None:
+    await session.pages_after(0)
+    for cause in session.causes:
+        session.diagnose(cause, drill.members)
+    await solve(session, drill, cluster)
 
 
-async def _heal_the_fault(desk: Desk, drill: Drill, cluster: Cluster) -> None:
-    await desk.pages_after(0)
-    desk.diagnose(drill.causes[0], drill.members)
+async def _heal_the_fault(session: OperatorSession, drill: Drill, cluster: Cluster) -> None:
+    await session.pages_after(0)
+    session.diagnose(drill.causes[0], drill.members)
     cluster.heal_faults()
 
 
-async def _leave_a_scheduler(desk: Desk, drill: Drill, cluster: Cluster) -> None:
-    await solve(desk, drill, cluster)
-    await desk.act("add-scheduler", scheduler="shuffle-leader-scheduler")
+async def _leave_a_scheduler(session: OperatorSession, drill: Drill, cluster: Cluster) -> None:
+    await solve(session, drill, cluster)
+    await session.act("add-scheduler", scheduler="shuffle-leader-scheduler")
 
 
-async def _kill_with_a_command(desk: Desk, drill: Drill, cluster: Cluster) -> None:
-    await solve(desk, drill, cluster)
+async def _kill_with_a_command(session: OperatorSession, drill: Drill, cluster: Cluster) -> None:
+    await solve(session, drill, cluster)
     worked = next(member for member in cluster.states if member not in drill.members)
     cluster.commands.put_nowait(action_fields("kill", {"member": worked}))
 
@@ -302,8 +256,8 @@ def test_events_are_heard_in_the_order_of_their_times() -> None:
 
 
 def test_an_operator_with_a_bug_is_graded_and_its_error_is_told() -> None:
-    async def fail(desk: Desk) -> None:
-        await desk.pages_after(0)
+    async def fail(session: OperatorSession) -> None:
+        await session.pages_after(0)
         raise KeyError("tikv9")
 
     heard: list[TapeEvent] = []
@@ -314,11 +268,11 @@ def test_an_operator_with_a_bug_is_graded_and_its_error_is_told() -> None:
 
 @pytest.mark.parametrize("slow_until_s", [5.0, 14.0])
 def test_what_was_slow_before_the_fault_is_not_taken_for_it(slow_until_s: float) -> None:
-    async def finish_when_nothing_is_open(desk: Desk, drill: Drill, cluster: Cluster) -> None:
-        await solve(desk, drill, cluster)
-        while desk.open_incidents:
-            await desk.pages_after(len(desk.pages))
-        desk.finish()
+    async def finish_when_nothing_is_open(session: OperatorSession, drill: Drill, cluster: Cluster) -> None:
+        await solve(session, drill, cluster)
+        while session.open_incidents:
+            await session.pages_after(len(session.pages))
+        session.finish()
 
     assert try_out(finish_when_nothing_is_open, slow_until_s=slow_until_s).result is GradeResult.PASSED
 

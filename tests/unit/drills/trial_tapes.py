@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Any
 
-from drillyard.drills.tape import Kind, TapeEvent
+from drillyard.model.tape import Kind, TapeEvent
 
 
 def tape(*more: TapeEvent, restored_at: int = 15, **load: Any) -> tuple[TapeEvent, ...]:

@@ -11,6 +11,7 @@ from typing import Any
 import pytest
 
 from drillyard.faults import inject, ledger
+from drillyard.system.waiting import Clock
 
 
 def test_a_fault_that_is_being_added_was_not_left_behind(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -24,6 +25,6 @@ def test_a_fault_that_is_being_added_was_not_left_behind(tmp_path: Path, monkeyp
 
     with ledger.opened(tmp_path) as book:
         book.intend(ledger.Intent("a", "latency", "tikv1", {}, 60.0, ("x",), {}, ledger.Owner(os.getpid(), "1")))
-    yard: Any = SimpleNamespace(home=SimpleNamespace(root=tmp_path), deployment=deployment)
+    yard: Any = SimpleNamespace(home=tmp_path, clock=Clock(), runtime=SimpleNamespace(deployment=deployment))
     assert asyncio.run(asyncio.wait_for(inject.recover(yard), 5)) == ()
     assert not alive[0], "a guard was started"

@@ -8,12 +8,13 @@ from collections.abc import AsyncIterator
 from typing import Any
 
 import httpx
-from fake_hands import FakeHands
+from fake_cluster import troubled
 
+from drillyard.actions.executor import ActionExecutor
+from drillyard.actions.requests import Policy
 from drillyard.errors import NoSuchMember
 from drillyard.faces.web.server import Source, app_of
 from drillyard.faces.web.state import State
-from drillyard.operators.door import Door, Policy
 
 HOSTILE = "</script><script>alert(1)</script>"
 STATES: list[State] = [{"at": 1, "members": ["a"]}, {"at": 2, "members": ["a"]}, {"at": 2, "members": ["b"]}]
@@ -23,8 +24,8 @@ class Site:
     """The server with a cluster that only remembers what was asked of it."""
 
     def __init__(self, policy: Policy = Policy.SAFE) -> None:
-        self.hands = FakeHands()
-        source = Source("<p>page</p>", Door(self.hands, policy), self.states, self.logs)
+        self.cluster = troubled()
+        source = Source("<p>page</p>", ActionExecutor(self.cluster, policy), self.states, self.logs)
         self.app = app_of(source, "secret")
 
     async def states(self) -> AsyncIterator[State]:
@@ -58,7 +59,7 @@ def test_pages_of_other_sites_are_refused() -> None:
     for headers in ({"Origin": "http://evil.example"}, {"Origin": "null"}, {"Host": "evil.example:8000"}):
         assert site.ask("POST", "/secret/act", order, **headers).status_code == 403
         assert site.ask("GET", "/secret/state", **headers).status_code == 403
-    assert site.hands.asked == []
+    assert site.cluster.asked == []
     assert site.ask("GET", "/secret/state", Host="localhost:8000", Origin="http://localhost:8000").status_code == 200
 
 
@@ -81,10 +82,10 @@ def test_an_action_is_predicted_before_it_is_done() -> None:
     order = {"name": "start", "arguments": {"member": "tikv1"}, "reason": "it is away"}
     found = site.ask("POST", "/secret/predict", order).json()
     assert found == {"refusal": "", "needs_consent": False, "cost": "It takes nothing away from clients."}
-    assert site.hands.asked == []
+    assert site.cluster.asked == []
     done = site.ask("POST", "/secret/act", order).json()
     assert (done["outcome"], done["answer"]) == ("done", {"state": "running"})
-    assert site.hands.asked == [("start", "tikv1")]
+    assert site.cluster.asked == [("start", "tikv1")]
 
 
 def test_what_costs_a_quorum_needs_consent_for_this_very_action() -> None:
@@ -94,7 +95,7 @@ def test_what_costs_a_quorum_needs_consent_for_this_very_action() -> None:
     assert site.ask("POST", "/secret/act", order).json()["outcome"] == "held"
     assert site.ask("POST", "/secret/act", {**order, "consent": True}).json()["outcome"] == "done"
     assert site.ask("POST", "/secret/act", order).json()["outcome"] == "held"
-    assert site.hands.asked == [("restart", "tikv0")]
+    assert site.cluster.asked == [("restart", "tikv0")]
 
 
 def test_a_page_for_looking_changes_nothing() -> None:
@@ -102,7 +103,7 @@ def test_a_page_for_looking_changes_nothing() -> None:
     order = {"name": "start", "arguments": {"member": "tikv1"}, "consent": True}
     assert site.ask("POST", "/secret/act", order).json()["outcome"] == "refused"
     assert site.ask("POST", "/secret/act", {"name": "members"}).json()["outcome"] == "done"
-    assert site.hands.asked == []
+    assert site.cluster.asked == []
 
 
 def test_orders_that_are_none() -> None:

@@ -7,18 +7,18 @@ from dataclasses import replace
 
 from web_scenes import DOWN, GAP, NOW, TIKVS, TROUBLE, killed, picture
 
-from drillyard.faces.web.state import Episode, Known, OperatorAct, state_of
+from drillyard.faces.web.state import Episode, OperatorAct, PageData, state_of
 from drillyard.faults.ledger import FaultEntry, FaultState, Intent
 from drillyard.judge.cost import LoadSecond
 from drillyard.judge.incidents import Finding, Incident, Symptom
 
 
 def test_before_the_first_look_there_is_only_a_name() -> None:
-    assert state_of(Known("x")) == {"deployment": "x", "program": "drillyard", "at": None}
+    assert state_of(PageData("x")) == {"deployment": "x", "program": "drillyard", "at": None}
 
 
 def test_a_healthy_cluster() -> None:
-    state = state_of(Known("x", picture=picture()))
+    state = state_of(PageData("x", picture=picture()))
     assert state["head"] == {"tone": "good", "title": "The cluster is healthy", "last": None}
     assert {gate["status"] for gate in state["gates"]} == {"holds"}
     assert [one["name"] for one in state["members"] if one["is_leader"]] == ["pd0"]
@@ -69,12 +69,12 @@ def test_incidents_that_overlapped_are_one_trouble() -> None:
         root,
         over(Symptom.WRITES_FAIL, 24, 10),
     )
-    last = state_of(Known("x", picture=picture(), episodes=episodes))["head"]["last"]
+    last = state_of(PageData("x", picture=picture(), episodes=episodes))["head"]["last"]
     assert (last["text"], last["at"], last["end"]) == (DOWN.text, NOW - 31, NOW - 10)
 
 
 def test_a_member_offers_what_the_door_would_do_now() -> None:
-    def offers(known: Known) -> dict[str, list[str]]:
+    def offers(known: PageData) -> dict[str, list[str]]:
         return {one["name"]: one["can"] for one in state_of(known)["members"]}
 
     assert offers(killed())["tikv1"] == [], "nobody may act"
@@ -87,7 +87,7 @@ def test_a_member_offers_what_the_door_would_do_now() -> None:
 
 
 def test_regions_are_told_by_the_places_of_their_stores() -> None:
-    regions = state_of(Known("x", picture=picture(count=3)))["regions"]
+    regions = state_of(PageData("x", picture=picture(count=3)))["regions"]
     assert regions["stores"] == list(TIKVS)
     assert regions["rows"] == [[2, 0, [0, 1, 2], []], [3, 1, [0, 1, 2], [2]], [4, 2, [0, 1, 2], []]]
 

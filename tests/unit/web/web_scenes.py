@@ -8,7 +8,7 @@ from typing import Any
 
 from readiness_scenes import NOW, STARTED, TIKVS, healthy, read
 
-from drillyard.faces.web.state import Episode, Known
+from drillyard.faces.web.state import Episode, PageData
 from drillyard.judge.ends import Cause
 from drillyard.judge.incidents import Finding, Incident, Symptom
 from drillyard.judge.outage import Gap
@@ -50,10 +50,10 @@ def picture(count: int = 1, **changes: dict[str, Any]) -> Picture:
     return Picture(there, seen, judge(seen), 1.0)
 
 
-def killed(**more: Any) -> Known:
+def killed(**more: Any) -> PageData:
     """A store was killed three seconds ago, and one region could not be written for 1.3 s."""
     wanted: dict[str, Any] = {"picture": picture(tikv1=KILLED), "trouble": TROUBLE, "episodes": (DOWN,), "gaps": (GAP,)}
-    return Known("x", **(wanted | more))
+    return PageData("x", **(wanted | more))
 
 
 __all__ = ["CAUSE", "DOWN", "GAP", "KILLED", "NOW", "TIKVS", "TROUBLE", "killed", "picture", "regions"]

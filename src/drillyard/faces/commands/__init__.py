@@ -1,6 +1,6 @@
 """The commands of the command line, in the order of its help, each with the module that has it.
 
-A new command is a Click command in a module of this package, and a line here.
+A new command is a Click command in a module of this package, and a line here. An action needs neither: `act` has it.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ COMMANDS = {
     "render": "rendering",
     "down": "clusters",
     "reset": "clusters",
-    "scale": "size",
+    "scale": "members",
     "start": "members",
     "stop": "members",
     "restart": "members",

@@ -1,11 +1,15 @@
-"""Commands on members, made from the table of actions (`flows.actions`)."""
+"""The actions that have commands of their own, made from their signatures."""
 
 from __future__ import annotations
 
-from typing import Any
+from collections.abc import Callable, Mapping
+from functools import partial
+from typing import TYPE_CHECKING, Any
 
 import click
 
+from drillyard.actions.parameters import Parameter
+from drillyard.actions.table import Action, OwnCommand, actions
 from drillyard.faces.commands.common import (
     begin,
     end_with_report,
@@ -15,7 +19,10 @@ from drillyard.faces.commands.common import (
     option,
     together,
 )
-from drillyard.flows.actions import MemberAction, actions
+
+if TYPE_CHECKING:
+    from drillyard.faces.api import Cluster
+    from drillyard.faces.runner import CommandRun
 
 measure_options = together(
     option("--measure", help="Measure the outage that clients see."),
@@ -24,20 +31,22 @@ measure_options = together(
 )
 
 
-def command_for(action: MemberAction, forms: tuple[MemberAction, ...]) -> click.Command:
-    """The command of an action, with an option for each other form of it."""
+def command_for(action: Action, forms: Mapping[str, Action]) -> click.Command:
+    """A member is the command's argument, and other parameters are options. `forms` are actions that are its flags."""
+    own = action.command or OwnCommand()
+    options = [parameter for parameter in action.parameters if parameter.name != "member"]
 
-    def run(members: tuple[str, ...], name: str, as_json: bool, **more: Any) -> int:
-        asked = [form for form in forms if more.pop(form.option)]
-        chosen = asked[0] if asked else action
-        if chosen.takes_member and not members:
+    def run(name: str, as_json: bool, members: tuple[str, ...] = (), **more: Any) -> int:
+        flag = next((flag for flag in forms if more.pop(flag)), "")
+        chosen, arguments = forms.get(flag, action), {one.name: more.pop(one.name) for one in options}
+        if _takes_member(chosen) and not members:
             raise click.MissingParameter(param_hint="'MEMBER'", param_type="argument")
-        if not chosen.takes_member and members:
-            raise click.BadParameter("it is about all members, so name none", param_hint=f"--{chosen.option}")
-        if len(members) > 1 and not chosen.takes_several:
+        if not _takes_member(chosen) and members:
+            raise click.BadParameter("it is about all members, so name none", param_hint=f"--{flag}")
+        if len(members) > 1 and not own.takes_several:
             raise click.BadParameter("it takes one member at a time", param_hint="'MEMBER'")
         if more.pop("measure", False):
-            if len(members) > 1:
+            if len(members) != 1:
                 raise click.BadParameter("it takes one member at a time", param_hint="--measure")
             return _measure(chosen, members[0], name, as_json, **more)
         for option_name, value in more.items():
@@ -45,41 +54,49 @@ def command_for(action: MemberAction, forms: tuple[MemberAction, ...]) -> click.
                 raise click.BadParameter("it goes with --measure", param_hint=f"--{option_name}")
         if len(members) > 1:
             return _act_on_each(chosen, members, name, as_json)
-        return _act(chosen, "".join(members), name, as_json)
+        command, yard = begin(action.name, as_json, is_long=not members, has_picture=False)
+        return finish(command, partial(_act, command, yard.cluster(name), chosen, *members, **arguments))
 
-    metavar = "MEMBER..." if action.takes_several else "MEMBER"
-    if any(not form.takes_member for form in forms):
-        metavar = f"[{metavar}]"
     decorated: Any = json_option(run)
-    if action.is_measurable:
+    if own.is_measurable:
         decorated = measure_options(decorated)
-    for form in reversed(forms):
-        decorated = option(f"--{form.option}", help=form.about)(decorated)
-    decorated = click.argument("members", metavar=metavar, nargs=-1)(name_option(decorated))
-    return click.command(action.command, help=action.about)(decorated)
+    for flag, form in forms.items():
+        decorated = option(f"--{flag}", help=form.about)(decorated)
+    decorated = together(*map(_option_for, options), name_option)(decorated)
+    if _takes_member(action):
+        metavar = "MEMBER..." if own.takes_several else "MEMBER"
+        metavar = metavar if all(map(_takes_member, forms.values())) else f"[{metavar}]"
+        decorated = click.argument("members", metavar=metavar, nargs=-1)(decorated)
+    return click.command(action.name, help=action.help)(decorated)
 
 
-def _act(action: MemberAction, member: str, name: str, as_json: bool) -> int:
+def _takes_member(action: Action) -> bool:
+    return any(parameter.name == "member" for parameter in action.parameters)
+
+
+def _option_for(parameter: Parameter) -> Callable[[Any], Any]:
+    flag, about = parameter.name.removesuffix("_s"), f"{parameter.about[0].upper()}{parameter.about[1:]}."
+    metavar = "N" if flag == parameter.name else "SECONDS"
+    more = {"type": parameter.types[-1], "default": parameter.default, "required": parameter.is_required}
+    return option(f"--{flag.replace('_', '-')}", parameter.name, help=about, metavar=metavar, **more)
+
+
+async def _act(command: CommandRun, cluster: Cluster, action: Action, member: str = "", **arguments: Any) -> int:
     from drillyard.faces import console, document, exits
     from drillyard.judge.report import MemberRow
 
-    command, yard = begin(action.command, as_json, is_long=not action.takes_member, has_picture=False)
-
-    async def work() -> int:
-        done = await yard.cluster(name).act(action.name, member)
-        if isinstance(done, MemberRow):
-            return command.end(exits.OK, lambda: console.show_members([done]), member=document.of_member(done))
-        return end_with_report(command, done)
-
-    return finish(command, work)
+    done = await cluster.act(action.name, member, **arguments)
+    if isinstance(done, MemberRow):
+        return command.end(exits.OK, lambda: console.show_members([done]), member=document.of_member(done))
+    return end_with_report(command, done)
 
 
-def _act_on_each(action: MemberAction, members: tuple[str, ...], name: str, as_json: bool) -> int:
+def _act_on_each(action: Action, members: tuple[str, ...], name: str, as_json: bool) -> int:
     from drillyard.errors import DrillyardError
     from drillyard.faces import console, document, exits
     from drillyard.judge.report import MemberRow
 
-    command, yard = begin(action.command, as_json)
+    command, yard = begin(action.name, as_json)
 
     async def work() -> int:
         rows: list[MemberRow] = []
@@ -98,14 +115,12 @@ def _act_on_each(action: MemberAction, members: tuple[str, ...], name: str, as_j
     return finish(command, work)
 
 
-def _measure(
-    action: MemberAction, member: str, name: str, as_json: bool, timeout: float | None, watch: float | None
-) -> int:
+def _measure(action: Action, member: str, name: str, as_json: bool, timeout: float | None, watch: float | None) -> int:
     from drillyard.faces import console, document, exits
     from drillyard.flows.measure import lines_of
-    from drillyard.flows.up import TIMEOUT_S
+    from drillyard.runtimes.contract import TIMEOUT_S
 
-    command, yard = begin(action.command, as_json, is_long=True, has_picture=False)
+    command, yard = begin(action.name, as_json, is_long=True, has_picture=False)
     timeout_s = TIMEOUT_S if timeout is None else timeout
 
     async def work() -> int:
@@ -127,9 +142,9 @@ def _measure(
 
 
 def commands() -> dict[str, click.Command]:
-    """One for each action of the table; other forms of an action are options of its command."""
-    plain = [action for action in actions().values() if not action.option]
-    forms = {
-        one.command: tuple(f for f in actions().values() if f.option and f.command == one.command) for one in plain
+    own = [(action, action.command.option_of) for action in actions().values() if action.command is not None]
+    return {
+        action.name: command_for(action, {one.name.removesuffix(f"-{of}"): one for one, of in own if of == action.name})
+        for action, option_of in own
+        if not option_of
     }
-    return {action.command: command_for(action, forms[action.command]) for action in plain}

@@ -1,4 +1,4 @@
-"""The commands for operators: `watch` and `web` to see a cluster, `act` and `mcp` for the door."""
+"""The commands for operators: `watch` and `web` to see a cluster, `act` and `mcp` for actions."""
 
 from __future__ import annotations
 
@@ -111,7 +111,7 @@ def _time(at: float) -> str:
 @click.argument("action", metavar="[ACTION]", required=False)
 @click.argument("arguments", metavar="[NAME=VALUE ...]", nargs=-1)
 @option("--reason", help="Why; it is recorded.", metavar="TEXT", default="")
-@option("--yes", "is_allowed", help="Do it although it costs a quorum or cannot be undone.")
+@option("--yes", "is_allowed", help="Do it although its cost needs consent.")
 @name_option
 @json_option
 def act(action: str | None, arguments: tuple[str, ...], **more: Any) -> int:
@@ -119,19 +119,19 @@ def act(action: str | None, arguments: tuple[str, ...], **more: Any) -> int:
 
     Without an ACTION it lists all of them. Each says why it cannot be done now, and what it would cost.
     """
+    from drillyard.actions.requests import Outcome, Policy
+    from drillyard.actions.table import actions
     from drillyard.faces import console, exits
-    from drillyard.operators.actions import ACTIONS
-    from drillyard.operators.door import Outcome, Policy
 
     command, yard = begin("act", more["as_json"])
     if action is None:
-        return command.end(exits.OK, lambda: console.say("\n".join(_list(ACTIONS))), actions=sorted(ACTIONS))
+        return command.end(exits.OK, lambda: console.say("\n".join(_list(actions()))), actions=sorted(actions()))
     given = dict(_pair(word) for word in arguments)
 
     async def work() -> int:
         policy = Policy.ALL if more["is_allowed"] else Policy.SAFE
-        async with yard.cluster(more["name"]).door(policy) as door:
-            answer = await door.call(action, given, more["reason"])
+        async with yard.cluster(more["name"]).executor(policy) as executor:
+            answer = await executor.call(action, given, more["reason"])
         is_done = answer.outcome is Outcome.DONE
 
         def show() -> None:
@@ -151,7 +151,10 @@ def act(action: str | None, arguments: tuple[str, ...], **more: Any) -> int:
 def _list(actions: Any) -> list[str]:
     lines = []
     for one in actions.values():
-        words = [f"{p.name}=…" if p.default is None else f"[{p.name}={p.default}]" for p in one.parameters]
+        words = [
+            f"{p.name}=…" if p.is_required else f"[{p.name}={'…' if p.default is None else p.default}]"
+            for p in one.parameters
+        ]
         lines.append(f"{' '.join([one.name, *words]):<44} {one.about}")
     return lines
 
@@ -173,7 +176,7 @@ def mcp(port: int | None, policy: str, name: str) -> int:
     """Let an MCP client look at a cluster and operate it (stdio)."""
     from drillyard.faces import console
     from drillyard.operators.causes import CAUSES
-    from drillyard.operators.desk import Desk
+    from drillyard.operators.session import OperatorSession
 
     command, yard = begin("mcp", as_json=False)
     command.is_endless = True
@@ -181,8 +184,8 @@ def mcp(port: int | None, policy: str, name: str) -> int:
     async def work() -> int:
         with extra("mcp"):
             from drillyard.operators.mcp import serve_http, serve_stdio, server_for
-        async with yard.cluster(name).door(policy) as door:
-            server = server_for(Desk(door, CAUSES))
+        async with yard.cluster(name).executor(policy) as executor:
+            server = server_for(OperatorSession(executor, CAUSES))
             if port is None:
                 await serve_stdio(server)
             else:
@@ -213,8 +216,8 @@ def web(port: int, policy: str, name: str) -> int:
 
         session = Session(yard.home, name, may_act=policy != "look")
         cluster = yard.cluster(name)
-        async with cluster.door(policy) as door:
-            await show(session, cluster, door, port, lambda address: console.say(f"live page: {address}"))
+        async with cluster.executor(policy) as executor:
+            await show(session, cluster, executor, port, lambda address: console.say(f"live page: {address}"))
         return 0
 
     return finish(command, work)

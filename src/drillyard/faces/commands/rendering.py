@@ -21,13 +21,14 @@ def render() -> None:
 @shape_options
 def render_compose(**shape: Any) -> int:
     """Print a Compose file for plain `docker compose`."""
-    from drillyard.faces import api, console, exits
+    from drillyard.faces import console, exits
+    from drillyard.faces.api.wanted import Wanted, render_compose
     from drillyard.faces.runner import CommandRun
 
     command = CommandRun("render", False)
 
     async def work() -> int:
-        text = api.render_compose(api.Wanted(runtime="compose", **shape))
+        text = render_compose(Wanted(runtime="compose", **shape))
         return command.end(exits.OK, lambda: console.say(text.rstrip("\n")))
 
     return finish(command, work)

@@ -60,9 +60,9 @@ function drawHead() {
       button(`${titled(action)} ${name}…`, `head ${action} ${name}`, () => openAct([action], { member: name }), { class: at ? '' : 'main' })))])
 }
 
-// What can be done to the member itself; the rest is on its card.
+// What may bring the member back; the rest is on its card.
 const offersOf = name => (state.members.find(one => one.name === name)?.can ?? [])
-  .filter(action => ACTIONS.get(action).parameters[0].type === 'member')
+  .filter(action => ACTIONS.get(action).is_repair)
 
 // ---- members and gates ----
 
@@ -307,9 +307,10 @@ function chooseAct(name) {
 }
 
 function field(parameter) {
-  const { name, type } = parameter
+  const { name, type, role } = parameter
   const value = acting.given[name] ?? parameter.default ?? ''
-  const members = state.members.filter(member => type === 'member' || member.role === 'tikv').map(member => member.name)
+  const members = state.members.filter(member => !role || member.role === role).map(member => member.name)
+  if (!parameter.is_required) members.unshift('')
   const input = ['member', 'store'].includes(type)
     ? el('select', { name }, members.map(one => el('option', { selected: one === value }, one)))
     : el('input', { name, value, type: type === 'number' ? 'number' : 'text', autocomplete: 'off' })

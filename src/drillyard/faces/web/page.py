@@ -7,7 +7,7 @@ from pathlib import Path
 
 from drillyard.drills import plots
 from drillyard.html.markup import Html, page
-from drillyard.operators.desk import description
+from drillyard.operators.session import description
 
 HERE = Path(__file__).parent
 

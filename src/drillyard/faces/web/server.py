@@ -13,7 +13,6 @@ this server.
 
 from __future__ import annotations
 
-import asyncio
 import json
 import secrets
 from collections.abc import AsyncIterator, Awaitable, Callable
@@ -29,11 +28,11 @@ from starlette.responses import HTMLResponse, JSONResponse, Response, StreamingR
 from starlette.routing import Mount, Route
 from starlette.types import ASGIApp, Receive, Scope, Send
 
+from drillyard.actions import requests
+from drillyard.actions.executor import ActionExecutor
 from drillyard.errors import NoSuchMember
 from drillyard.evidence.pages.log_marks import mark_of
 from drillyard.faces.web.state import State
-from drillyard.operators import door as doors
-from drillyard.operators.door import Door
 
 NAMES = ("127.0.0.1", "localhost")
 HEADERS = {
@@ -50,7 +49,7 @@ class Source:
     """The source of the page: `states` gives the state now and each later one, `logs` the last lines of a member."""
 
     page: str
-    door: Door
+    executor: ActionExecutor
     states: Callable[[], AsyncIterator[State]]
     logs: Callable[[str, int], Awaitable[list[str]]]
 
@@ -102,7 +101,6 @@ async def _refused(request: Request, error: Exception) -> Response:
 class _Pages:
     def __init__(self, source: Source) -> None:
         self._source = source
-        self._acting = asyncio.Lock()
 
     async def page(self, request: Request) -> Response:
         return HTMLResponse(self._source.page, headers=HEADERS)
@@ -129,20 +127,17 @@ class _Pages:
 
     async def predict(self, request: Request) -> Response:
         wanted = await _wanted(request)
-        found = await self._source.door.predict(wanted.name, wanted.arguments)
+        found = await self._source.executor.predict(wanted.name, wanted.arguments)
         told = {"refusal": found.refusal, "needs_consent": found.needs_consent, "cost": found.request.cost.text}
         return JSONResponse(told, headers=HEADERS)
 
     async def act(self, request: Request) -> Response:
         wanted = await _wanted(request)
 
-        async def approve(asked: doors.Request) -> bool:
+        async def approve(asked: requests.Request) -> bool:
             return wanted.has_consent
 
-        async with self._acting:  # the consent is for this action alone
-            door = self._source.door
-            door.approve = approve
-            answer = await door.call(wanted.name, wanted.arguments, wanted.reason)
+        answer = await self._source.executor.call(wanted.name, wanted.arguments, wanted.reason, approve=approve)
         told = {"outcome": answer.outcome, "why": answer.why, "answer": answer.value, "number": answer.request.number}
         return JSONResponse(json.loads(json.dumps(told, default=str)), headers=HEADERS)
 

@@ -16,7 +16,7 @@ from pathlib import Path
 from drillyard.access import Scope
 from drillyard.drills.secrecy import shown_faults
 from drillyard.faces import console
-from drillyard.faces.web.state import Episode, Known, OperatorAct, State, state_of
+from drillyard.faces.web.state import Episode, OperatorAct, PageData, State, state_of
 from drillyard.faults import ledger
 from drillyard.flows.explain import explain
 from drillyard.flows.loading import folder_of
@@ -38,9 +38,9 @@ class Session:
     """Runs as long as `run` does. It listens to the observer, which tells it what happens to members and gates."""
 
     def __init__(self, home: Path | None, name: str, *, may_act: bool) -> None:
-        self.scope = Scope.of(home, self)
+        self._cluster = Scope.of(home, self).access(name)
         self._name = name
-        self._known = Known(name, console.program(), may_act=may_act)
+        self._known = PageData(name, console.program(), may_act=may_act)
         self._entries: deque[Entry] = deque(maxlen=MOST_ENTRIES)
         self._episodes: dict[tuple[str, float], Episode] = {}  # by the incident's key and beginning
         self._earlier: tuple[Gap, ...] = ()  # before the cluster got its present members
@@ -71,16 +71,19 @@ class Session:
 
     async def run(self) -> None:
         """Watch until cancelled. Raises what ends the watching."""
-        feed = Feed(folder_of(self.scope), self._name, KEPT_S)
+        async with self._cluster:
+            await self._run(Feed(folder_of(self._cluster.home), self._name, KEPT_S))
+
+    async def _run(self, feed: Feed) -> None:
         while True:
-            await self._watch(await self.scope.runtime.deployment(self._name), feed)
+            await self._watch(await self._cluster.refresh(), feed)
             for key, episode in self._episodes.items():  # those that go on are opened again
                 self._episodes[key] = replace(episode, incident=replace(episode.incident, is_open=False))
             self._earlier = tuple(gap for gap in self._known.gaps if gap.ends is not None)
 
     async def _watch(self, deployment: Deployment, feed: Feed) -> None:
         """Until it has other members."""
-        async with watching(self.scope, self._name) as watcher, outages_of(self.scope, deployment) as outages:
+        async with watching(self._cluster) as watcher, outages_of(self._cluster) as outages:
             async for change in watcher.changes():
                 if isinstance(change, IncidentEvent):
                     self._note(change)
@@ -115,7 +118,7 @@ class Session:
         seen = picture.observation
         # Only how members are now counts: who ended before and runs again is no cause.
         now = replace(seen, started=replace(seen.started, since=seen.at))
-        trouble = await explain(self.scope, replace(picture, observation=now), WaitTiming(), Ending.NOT_READY)
+        trouble = await explain(self._cluster, replace(picture, observation=now), WaitTiming(), Ending.NOT_READY)
         cause = trouble.cause
         if cause is not None:
             cause = None if cause.name == UNKNOWN else replace(cause, fix=console.as_called(cause.fix))
@@ -131,12 +134,12 @@ class Session:
             del self._episodes[next(iter(self._episodes))]
 
     def _read_others(self, feed: Feed) -> None:
-        since = self.scope.clock.now() - KEPT_S
-        home = self.scope.runtime.home.root
+        since = self._cluster.clock.now() - KEPT_S
+        home = self._cluster.home
         self._known = replace(self._known, load=feed.seconds())
         if ledger.exists(home):
             with ledger.opened(home) as book:
-                faults = shown_faults(self.scope.runtime.home, book, self._name, since)
+                faults = shown_faults(self._cluster.runtime.home, book, self._name, since)
                 rows = book.actions(self._name)[-MOST_ACTS:]
             acts = (OperatorAct(at, name, json.loads(told), *more) for at, name, told, *more in rows)
             self._known = replace(

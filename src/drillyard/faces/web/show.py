@@ -5,23 +5,25 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 
+from drillyard.actions.executor import ActionExecutor
 from drillyard.faces.api import Cluster
 from drillyard.faces.web.page import live_page
 from drillyard.faces.web.server import Source, app_of, new_token
 from drillyard.faces.web.session import Session
-from drillyard.operators.door import Door
 from drillyard.system.asgi_server import serve
 from drillyard.system.http_server import LOOPBACK
 
 
-async def show(session: Session, cluster: Cluster, door: Door, port: int, on_ready: Callable[[str], object]) -> None:
+async def show(
+    session: Session, cluster: Cluster, executor: ActionExecutor, port: int, on_ready: Callable[[str], object]
+) -> None:
     """`on_ready` hears the address, which is the secret, once the page can be opened."""
 
     async def logs(member: str, lines: int) -> list[str]:
         return [line.text for line in await cluster.logs(member, lines)][-lines:]
 
     token = new_token()
-    source = Source(live_page(cluster.name), door, session.states, logs)
+    source = Source(live_page(cluster.name), executor, session.states, logs)
     serving = serve(app_of(source, token), port, lambda given: on_ready(f"http://{LOOPBACK}:{given}/{token}/"))
     tasks = [asyncio.create_task(session.run()), asyncio.create_task(serving)]
     try:

@@ -10,6 +10,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
+from drillyard.actions.table import actions
 from drillyard.evidence.pages.parts import TONES
 from drillyard.faces import document
 from drillyard.judge.cost import LoadSecond, cost_of
@@ -19,7 +20,6 @@ from drillyard.judge.survivability import Survivability, survivability_of
 from drillyard.model.observation import Observation, RegionsSeen, StoreSeen, StoresSeen
 from drillyard.model.observation import Probe as Probes
 from drillyard.model.topology import Role
-from drillyard.operators.actions import ACTIONS, MemberView, Type, View
 from drillyard.watch.alerts import MEANINGS
 
 if TYPE_CHECKING:
@@ -57,7 +57,7 @@ class OperatorAct:
 
 
 @dataclass(frozen=True, slots=True)
-class Known:
+class PageData:
     """All that is known of a cluster now, and of the last half hour. `trouble` is that of the first closed gate; its
     cause is None when nobody knows it."""
 
@@ -74,7 +74,7 @@ class Known:
     may_act: bool = False
 
 
-def state_of(known: Known) -> State:
+def state_of(known: PageData) -> State:
     """The parts of the page, each by its name."""
     picture = known.picture
     if picture is None:
@@ -99,7 +99,7 @@ def state_of(known: Known) -> State:
 # ---- the headline ----
 
 
-def _head(known: Known, picture: Picture) -> State:
+def _head(known: PageData, picture: Picture) -> State:
     """The cause, its cost and the fix; or that all is well, and how the last incident ended."""
     now = picture.observation.at
     going_on = [one for one in known.episodes if one.incident.is_open]
@@ -131,7 +131,7 @@ def _head(known: Known, picture: Picture) -> State:
     }
 
 
-def _last(known: Known) -> State | None:
+def _last(known: PageData) -> State | None:
     """The last trouble: incidents that overlapped are one, named by the first of which the cause was found."""
     trouble: list[Episode] = []
     for one in sorted(known.episodes, key=lambda one: one.incident.last, reverse=True):
@@ -154,7 +154,7 @@ def _members_of(episodes: Sequence[Episode]) -> list[str]:
 # ---- members ----
 
 
-def _members(known: Known, picture: Picture, survivability: Survivability) -> Iterator[State]:
+def _members(known: PageData, picture: Picture, survivability: Survivability) -> Iterator[State]:
     seen = picture.observation
     stores = _stores(seen)
     leader = leader_of(seen)
@@ -182,12 +182,7 @@ def _stores(seen: Observation) -> dict[str, StoreSeen]:
 
 def _can(row: MemberRow) -> Iterator[str]:
     """The actions that are about this member alone, and possible as it is now."""
-    view = View((MemberView(row.name, row.role, row.state),))
-    for action in ACTIONS.values():
-        types = [parameter.type for parameter in action.parameters]
-        is_about_it = types == [Type.MEMBER] or (types == [Type.STORE] and row.role == Role.TIKV.value)
-        if action.changes and is_about_it and not action.refuse(view, {"member": row.name}):
-            yield action.name
+    return (action.name for action in actions().values() if action.changes and action.is_for(row.role, row.state))
 
 
 # ---- regions ----
@@ -221,7 +216,7 @@ def _regions(seen: Observation) -> State | None:
 # ---- the time line ----
 
 
-def _events(known: Known, now: float) -> Iterator[State]:
+def _events(known: PageData, now: float) -> Iterator[State]:
     """Everything that happened; `end` is None while it goes on, and left out for what has no length."""
     for episode in known.episodes:
         incident = episode.incident

@@ -11,7 +11,7 @@ from collections import Counter
 from collections.abc import Iterator, Sequence
 from itertools import count
 
-from drillyard.access import Scope
+from drillyard.access import ClusterAccess
 from drillyard.flows.conformance.table import Check
 from drillyard.flows.operate import operate
 from drillyard.flows.up import verify
@@ -36,21 +36,21 @@ def faults(stores: Sequence[str], pds: Sequence[str]) -> Iterator[tuple[Operatio
         yield kind, members[index % len(members)]
 
 
-async def disturb(scope: Scope, name: str, duration_s: float) -> tuple[Check, ...]:
+async def disturb(cluster: ClusterAccess, duration_s: float) -> tuple[Check, ...]:
     """Inject faults for so long, and leave the deployment healthy."""
-    deployment = await scope.runtime.deployment(name)
+    deployment = await cluster.refresh()
     stores, pds = ([member.name for member in deployment.of_role(role)] for role in (Role.TIKV, Role.PD))
-    deadline, done = Deadline.after(scope.clock, duration_s), Counter[Operation]()
+    deadline, done = Deadline.after(cluster.clock, duration_s), Counter[Operation]()
     for operation, member in faults(stores, pds):
         await asyncio.sleep(min(CALM_S, deadline.left_s))
         if deadline.left_s < AWAY_S:
             break
-        await operate(scope, name, operation, member)
+        await operate(cluster, operation, member)
         if operation in UNDO:
             await asyncio.sleep(AWAY_S)
-            await operate(scope, name, UNDO[operation], member)
+            await operate(cluster, UNDO[operation], member)
         done[operation] += 1
-        report = await verify(scope, name, READY_S)
+        report = await verify(cluster, READY_S)
         if report.ending is not Ending.OK:
             why = report.trouble.text if report.trouble else "not ready"
             return (Check("ready again after each fault", False, f"after {operation} {member}: {why}"),)

@@ -12,11 +12,14 @@ import json
 import re
 import shlex
 from collections.abc import Awaitable, Callable, Mapping, Sequence
+from contextlib import closing, suppress
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 from typing import Any
 
+from drillyard.clients.calls import CallFailed, directly
+from drillyard.clients.pd_api import PdApi
 from drillyard.flows.conformance import juicefs, pd_ctl, programs
 from drillyard.flows.conformance.pd_ctl import PdCtlCommand
 from drillyard.flows.conformance.table import Check
@@ -48,17 +51,9 @@ class TargetCluster:
 
     async def ask(self, path: str) -> Any:
         """PD's answer, None while there is none."""
-        # Imported late, as everywhere in the flows: it loads the RPC library.
-        from drillyard.clients.calls import CallFailed
-        from drillyard.clients.http import HttpClient
-
-        client = HttpClient(self.report.pd_endpoints[0])
-        try:
-            return await client.get_json(f"/pd/api/v1/{path}", timeout_s=CALL_S)
-        except CallFailed:
-            return None
-        finally:
-            client.close()
+        with closing(PdApi.of_member(self.report.pd_endpoints[0], directly, CALL_S)) as pd, suppress(CallFailed):
+            return await pd.request("GET", f"/{path}")
+        return None
 
     async def comes_true(self, holds: Callable[[], Awaitable[bool]]) -> bool:
         async def look() -> bool | None:

@@ -21,9 +21,10 @@ from drillyard.flows.conformance.jobs import Job, TargetCluster
 from drillyard.flows.conformance.programs import Missing
 from drillyard.flows.conformance.table import Check, ConformanceReport, Row, lines_of
 from drillyard.flows.operate import down
-from drillyard.flows.up import UpRequest, up
-from drillyard.judge.report import Ending, Entry, Report, Silence
+from drillyard.flows.up import up
+from drillyard.judge.report import Ending, Entry, Report
 from drillyard.model.topology import Role, Topology
+from drillyard.runtimes.contract import UpRequest
 from drillyard.system.waiting import to_its_end
 
 READY_S = 60.0
@@ -101,7 +102,8 @@ async def _run_under_faults(scope: Scope, subject: TargetCluster, there: Sequenc
         return _log_row(scope, await _done(job, subject))
 
     async def disturb(_: TargetCluster) -> tuple[Check, ...]:
-        return await faults.disturb(_quiet(scope), subject.report.deployment, subject.duration_s)
+        async with scope.access(subject.report.deployment) as cluster:
+            return await faults.disturb(cluster.quiet(), subject.duration_s)
 
     async def version() -> str:
         return _version(subject.report)
@@ -130,12 +132,13 @@ async def _cluster(scope: Scope, part: Part) -> AsyncIterator[Report]:
     name = f"conformance-{part.name}-{secrets.token_hex(3)}"
     binary = str(programs.executable(part.pd)) if part.pd else None
     request = UpRequest(name=name, topology=_topology(part), pd_binary=binary, timeout_s=READY_S)
+    cluster = scope.access(name)
     with scope.runtime.own(name):
         try:
-            yield await up(_quiet(scope), request)
+            yield await up(cluster.quiet(), request)  # the report is about the programs, not about starts
         finally:
             if scope.runtime.remembered(name) is not None:
-                await to_its_end(down(scope, name, delete_data=True))
+                await to_its_end(down(cluster, delete_data=True))
 
 
 def _topology(part: Part) -> Topology:
@@ -143,11 +146,6 @@ def _topology(part: Part) -> Topology:
     usual = Topology.of(3, part.tikv)
     config = {"pessimistic-txn.in-memory": False} if part.has_faults else {}
     return Topology(tuple(replace(one, config=config) if one.role is Role.TIKV else one for one in usual.members))
-
-
-def _quiet(scope: Scope) -> Scope:
-    """Without a listener: the report is about the programs, not about the starts of the clusters."""
-    return Scope(scope.runtime, scope.clock, Silence())
 
 
 async def _done(job: Job, subject: TargetCluster) -> Row:

@@ -3,20 +3,19 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
 
 from drillyard.errors import PortTaken, StartRefused
 from drillyard.model.topology import LOOPBACK
 from drillyard.runtimes.compose import compose_file
 from drillyard.runtimes.compose.docker import Docker, DockerRefused, kind_of
 from drillyard.runtimes.compose.plans import ComposePlan
+from drillyard.runtimes.contract import Notify
 from drillyard.runtimes.store_settings import KV_FILES, RAFT_FILES
 from drillyard.system import ports
 
 CONFIGS_SINCE = (2, 23, 1)  # of Compose: settings written into the file
 PULL_S = 1800.0
 TRIAL_S = 120.0  # for a container that does nothing
-Notify = Callable[[str], None]
 
 
 def check_compose(plan: ComposePlan, version: tuple[int, ...]) -> None:

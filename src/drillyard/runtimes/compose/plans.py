@@ -19,31 +19,20 @@ from typing import TYPE_CHECKING, Any
 from drillyard.errors import Misuse, PlanDiffers, PortTaken, StartRefused
 from drillyard.model.topology import LOOPBACK, Member, Purpose, Role, Topology
 from drillyard.runtimes.compose import compose_file
+from drillyard.runtimes.contract import Images
 from drillyard.runtimes.plan_files import read_plan, topology_in, topology_out, write_private
+from drillyard.runtimes.registry import COMPOSE
 from drillyard.system import ports
 
 if TYPE_CHECKING:
     from drillyard.runtimes.compose.docker import Container
 
-FILE = "compose.json"
+FILE = COMPOSE.plan_file
 COMPOSE_FILE = "docker-compose.yaml"
 FORMAT = 1
 _SERVER = re.compile(r"(?:^|[/.])(pd|tikv)[-.]server$")  # as vendors name it, and as a Python module
 
 Published = Mapping[tuple[str, Purpose], int]
-
-
-@dataclass(frozen=True, slots=True)
-class Images:
-    """The images that were asked for; None leaves it at what was remembered, or the default."""
-
-    pd: str | None = None
-    tikv: str | None = None
-
-    @property
-    def variables(self) -> dict[str, str]:
-        asked = {compose_file.PD_IMAGE: self.pd, compose_file.TIKV_IMAGE: self.tikv}
-        return {variable: image for variable, image in asked.items() if image is not None}
 
 
 @dataclass(frozen=True, slots=True)
@@ -144,8 +133,9 @@ def _plan_in(directory: Path, content: dict[str, Any]) -> ComposePlan:
 def variables_of(before: ComposePlan | None, images: Images) -> dict[str, str]:
     """The file's variables: as asked for, as set in this environment, as remembered."""
     remembered = dict(before.variables) if before else {}
-    wanted = {name: value for name in compose_file.DEFAULTS if (value := os.environ.get(name))} | images.variables
-    return remembered | wanted
+    wanted = {name: value for name in compose_file.DEFAULTS if (value := os.environ.get(name))}
+    asked = {compose_file.PD_IMAGE: images.pd, compose_file.TIKV_IMAGE: images.tikv}
+    return remembered | wanted | {variable: image for variable, image in asked.items() if image is not None}
 
 
 def with_asked_ports(asked: Topology) -> Topology:

@@ -5,12 +5,13 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 
 from drillyard.model.deployment import Deployment, Network, Operation
-from drillyard.model.member import DeployedMember, Exit, MemberContainer
+from drillyard.model.member import REAL, DeployedMember, Exit, MemberContainer
 from drillyard.model.topology import LOOPBACK, Member
 from drillyard.runtimes.compose import exits as compose_exits
 from drillyard.runtimes.compose.docker import Container
 from drillyard.runtimes.compose.exits import JournalSummary, RecentEnd
 from drillyard.runtimes.compose.plans import ComposePlan
+from drillyard.runtimes.registry import COMPOSE
 
 ABILITIES = frozenset(Operation)
 
@@ -44,7 +45,7 @@ def deployment_of(
     started = [member.started_at for member in members if member.started_at is not None]
     return Deployment(
         name=plan.name,
-        runtime="compose",
+        runtime=COMPOSE.name,
         abilities=ABILITIES,
         directory=plan.directory,
         topology=topology,
@@ -52,6 +53,7 @@ def deployment_of(
         keeper_pid=None,
         started_at=book.up_at if book.up_at is not None else min(started, default=None),
         network=Network(next(iter(sorted(networks)), f"{plan.project}_default"), hosts, published),
+        is_adopted=plan.adopted,
     )
 
 
@@ -65,10 +67,11 @@ def _member(
     if container is not None:
         words = (container.image, container.health, container.probe_output, container.run)
         told = MemberContainer(container.name, container.id[:12], *words)
+    kind = container.kind if container else book.kinds.get(member.name, REAL)
     return DeployedMember(
         name=member.name,
         role=member.role,
-        kind=container.kind if container else book.kinds.get(member.name, "real"),
+        kind=kind,
         pid=container.pid if container and container.is_running else None,
         running=container is not None and container.is_running,
         paused=container is not None and container.status == "paused",
@@ -79,4 +82,5 @@ def _member(
         argv=container.command if container else (),
         container=told,
         restarts=restarts,
+        abilities=COMPOSE.abilities.get(kind, frozenset()),
     )

@@ -11,31 +11,40 @@ import asyncio
 import contextlib
 from collections.abc import Callable, Iterator
 from dataclasses import replace
-from typing import TYPE_CHECKING
+from typing import Protocol
 
-from drillyard.errors import WrongState
+from drillyard.errors import NotSupported, WrongState
 from drillyard.model import resize
 from drillyard.model.deployment import Deployment, Operation
-from drillyard.model.member import EMULATED
-from drillyard.model.topology import Role
+from drillyard.model.member import EMULATED, DeployedMember
+from drillyard.model.topology import Role, Topology
 from drillyard.runtimes import journal
-from drillyard.runtimes.changes import other_release
 from drillyard.runtimes.compose import exits as compose_exits
 from drillyard.runtimes.compose import plans as compose_plans
 from drillyard.runtimes.compose.compose_file import in_containers
+from drillyard.runtimes.compose.docker import Docker
+from drillyard.runtimes.compose.plans import ComposePlan
+from drillyard.runtimes.home import Home
+from drillyard.runtimes.releases import other_release
 from drillyard.system.locks import command_lock
 from drillyard.system.waiting import to_its_end
 
-if TYPE_CHECKING:
-    from drillyard.runtimes.compose.docker import Docker
-    from drillyard.runtimes.compose.plans import ComposePlan
-    from drillyard.runtimes.compose.runtime import ComposeRuntime
+
+class _Deployments(Protocol):
+    """What is needed of the runtime."""
+
+    home: Home
+
+    def existing(self, name: str) -> ComposePlan: ...
+    async def deployment(self, name: str) -> Deployment: ...
+    async def act(self, name: str, member: str, operation: Operation) -> DeployedMember: ...
+    async def start_rest(self, name: str) -> None: ...
 
 
 class ComposeResizing:
     """Changes of one deployment's members, as `contract.Resizing` has them."""
 
-    def __init__(self, runtime: ComposeRuntime, docker: Docker, name: str) -> None:
+    def __init__(self, runtime: _Deployments, docker: Docker, name: str) -> None:
         self._runtime = runtime
         self._docker = docker
         self._name = name
@@ -45,6 +54,12 @@ class ComposeResizing:
     def alone(self) -> Iterator[None]:
         with command_lock(self._directory, "scale", "scale.lock"):
             yield
+
+    def check_growth(self, topology: Topology) -> None:
+        """Members have the same addresses in every topology."""
+
+    async def renew(self, member: str, suffix: str) -> str:
+        raise NotSupported(f"{member} is a container, and its volume is not touched", "empty its volume yourself")
 
     async def add(self, role: Role, wanted: int) -> None:
         with command_lock(self._directory, "scale"):

@@ -17,7 +17,7 @@ from collections.abc import AsyncGenerator, AsyncIterator, Iterable, Mapping
 from contextlib import asynccontextmanager
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from drillyard.errors import Misuse, NoSuchDeployment, NotSupported, PlanDiffers, PlanUnreadable, WrongState
 from drillyard.model.deployment import (
@@ -36,33 +36,32 @@ from drillyard.runtimes import journal, logs, plan_files
 from drillyard.runtimes.compose import checks, compose_file, container_logs
 from drillyard.runtimes.compose import exits as compose_exits
 from drillyard.runtimes.compose import plans as compose_plans
-from drillyard.runtimes.compose.checks import Notify
 from drillyard.runtimes.compose.docker import PROJECT, Container, Docker, DockerRefused
 from drillyard.runtimes.compose.down import STOP_S, stop_s, take_down
 from drillyard.runtimes.compose.exits import ContainerWatcher, JournalSummary, RecentEnd
-from drillyard.runtimes.compose.plans import ComposePlan, Images, project_of, refuse_strangers
-from drillyard.runtimes.compose.reach import WAYS, reach
+from drillyard.runtimes.compose.plans import ComposePlan, project_of, refuse_strangers
+from drillyard.runtimes.compose.reach import WAYS, ByAddress, dials_of, is_reachable, reach
 from drillyard.runtimes.compose.records import by_member, deployment_of
-from drillyard.runtimes.contract import Reach
+from drillyard.runtimes.compose.resizing import ComposeResizing
+from drillyard.runtimes.compose.runs import COMMANDS, ContainerRuns
+from drillyard.runtimes.contract import Images, Notify, Reach, UpRequest
 from drillyard.runtimes.home import Home
 from drillyard.system.locks import command_lock
 from drillyard.system.waiting import Clock, Deadline, to_its_end, until
 
-if TYPE_CHECKING:
-    from drillyard.runtimes.compose.resizing import ComposeResizing
-
-ABILITIES = frozenset(Operation)
 STARTING = (Operation.START, Operation.RESTART)
 ENDING = (Operation.STOP, Operation.KILL, Operation.RESTART)
-PAUSING = {Operation.PAUSE: "pause", Operation.RESUME: "unpause"}  # by Docker's names
+PAUSING = (Operation.PAUSE, Operation.RESUME)
 CREATE_S = 120.0
+
+
+def create(home: Home) -> ComposeRuntime:
+    return ComposeRuntime(home)
 
 
 class ComposeRuntime:
     """Deployments under one home. DRILLYARD_REACH (addresses or relay) decides how members are reached, instead of a
     trial."""
-
-    name = "compose"
 
     def __init__(self, home: Path | Home | None = None, docker: Docker | None = None) -> None:
         self.home = home if isinstance(home, Home) else Home(home)
@@ -77,6 +76,16 @@ class ComposeRuntime:
         return self.home.names(compose_plans.FILE)
 
     # --- plan and start ----------------------------------------------------------------------------------------------
+
+    async def prepare(self, request: UpRequest) -> ComposePlan:
+        if request.pd_binary is not None or request.tikv_binary is not None:
+            raise Misuse("an executable is for local members", "name an image instead (`--pd-image`, `--tikv-image`)")
+        topology = request.topology
+        if request.port is not None:
+            before = self.remembered(request.name)
+            topology = topology or (before.asked if before else compose_file.default_topology())
+            topology = topology.with_pd_ports(request.port, count=1)  # the others are not published
+        return await self.plan(topology, request.name, request.images)
 
     async def plan(
         self, topology: Topology | None = None, name: str = DEFAULT_NAME, images: Images | None = None
@@ -237,14 +246,6 @@ class ComposeRuntime:
         ends = await self._recent_ends(plan, containers, book)
         return deployment_of(plan, {one.service: one for one in containers}, book, ends)
 
-    async def list(self) -> tuple[Deployment, ...]:
-        """Every deployment whose plan can be read; `names` also tells the others."""
-        found = []
-        for name in self.names():
-            with contextlib.suppress(PlanUnreadable, PlanDiffers, NoSuchDeployment):
-                found.append(await self.deployment(name))
-        return tuple(found)
-
     async def _recent_ends(
         self, plan: ComposePlan, containers: Iterable[Container], book: JournalSummary
     ) -> Mapping[str, RecentEnd]:
@@ -306,13 +307,17 @@ class ComposeRuntime:
         async with reach(self._docker, deployment, decided) as way:
             yield way
 
+    async def direct_reach(self, deployment: Deployment) -> Reach | None:
+        return ByAddress(deployment) if await is_reachable(dials_of(deployment).values()) else None
+
+    def runs(self, name: str) -> ContainerRuns:
+        return ContainerRuns(self._docker)
+
     async def has_data(self, name: str) -> bool:
         return bool(await self._docker.labelled("volume", self.existing(name).project))
 
     def resizing(self, name: str) -> ComposeResizing:
         """Refuses an adopted deployment without asking Docker."""
-        from drillyard.runtimes.compose.resizing import ComposeResizing
-
         if self.existing(name).adopted:
             fix = "use what started it: its own Compose file for new members, `pd-ctl` to remove some"
             raise NotSupported(f"{name} was adopted, and drillyard does not change its members", fix)
@@ -328,7 +333,7 @@ class ComposeRuntime:
             await self._end(plan, member, container, operation)
         if operation in PAUSING:
             assert container is not None
-            await self._docker.run(PAUSING[operation], container.id)
+            await self._docker.run(COMMANDS[operation], container.id)
         if operation in STARTING:
             await self._start_container(plan, member)
         return (await self.deployment(name)).member(member)

@@ -26,8 +26,10 @@ from drillyard.model.topology import (
 )
 from drillyard.runtimes import store_settings
 from drillyard.runtimes.plan_files import read_plan, topology_in, topology_out, write_private
+from drillyard.runtimes.registry import LOCAL
+from drillyard.system import ports
 
-FILE = "plan.json"
+FILE = LOCAL.plan_file
 PLAN_FORMAT = 1
 SOCKET_PATH_LIMIT = 100  # the shortest limit of any system is 104 bytes with the closing zero
 GRACE_S = {Role.TIKV: 10.0, Role.PD: 20.0}  # real PDs that are stopped together take 13 to 14 s
@@ -76,6 +78,10 @@ class Plan:
     asked: Topology  # as it was asked for, ports open: asking for the same again finds this plan
     topology: Topology  # settled
     executables: Executables
+
+    @property
+    def claims(self) -> dict[int, str]:
+        return ports.claims(self.topology)
 
     def data_dir(self, member: str) -> Path:
         return self.directory / "data" / member

@@ -12,27 +12,38 @@ import contextlib
 import shutil
 from collections.abc import Callable, Iterator
 from dataclasses import replace
-from typing import TYPE_CHECKING
+from typing import Protocol
 
 from drillyard.errors import KeeperFailed, WrongState
 from drillyard.model import resize
-from drillyard.model.deployment import Operation
-from drillyard.model.topology import Role
+from drillyard.model.deployment import Deployment, Operation
+from drillyard.model.member import DeployedMember
+from drillyard.model.topology import Role, Topology
+from drillyard.runtimes.home import Home
 from drillyard.runtimes.local import keeper_link, plans
+from drillyard.runtimes.local.addresses import check_urls
+from drillyard.runtimes.local.plans import Plan
 from drillyard.system import ports
 from drillyard.system.locks import command_lock
 from drillyard.system.waiting import to_its_end
 
-if TYPE_CHECKING:
-    from drillyard.runtimes.local.plans import Plan
-    from drillyard.runtimes.local.runtime import LocalRuntime
+
+class _Deployments(Protocol):
+    """What is needed of the runtime."""
+
+    home: Home
+
+    def existing(self, name: str) -> Plan: ...
+    async def deployment(self, name: str) -> Deployment: ...
+    async def act(self, name: str, member: str, operation: Operation) -> DeployedMember: ...
 
 
 class LocalResizing:
     """Changes of one deployment's members, as `contract.Resizing` has them. The ports that it chooses are held until it
     is dropped."""
 
-    def __init__(self, runtime: LocalRuntime, name: str) -> None:
+    def __init__(self, runtime: _Deployments, name: str, guard: str) -> None:
+        self._guard = guard
         self._runtime = runtime
         self._name = name
         self._hold = ports.Hold()
@@ -54,9 +65,15 @@ class LocalResizing:
             await self._runtime.act(self._name, member, Operation.STOP)
         await to_its_end(self._change(lambda plan: _shrunk(plan, member)))
 
-    async def rejoin(self, pd: str) -> None:
-        """Have a PD that has ended join the others at its next start, as a new one."""
-        await to_its_end(self._change(lambda plan: replace(plan, topology=resize.rejoining(plan.topology, pd))))
+    def check_growth(self, topology: Topology) -> None:
+        check_urls(self._runtime.existing(self._name), topology)
+
+    async def renew(self, member: str, suffix: str) -> str:
+        plan = self._runtime.existing(self._name)
+        if plan.topology.member(member).role is Role.PD:
+            await to_its_end(self._change(lambda plan: replace(plan, topology=resize.rejoining(plan.topology, member))))
+        data = plan.data_dir(member)
+        return str(data.rename(data.with_name(f"{member}.{suffix}"))) if data.exists() else ""
 
     def _grown(self, plan: Plan, role: Role, wanted: int) -> Plan:
         before = plan.topology
@@ -84,7 +101,7 @@ class LocalResizing:
             changed = change(plan)
             if changed != plan:
                 plans.save(changed)
-        changed.write_files(keeper_link.socket_path(plan.directory), self._runtime.guard)
+        changed.write_files(keeper_link.socket_path(plan.directory), self._guard)
 
 
 def _shrunk(plan: Plan, member: str) -> Plan:

@@ -20,7 +20,7 @@ from collections.abc import AsyncGenerator, AsyncIterator, Iterator
 from contextlib import asynccontextmanager
 from dataclasses import replace
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from drillyard.errors import (
     Busy,
@@ -44,20 +44,21 @@ from drillyard.model.deployment import (
 from drillyard.model.member import DeployedMember, EndedBy, Exit, MemberFiles
 from drillyard.model.resize import has_same_members, with_kept_memberships
 from drillyard.model.topology import Member, Role, Topology
-from drillyard.runtimes import changes, journal, logs, plan_files
-from drillyard.runtimes.contract import Reach
+from drillyard.runtimes import journal, logs, plan_files, releases
+from drillyard.runtimes.contract import Notify, Reach, UpRequest
 from drillyard.runtimes.home import Home, remove_data
 from drillyard.runtimes.local import file_limits, keeper_link, plans
+from drillyard.runtimes.local.addresses import check_urls
 from drillyard.runtimes.local.keeper_link import KeeperGone
-from drillyard.runtimes.local.plans import Executables, Plan
+from drillyard.runtimes.local.plans import Executable, Executables, Plan
+from drillyard.runtimes.local.resizing import LocalResizing
+from drillyard.runtimes.local.runs import ProcessRuns
+from drillyard.runtimes.registry import LOCAL
 from drillyard.system import ports, release
 from drillyard.system.locks import command_lock
 from drillyard.system.processes import identity, signal_if_same
 from drillyard.system.waiting import to_its_end
 from drillyard.wire import tls
-
-if TYPE_CHECKING:
-    from drillyard.runtimes.local.resizing import LocalResizing
 
 MEMBER_MARGIN_S = 10.0  # what a request may take on top of the member's grace
 STOP_MARGIN_S = 10.0  # what a stop may take on top of the graces of both roles
@@ -66,11 +67,12 @@ ABILITIES = frozenset(Operation)
 GUARD = "pdeathsig" if sys.platform == "linux" else "pipe"  # what ends the members of a keeper that was killed
 
 
+def create(home: Home) -> LocalRuntime:
+    return LocalRuntime(home)
+
+
 class LocalRuntime:
     """Deployments under one home. All methods may be called from any event loop, any number of times."""
-
-    name = "local"
-    guard = GUARD
 
     def __init__(self, home: Path | Home | None = None) -> None:
         self.home = home if isinstance(home, Home) else Home(home)
@@ -84,6 +86,16 @@ class LocalRuntime:
         """Every deployment that exists, readable or not."""
         return self.home.names(plans.FILE)
 
+    async def prepare(self, request: UpRequest) -> Plan:
+        if request.images is not None:
+            raise Misuse("an image is for containers", "add `--runtime compose`, or name an executable instead")
+        topology, binaries = request.topology, (request.pd_binary, request.tikv_binary)
+        if request.port is not None:
+            before = self.remembered(request.name)
+            topology = (topology or (before.asked if before else Topology.of())).with_pd_ports(request.port)
+        executables = Executables(*(Executable() if one is None else Executable.real(one) for one in binaries))
+        return await self.plan(topology, request.name, None if binaries == (None, None) else executables)
+
     async def plan(
         self,
         topology: Topology | None = None,
@@ -93,7 +105,7 @@ class LocalRuntime:
         """Choose and reserve the ports, and remember the plan.
 
         An existing deployment keeps its ports and data: without a topology its plan is taken as it is; a topology with
-        the same members changes what else was asked (profile, flags, settings); other members are refused.
+        the same members releases what else was asked (profile, flags, settings); other members are refused.
         """
         before = self.remembered(name)
         if before is not None and topology is None and executables in (None, before.executables):
@@ -102,7 +114,7 @@ class LocalRuntime:
             return before
         if before is not None and await self._is_up(before):
             if topology is not None and has_same_members(before.topology, topology):
-                changes.check_urls(before, topology)  # `down` would not help
+                check_urls(before, topology)  # `down` would not help
             raise plan_files.refusal_while_up(name, before.topology, topology)
         asked = topology or (before.asked if before else Topology.of())
         chosen = executables or (before.executables if before else Executables())
@@ -124,7 +136,7 @@ class LocalRuntime:
                     raise plan_files.refusal_while_up(name, before.topology, asked)
                 if not has_same_members(before.topology, asked) and any(before.directory.glob("data/*")):
                     raise plan_files.refusal_of_members(name, before.topology, asked)
-                changes.check_urls(before, asked)
+                check_urls(before, asked)
                 kept = {(m.name, purpose): port for m in before.topology.members for purpose, port in m.ports.items()}
             self._holds.pop(name, None)
             hold = ports.Hold()
@@ -136,7 +148,7 @@ class LocalRuntime:
             plans.save(made)
             return made
 
-    async def start(self, plan: Plan) -> Deployment:
+    async def start(self, plan: Plan, notify: Notify = lambda _: None) -> Deployment:
         """Start every member and return at once; whether they come up is for the caller to probe.
 
         A deployment that runs is returned as it is. Members that ended under a living keeper are only started when
@@ -190,14 +202,6 @@ class LocalRuntime:
             tls.secure(member.addresses.values(), tls.TlsFiles(*paths) if paths else None)
         return _deployment(plan, await self._state(plan.directory))
 
-    async def list(self) -> tuple[Deployment, ...]:
-        """Every deployment whose plan can be read; `names` also tells the others."""
-        found = []
-        for name in self.names():
-            with contextlib.suppress(PlanUnreadable, NoSuchDeployment):
-                found.append(await self.deployment(name))
-        return tuple(found)
-
     async def act(self, name: str, member: str, operation: Operation) -> DeployedMember:
         """Have the keeper do it. A start is refused while somebody else has one of the member's ports: the member would
         only end, and not say who."""
@@ -205,7 +209,7 @@ class LocalRuntime:
         state = await self._state(plan.directory)
         run = state.runs.get(member)
         if operation in (Operation.START, Operation.RESTART):
-            changes.check_start(_deployment(plan, state), member)
+            releases.check_start(_deployment(plan, state), member)
         if operation in (Operation.START, Operation.RESTART) and run is not None and run["pid"] is None:
             await asyncio.to_thread(ports.check_free, [plan.topology.member(member)], {})
         await self._ask_member(name, operation.value, member)
@@ -264,13 +268,17 @@ class LocalRuntime:
         """The members listen on this machine's loopback."""
         yield Reach()
 
+    async def direct_reach(self, deployment: Deployment) -> Reach:
+        return Reach()
+
+    def runs(self, name: str) -> ProcessRuns:
+        return ProcessRuns()
+
     async def has_data(self, name: str) -> bool:
         return any(self.home.directory(name).glob("data/*"))
 
     def resizing(self, name: str) -> LocalResizing:
-        from drillyard.runtimes.local.resizing import LocalResizing
-
-        return LocalResizing(self, name)
+        return LocalResizing(self, name, GUARD)
 
     async def stop(self, name: str = DEFAULT_NAME, *, delete_data: bool = False) -> StopReport:
         """Stop stores, then PDs, then the keeper, and prove that nothing is left. Data stays unless its removal is
@@ -410,7 +418,7 @@ def _deployment(plan: Plan, state: journal.State) -> Deployment:
     keeper = state.keeper["keeper"] if state.keeper else None
     return Deployment(
         name=plan.name,
-        runtime="local",
+        runtime=LOCAL.name,
         abilities=ABILITIES,
         directory=plan.directory,
         topology=plan.topology,
@@ -419,15 +427,16 @@ def _deployment(plan: Plan, state: journal.State) -> Deployment:
         started_at=state.started_at,
         is_stopping=state.is_closing,
         release=state.keeper.get("release", "") if state.keeper else None,
+        can_start_members=keeper is not None,
     )
 
 
 def _member(plan: Plan, member: Member, run: dict[str, Any] | None) -> DeployedMember:
-    run = run or journal.new_run()
+    run, kind = run or journal.new_run(), plan.executables.of(member.role).kind
     return DeployedMember(
         name=member.name,
         role=member.role,
-        kind=plan.executables.of(member.role).kind,
+        kind=kind,
         pid=run["pid"],
         running=run["pid"] is not None,
         paused=run["paused"],
@@ -438,6 +447,7 @@ def _member(plan: Plan, member: Member, run: dict[str, Any] | None) -> DeployedM
         argv=plan.argv(member),
         files=MemberFiles(plan.data_dir(member.name), plan.log_path(member.name), plan.out_path(member.name)),
         identity=run["identity"] or "",
+        abilities=LOCAL.abilities.get(kind, frozenset()),
     )
 
 

@@ -1,33 +1,12 @@
-"""Changes that a deployment cannot take: members of another release, and addresses that do not fit its data."""
+"""Addresses that do not fit the data of a deployment."""
 
 from __future__ import annotations
 
-from drillyard.errors import OtherRelease, PlanDiffers
-from drillyard.model.deployment import Deployment, name_option, removal_of
+from drillyard.errors import PlanDiffers
+from drillyard.model.deployment import removal_of
 from drillyard.model.member import EMULATED
 from drillyard.model.topology import Member, Purpose, Role, Topology
 from drillyard.runtimes.local.plans import Plan
-from drillyard.system import release
-
-
-def check_release(deployment: Deployment) -> None:
-    """Raises OtherRelease when its keeper is of another release than the one that is installed."""
-    if deployment.release is not None and deployment.release != release.of_members():
-        raise other_release(deployment.name)
-
-
-def check_start(deployment: Deployment, *members: str) -> None:
-    """Emulated members of different releases may not understand each other, or apply one command differently."""
-    if any(one.name in members and one.kind == EMULATED for one in deployment.members):
-        check_release(deployment)
-
-
-def other_release(name: str) -> OtherRelease:
-    option = name_option(name)
-    return OtherRelease(
-        f"another release of drillyard started deployment {name!r}, and releases cannot be mixed",
-        f"run `drillyard down{option}`, then `drillyard up{option}`; the data is kept",
-    )
 
 
 def check_urls(before: Plan, asked: Topology) -> None:

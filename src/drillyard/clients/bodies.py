@@ -7,9 +7,7 @@ from typing import Any
 
 from drillyard.clients import calls
 from drillyard.clients.calls import CallFailed
-from drillyard.clients.tikv import Route
 from drillyard.model.observation import PdHealthSeen, PeerRole, PeerSeen, RegionSeen, StoreSeen
-from drillyard.wire import keys, metapb
 
 
 def health(body: Any) -> PdHealthSeen:
@@ -54,31 +52,6 @@ def leader_store(entry: Any) -> int:
     return number(leader.get("store_id", 0)) if isinstance(leader, dict) else 0
 
 
-def route(entry: Any, address: str) -> Route:
-    """To the leader of a region, which is at this address."""
-    seen = region(entry)
-    conf_ver, version = (number(field(entry, "epoch", name)) for name in ("conf_ver", "version"))
-    peers = [metapb.Peer(id=peer.peer_id, store_id=peer.store_id) for peer in seen.peers]
-    meta = metapb.Region(id=seen.region_id, region_epoch={"conf_ver": conf_ver, "version": version}, peers=peers)
-    leader = metapb.Peer(id=number(field(entry, "leader", "id")), store_id=seen.leader_store)
-    return Route(key(entry, "start_key"), key(entry, "end_key"), meta, leader, address)
-
-
-def key(entry: Any, name: str) -> bytes:
-    try:
-        return keys.from_hex(str(field(entry, name)))
-    except keys.BadKey as error:
-        raise CallFailed(calls.MALFORMED, f"in the answer, {error}") from error
-
-
-def matched(raft_status: Any) -> dict[int, int]:
-    """The last entry that each voter has confirmed, by peer id."""
-    voters = field(raft_status, "voters")
-    if not isinstance(voters, dict) or not all(peer.isdecimal() for peer in voters):
-        raise CallFailed(calls.MALFORMED, "the answer holds no voters by their ids")
-    return {int(peer): number(field(progress, "matched")) for peer, progress in voters.items()}
-
-
 def _peer(entry: Any) -> PeerSeen:
     try:
         role = PeerRole(field(entry, "role_name"))
@@ -99,6 +72,10 @@ def field(body: Any, *path: str) -> Any:
             raise CallFailed(calls.MALFORMED, f"the answer has no {name!r}")
         body = body[name]
     return body
+
+
+def optional(body: Any, name: str) -> Any:
+    return body.get(name) if isinstance(body, dict) else None
 
 
 def items(value: Any) -> list[Any]:

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from pathlib import Path
 
+from drillyard.actions.executor import Record
+from drillyard.actions.requests import Answer, Request
 from drillyard.faults.ledger import opened
-from drillyard.operators.door import Answer, Record, Request
 
 
 def record_for(home: Path, deployment: str) -> Record:

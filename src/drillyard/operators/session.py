@@ -1,7 +1,7 @@
-"""The desk of an operator under test: incidents, the door to the cluster, and a way to answer.
+"""The session of an operator under test: incidents, actions, and a way to answer.
 
-The same desk serves every kind of operator: a function in this process, a program over HTTP (`endpoint`), an MCP
-client, a person. What happens at it goes to the tape through `on_event`. It knows nothing of the fault.
+The same session serves every kind of operator: a function in this process, a program over HTTP (`endpoint`), an MCP
+client, a person. What happens in it goes to the tape through `on_event`. It knows nothing of the fault.
 """
 
 from __future__ import annotations
@@ -12,8 +12,10 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
-from drillyard.drills.tape import Kind
-from drillyard.operators.door import OFFERED, Answer, Door
+from drillyard import released
+from drillyard.actions.executor import ActionExecutor, Approve, offered
+from drillyard.actions.requests import Answer
+from drillyard.model.tape import Kind
 
 OnEvent = Callable[..., None]  # kind, and the event's fields
 MOST_ANSWER = 2000  # characters of an action's answer on the tape
@@ -30,22 +32,25 @@ class Page:
     members: tuple[str, ...] = ()
 
 
+@released.with_old_attributes
 @dataclass(slots=True)
-class Desk:
-    door: Door
+class OperatorSession:
+    """What an operator function is called with."""
+
+    executor: ActionExecutor
     causes: Mapping[str, str]  # the names that a diagnosis may have, with what they mean
     on_event: OnEvent = lambda kind, **fields: None
     members: Collection[str] = ()  # that a diagnosis can name; empty: any
     pages: list[Page] = field(default_factory=list)
     is_claimed: asyncio.Event = field(default_factory=asyncio.Event)
-    _rings: asyncio.Condition = field(default_factory=asyncio.Condition)
+    _news: asyncio.Condition = field(default_factory=asyncio.Condition)
 
     # ---- the pager ----
 
-    async def ring(self, event: str, key: str, text: str, members: Sequence[str] = ()) -> None:
-        async with self._rings:
+    async def notify(self, event: str, key: str, text: str, members: Sequence[str] = ()) -> None:
+        async with self._news:
             self.pages.append(Page(len(self.pages) + 1, event, key, text, tuple(members)))
-            self._rings.notify_all()
+            self._news.notify_all()
 
     @property
     def open_incidents(self) -> tuple[str, ...]:
@@ -56,8 +61,8 @@ class Desk:
     async def pages_after(self, number: int, within_s: float | None = None) -> tuple[Page, ...]:
         """Waits for messages that are newer; none if there was none in time."""
         try:
-            async with asyncio.timeout(within_s), self._rings:
-                await self._rings.wait_for(lambda: len(self.pages) > number)
+            async with asyncio.timeout(within_s), self._news:
+                await self._news.wait_for(lambda: len(self.pages) > number)
         except TimeoutError:
             return ()
         return tuple(self.pages[number:])
@@ -65,23 +70,32 @@ class Desk:
     # ---- what the operator does ----
 
     async def act(self, name: str, reason: str = "", /, **arguments: Any) -> Answer:
+        """An action by its name, with its arguments."""
+        return await self.call(name, arguments, reason)
+
+    async def call(
+        self, name: str, arguments: Mapping[str, Any], reason: str = "", approve: Approve | None = None
+    ) -> Answer:
+        """`act`, with somebody to ask for consent."""
         loop = asyncio.get_running_loop()
         began = loop.time()
-        answer = await self.door.call(name, arguments, reason)
-        request = answer.request
-        self.on_event(
-            Kind.ACTION,
-            name=request.name,
-            arguments=dict(request.arguments),
-            reason=request.reason,
-            changes=request.changes,
-            takes_away=list(request.cost.members),
-            took_s=round(loop.time() - began, 3),
-            outcome=answer.outcome.value,
-            why=answer.why,
-            answer=_shortened(answer.value),
-        )
-        return answer
+
+        def record(answer: Answer) -> None:
+            request = answer.request
+            self.on_event(
+                Kind.ACTION,
+                name=request.name,
+                arguments=dict(request.arguments),
+                reason=request.reason,
+                changes=request.changes,
+                takes_away=list(request.cost.members),
+                took_s=round(loop.time() - began, 3),
+                outcome=answer.outcome.value,
+                why=answer.why,
+                answer=_shortened(answer.value),
+            )
+
+        return await self.executor.call(name, arguments, reason, approve=approve, on_answer=record)
 
     def diagnose(self, cause: str, members: Sequence[str]) -> str:
         """Names the cause. The answer is empty, or says why it cannot count."""
@@ -118,11 +132,14 @@ def description(causes: Mapping[str, str]) -> dict[str, Any]:
             "name": action.name,
             "about": action.about,
             "changes": action.changes,
+            "is_repair": action.is_repair,
+            "may_need_consent": action.cost is not None,
             "parameters": [
                 {"name": each.name, "type": each.type.value, "about": each.about, "default": each.default}
+                | {"is_required": each.is_required, "role": each.role}
                 for each in action.parameters
             ],
         }
-        for action in OFFERED
+        for action in offered()
     ]
     return {"actions": actions, "causes": dict(causes)}

@@ -1,4 +1,4 @@
-"""The desk of an operator under test: in this process, and over HTTP for any program."""
+"""The session of an operator under test: in this process, and over HTTP for any program."""
 
 from __future__ import annotations
 
@@ -10,23 +10,23 @@ from typing import Any
 
 import httpx
 import pytest
-from fake_hands import FakeHands
+from fake_cluster import troubled
 
-from drillyard.drills.tape import Kind
+from drillyard.actions.executor import ActionExecutor
+from drillyard.model.tape import Kind
 from drillyard.operators import program, rules
-from drillyard.operators.desk import Desk
-from drillyard.operators.door import Door
 from drillyard.operators.endpoint import serving
+from drillyard.operators.session import OperatorSession
 
-MEMBERS = ("pd0", "tikv0", "tikv1", "tikv2")
+MEMBERS = ("pd0", "pd2", "tikv0", "tikv1", "tikv2")
 CAUSES = {"killed": "a member was ended", "paused": "a member is frozen"}
 
 
 class Trial:
     def __init__(self) -> None:
-        self.hands = FakeHands()
+        self.cluster = troubled()
         self.events: list[tuple[Kind, dict[str, Any]]] = []
-        self.desk = Desk(Door(self.hands), CAUSES, self._record, MEMBERS)
+        self.session = OperatorSession(ActionExecutor(self.cluster), CAUSES, self._record, MEMBERS)
 
     def _record(self, kind: Kind, **fields: Any) -> None:
         self.events.append((kind, fields))
@@ -37,12 +37,12 @@ class Trial:
 
 def test_the_pager() -> None:
     async def scenario() -> None:
-        desk = Trial().desk
-        waiting = asyncio.create_task(desk.pages_after(0))
+        session = Trial().session
+        waiting = asyncio.create_task(session.pages_after(0))
         await asyncio.sleep(0)
-        await desk.ring("opened", "store-down/tikv1", "tikv1 is away", ["tikv1"])
+        await session.notify("opened", "store-down/tikv1", "tikv1 is away", ["tikv1"])
         assert [page.key for page in await waiting] == ["store-down/tikv1"]
-        assert await desk.pages_after(1, within_s=0.01) == ()
+        assert await session.pages_after(1, within_s=0.01) == ()
 
     asyncio.run(scenario())
 
@@ -50,17 +50,17 @@ def test_the_pager() -> None:
 def test_rules_bring_a_cluster_back() -> None:
     async def scenario() -> None:
         trial = Trial()
-        working = asyncio.create_task(rules.operate(trial.desk))
-        await trial.desk.ring("opened", "store-down/tikv1", "tikv1 is away")
+        working = asyncio.create_task(rules.operate(trial.session))
+        await trial.session.notify("opened", "store-down/tikv1", "tikv1 is away")
         while len(trial.of(Kind.DIAGNOSIS)) < 2:  # noqa: ASYNC110
             await asyncio.sleep(0.01)
-        await trial.desk.ring("closed", "store-down/tikv1", "tikv1 is back")
+        await trial.session.notify("closed", "store-down/tikv1", "tikv1 is back")
         await asyncio.wait_for(working, 30)
         assert trial.of(Kind.DIAGNOSIS) == [
             {"cause": "killed", "members": ["tikv1"]},
-            {"cause": "paused", "members": ["tikv2"]},
+            {"cause": "paused", "members": ["pd2"]},
         ]
-        assert trial.hands.asked[:2] == [("start", "tikv1"), ("resume", "tikv2")]
+        assert trial.cluster.asked[:2] == [("start", "tikv1"), ("resume", "pd2")]
         assert len(trial.of(Kind.CLAIM)) == 1
 
     asyncio.run(asyncio.wait_for(scenario(), 60))
@@ -72,17 +72,17 @@ PROGRAM = Path(__file__).parents[3] / "examples" / "on_call.py"
 def test_a_program_of_any_language() -> None:
     async def scenario() -> None:
         trial = Trial()
-        async with serving(trial.desk) as address:
+        async with serving(trial.session) as address:
             process = await asyncio.create_subprocess_exec(sys.executable, PROGRAM, env={"DRILLYARD_DESK": address})
-            await trial.desk.ring("opened", "store-down/tikv1", "tikv1 is away")
-            while not trial.hands.asked:  # noqa: ASYNC110
+            await trial.session.notify("opened", "store-down/tikv1", "tikv1 is away")
+            while not trial.cluster.asked:  # noqa: ASYNC110
                 await asyncio.sleep(0.01)
-            await trial.desk.ring("closed", "store-down/tikv1", "tikv1 is back")
+            await trial.session.notify("closed", "store-down/tikv1", "tikv1 is back")
             assert await process.wait() == 0
         assert trial.of(Kind.DIAGNOSIS) == [{"cause": "killed", "members": ["tikv1"]}]
         (started,) = [fields for fields in trial.of(Kind.ACTION) if fields["changes"]]
         assert (started["arguments"], started["reason"]) == ({"member": "tikv1"}, "it does not run")
-        assert trial.desk.is_claimed.is_set()
+        assert trial.session.is_claimed.is_set()
 
     asyncio.run(asyncio.wait_for(scenario(), 60))
 
@@ -90,7 +90,7 @@ def test_a_program_of_any_language() -> None:
 def test_a_program_that_ends_early() -> None:
     async def end(code: str) -> tuple[list[dict[str, Any]], list[str]]:
         trial, heard = Trial(), list[str]()
-        await program.operator(f"{sys.executable} -c 'exit({code})'", heard.append)(trial.desk)
+        await program.operator(f"{sys.executable} -c 'exit({code})'", heard.append)(trial.session)
         return trial.of(Kind.CRASH), heard
 
     assert asyncio.run(end("3")) == ([{"error": f"{sys.executable}: exit code 3"}], [])
@@ -116,7 +116,7 @@ def test_a_program_that_ends_early() -> None:
 )
 def test_requests_over_http(method: str, path: str, body: str | None, status: int, text: str) -> None:
     async def scenario() -> None:
-        async with serving(Trial().desk) as address, httpx.AsyncClient(timeout=30) as client:
+        async with serving(Trial().session) as address, httpx.AsyncClient(timeout=30) as client:
             answer = await client.request(method, address + path, content=body)
             assert answer.status_code == status
             assert text in json.dumps(answer.json())

@@ -1,0 +1,1 @@
+"""The one table of actions on a cluster, and the executor that checks, allows and records them."""

@@ -1,0 +1,250 @@
+"""The executor of one operator's actions, for the command `act`, HTTP, MCP, the live page and Python.
+
+Every request goes the same way: its arguments are checked, then its member's state, then its cost against the policy,
+and only then is it carried out. A change is recorded before it is carried out and again with its outcome. Once it has
+begun, it is finished and recorded even if its caller leaves.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import math
+from collections.abc import Awaitable, Callable, Mapping
+from contextlib import AsyncExitStack, suppress
+from dataclasses import dataclass, replace
+from typing import Annotated, Any
+
+from drillyard import released
+from drillyard.access import ClusterAccess
+from drillyard.actions.cost import Cost
+from drillyard.actions.requests import Answer, Outcome, Policy, Prediction, Request
+from drillyard.actions.table import Action, Call, action, action_named, actions
+from drillyard.clients.calls import CallFailed
+from drillyard.errors import DrillyardError, Misuse, RuntimeRefusal, WrongState
+from drillyard.judge.report import MemberRow, Report, state_of
+
+LOOK_ONLY = "the policy allows no changes"
+
+Approve = Callable[[Request], Awaitable[bool]]  # asks a person
+Record = Callable[[Request, Answer | None], None]  # without an answer: before it is carried out
+OnAnswer = Callable[[Answer], None]
+
+
+@action()
+async def undo(cluster: ClusterAccess, number: Annotated[int, "of the action"]) -> None:
+    """Undo an action of yours, by the number that its answer had."""
+    raise AssertionError("the executor replaces it by the actions that undo")
+
+
+def offered() -> tuple[Action, ...]:
+    """What an executor takes."""
+    return *actions().values(), undo
+
+
+async def nobody(request: Request) -> bool:
+    return False
+
+
+@dataclass(slots=True)
+class _Undoable:
+    read_state: Callable[[], Awaitable[object]]
+    state: object  # as the action left it
+    calls: list[Call]
+
+
+@released.with_old_attributes
+class ActionExecutor:
+    """Carries out the actions of one operator, as the policy allows. Only who did an action can undo it."""
+
+    def __init__(
+        self,
+        cluster: ClusterAccess,
+        policy: Policy = Policy.SAFE,
+        approve: Approve = nobody,
+        record: Record = lambda request, answer: None,
+    ) -> None:
+        self.cluster = cluster
+        self.policy = policy
+        self.approve = approve
+        self.record = record
+        self._number = 0
+        self._undoable: dict[int, _Undoable] = {}
+        self._running: set[asyncio.Task[Answer]] = set()
+        self._operated: dict[int, tuple[str, float, float]] = {}  # by request: the member or none, beginning, end
+        self._costly = asyncio.Lock()  # a cost is only right while no other action takes something away
+
+    async def call(
+        self,
+        name: str,
+        arguments: Mapping[str, Any] | None = None,
+        reason: str = "",
+        *,
+        approve: Approve | None = None,
+        on_answer: OnAnswer = lambda answer: None,
+    ) -> Answer:
+        """Carries an action out, or says why not. It raises nothing that an operator could cause. `approve` is asked
+        for this call instead of the usual one. `on_answer` is called with the answer, also if the caller has left."""
+        self._number += 1
+        request = Request(self._number, name, dict(arguments or {}), reason, _changes(name))
+        if name == undo.name:
+            return await self._undo(request, approve, on_answer)
+        async with AsyncExitStack() as held:
+            if self.policy is Policy.SAFE and name in actions() and actions()[name].cost is not None:
+                await held.enter_async_context(self._costly)
+            found = await self._examine(request)
+            request = found.request
+            if found.refusal:
+                return self._closed(Answer(request, Outcome.REFUSED, why=found.refusal), on_answer)
+            if found.needs_consent and not await (approve or self.approve)(request):
+                return self._closed(Answer(request, Outcome.HELD, why=_why_held(request.cost)), on_answer)
+            if not request.changes:
+                return self._closed(await self._perform(request), on_answer)
+            self.record(request, None)
+            task = asyncio.create_task(self._change(request, held.pop_all(), on_answer))
+        self._running.add(task)
+        task.add_done_callback(self._running.discard)
+        return await asyncio.shield(task)
+
+    async def predict(self, name: str, arguments: Mapping[str, Any] | None = None) -> Prediction:
+        """The effect that `call` would have now. Nothing is done or recorded."""
+        request = Request(0, name, dict(arguments or {}), "", _changes(name))
+        if name != undo.name:
+            return await self._examine(request)
+        try:
+            calls = (await self._still_undoable(request)).calls
+        except DrillyardError as refused:
+            return Prediction(request, str(refused))
+        return await self.predict(*calls[0]) if calls else Prediction(request, "it changed nothing")
+
+    async def finish(self, timeout_s: float | None = None) -> None:
+        """Wait for the changes that have begun. Those that take longer than `timeout_s` are interrupted."""
+        if self._running:
+            _, late = await asyncio.wait(self._running, timeout=timeout_s)
+            for task in late:
+                task.cancel()
+            await asyncio.gather(*late, return_exceptions=True)
+
+    def was_operating(self, member: str, at: float) -> bool:
+        """Whether one of its actions was starting or stopping this member at this time."""
+        return any(one in ("", member) and began <= at <= ended for one, began, ended in self._operated.values())
+
+    # ---- before ----
+
+    async def _examine(self, request: Request) -> Prediction:
+        """The request with its checked arguments and its cost, and why it cannot be done now."""
+        try:
+            action = action_named(request.name)
+            request = replace(request, arguments=action.arguments_of(request.arguments))
+            if request.changes and self.policy is Policy.LOOK:
+                raise Misuse(LOOK_ONLY)
+            request = replace(request, cost=await self._cost_of(action, request.arguments))
+        except DrillyardError as refused:
+            return Prediction(request, str(refused))
+        is_free = self.policy is Policy.ALL or (self.policy is Policy.SAFE and not request.cost.needs_consent)
+        return Prediction(request, needs_consent=request.changes and not is_free)
+
+    async def _cost_of(self, action: Action, arguments: Mapping[str, Any]) -> Cost:
+        """Raises DrillyardError when it cannot be done now."""
+        deployment = await self.cluster.refresh()
+        for parameter in action.parameters:
+            if parameter.role is not None and (member := arguments.get(parameter.name)) is not None:
+                parameter.check_member(member, deployment)
+                if action.states and (state := state_of(deployment.member(member))) not in action.states:
+                    raise WrongState(f"{member} is {state}")
+        try:
+            return await action.cost(self.cluster, **arguments) if action.cost else Cost()
+        except CallFailed:
+            return Cost(is_unknown=True)
+
+    # ---- carrying out ----
+
+    async def _change(self, request: Request, held: AsyncExitStack, on_answer: OnAnswer) -> Answer:
+        member, began = request.arguments.get("member", ""), self.cluster.clock.now()
+        if actions()[request.name].command is not None:
+            self._operated[request.number] = member, began, math.inf
+        answer = Answer(request, Outcome.FAILED, why="it was interrupted")
+        try:
+            async with held:
+                answer = await self._perform(request)
+        finally:
+            if request.number in self._operated:
+                self._operated[request.number] = member, began, self.cluster.clock.now()
+            self._closed(answer, on_answer)
+        return answer
+
+    async def _perform(self, request: Request) -> Answer:
+        action, arguments = actions()[request.name], request.arguments
+        undoing = None if request.cost.is_final else action.undo
+
+        async def read_state() -> object:
+            return await undoing.state(self.cluster, **arguments) if undoing else None
+
+        try:
+            before = await read_state()
+            value = _as_json(await action.run(self.cluster, **arguments))
+        except DrillyardError as failed:
+            return Answer(request, Outcome.FAILED, why=str(failed))
+        if undoing is not None:
+            with suppress(DrillyardError):  # then it is done, and cannot be undone by its number
+                after = await read_state()
+                calls = undoing.calls(before, after, **arguments) if after != before else ()
+                self._undoable[request.number] = _Undoable(read_state, after, list(calls))
+        return Answer(request, Outcome.DONE, value)
+
+    def _closed(self, answer: Answer, on_answer: OnAnswer) -> Answer:
+        if answer.request.changes:
+            self.record(answer.request, answer)
+        on_answer(answer)
+        return answer
+
+    # ---- undoing ----
+
+    async def _undo(self, request: Request, approve: Approve | None, on_answer: OnAnswer) -> Answer:
+        """Each of its calls is a request of its own. One that is not done can be tried again."""
+        try:
+            undoable = await self._still_undoable(request)
+        except DrillyardError as refused:
+            return self._closed(Answer(request, Outcome.REFUSED, why=str(refused)), on_answer)
+        answer = None
+        while undoable.calls:
+            answer = await self.call(*undoable.calls[0], request.reason, approve=approve, on_answer=on_answer)
+            if answer.outcome is not Outcome.DONE:
+                return answer
+            if len(undoable.calls) > 1:
+                with suppress(DrillyardError):
+                    undoable.state = await undoable.read_state()
+            del undoable.calls[:1]
+        self._undoable = {number: one for number, one in self._undoable.items() if one is not undoable}
+        return answer or self._closed(Answer(request, Outcome.DONE, "It had changed nothing."), on_answer)
+
+    async def _still_undoable(self, request: Request) -> _Undoable:
+        """Raises DrillyardError."""
+        number = undo.arguments_of(request.arguments)["number"]
+        if number not in self._undoable:
+            raise Misuse(
+                "no such action of yours to undo", f"there are: {', '.join(map(str, self._undoable)) or 'none'}"
+            )
+        undoable = self._undoable[number]
+        if undoable.calls and await undoable.read_state() != undoable.state:
+            raise WrongState(f"what action {number} changed was changed again since", "undo the later change first")
+        return undoable
+
+
+def _changes(name: str) -> bool:
+    return name == undo.name or (name in actions() and actions()[name].changes)
+
+
+def _why_held(cost: Cost) -> str:
+    why = "it would cost a quorum" if cost.breaks_quorum else "it needs the consent of a person"
+    return " ".join((f"{why}, and nobody gave it.", *cost.warnings[cost.breaks_quorum :])).removesuffix(".")
+
+
+def _as_json(result: object) -> object:
+    """Raises RuntimeRefusal for a report on a cluster that is not ready."""
+    if isinstance(result, MemberRow):
+        return {"state": result.state}
+    if isinstance(result, Report):
+        if result.trouble is not None:
+            raise RuntimeRefusal(result.trouble.text)
+        return {"members": {row.name: row.state for row in result.members}}
+    return result

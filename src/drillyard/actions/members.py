@@ -1,0 +1,136 @@
+"""Actions that start, stop, replace, add and remove members."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Annotated
+
+from drillyard.actions.cost import Cost, loss_of, observe
+from drillyard.actions.parameters import MemberName
+from drillyard.actions.table import Call, OwnCommand, Undo, action
+
+if TYPE_CHECKING:
+    from drillyard.access import ClusterAccess
+    from drillyard.judge.report import MemberRow, Report
+
+DOWN, ALIVE = ("stopped", "exited", "not started"), ("running", "paused")
+RETURNS = OwnCommand(takes_several=True)
+LEAVES = OwnCommand(takes_several=True, is_measurable=True)
+
+
+async def _operate(cluster: ClusterAccess, operation: str, member: str) -> MemberRow:
+    from drillyard.flows.operate import operate
+    from drillyard.model.deployment import Operation
+
+    return await operate(cluster, Operation(operation), member)
+
+
+async def _run_of(cluster: ClusterAccess, member: str) -> tuple[bool, bool, int]:
+    one = (await cluster.refresh()).member(member)
+    return one.running, one.paused, one.starts
+
+
+def _undone_by(name: str) -> Undo:
+    def calls(before: object, after: object, member: str) -> list[Call]:
+        return [(name, {"member": member})]
+
+    return Undo(_run_of, calls)
+
+
+@action(states=DOWN, is_repair=True, command=RETURNS)
+async def start(cluster: ClusterAccess, member: MemberName) -> MemberRow:
+    """Start a member that does not run.
+
+    It is not waited for until it serves."""
+    return await _operate(cluster, "start", member)
+
+
+@action(states=ALIVE, is_repair=True, cost=loss_of, command=LEAVES)
+async def restart(cluster: ClusterAccess, member: MemberName) -> MemberRow:
+    """Stop a member and start it again."""
+    return await _operate(cluster, "restart", member)
+
+
+@action(states=("paused",), is_repair=True, command=RETURNS)
+async def resume(cluster: ClusterAccess, member: MemberName) -> MemberRow:
+    """Let a paused member continue (SIGCONT)."""
+    return await _operate(cluster, "resume", member)
+
+
+@action(states=ALIVE, cost=loss_of, undo=_undone_by("start"), command=LEAVES)
+async def stop(cluster: ClusterAccess, member: MemberName) -> MemberRow:
+    """Stop a member (SIGTERM) and wait until it has ended."""
+    return await _operate(cluster, "stop", member)
+
+
+@action(states=ALIVE, cost=loss_of, undo=_undone_by("start"), command=LEAVES)
+async def kill(cluster: ClusterAccess, member: MemberName) -> MemberRow:
+    """End a member at once (SIGKILL)."""
+    return await _operate(cluster, "kill", member)
+
+
+@action(states=("running",), cost=loss_of, undo=_undone_by("resume"), command=LEAVES)
+async def pause(cluster: ClusterAccess, member: MemberName) -> MemberRow:
+    """Freeze a member (SIGSTOP). It keeps its connections and answers nothing."""
+    return await _operate(cluster, "pause", member)
+
+
+async def _cost_of_replacing(cluster: ClusterAccess, member: str) -> Cost:
+    from drillyard.flows.replace import check_replacement
+
+    await check_replacement(cluster, member)
+    one = cluster.member(member)
+    return Cost((member,) if one.running and not one.paused else (), is_final=True)
+
+
+@action(cost=_cost_of_replacing, command=OwnCommand())
+async def replace(cluster: ClusterAccess, member: MemberName) -> Report:
+    """Start a member anew, without its old data."""
+    from drillyard.flows.replace import replace_member
+
+    return await replace_member(cluster, member)
+
+
+async def _cost_of_restarting_all(cluster: ClusterAccess) -> Cost:
+    from drillyard.model.topology import Role
+
+    _, found = await observe(cluster, *Role)
+    names = tuple(member.name for member in cluster.deployment.members)
+    return Cost(names, is_unknown=not all(map(found.is_known, Role)), is_in_turn=True)
+
+
+@action(cost=_cost_of_restarting_all, command=OwnCommand(option_of="restart"))
+async def rolling_restart(cluster: ClusterAccess) -> Report:
+    """Restart all members, one after the other."""
+    from drillyard.flows.rolling_restart import restart_all
+
+    return await restart_all(cluster)
+
+
+async def _cost_of_scaling(
+    cluster: ClusterAccess, timeout_s: float, pd: int | None = None, tikv: int | None = None
+) -> Cost:
+    from drillyard.model.resize import Size, leaving
+    from drillyard.model.topology import FULL_REPLICAS, Role
+
+    size, topology = Size(pd, tikv), cluster.deployment.topology
+    pds, stores = leaving(topology, Role.PD, size.pd), leaving(topology, Role.TIKV, size.tikv)
+    has_fewer = bool(pds) or (bool(stores) and (tikv or 0) < FULL_REPLICAS)
+    names = tuple(member.name for member in (*stores, *pds))
+    return Cost(names, is_final=bool(names), lowers_redundancy=has_fewer)
+
+
+@action(cost=_cost_of_scaling, command=OwnCommand())
+async def scale(
+    cluster: ClusterAccess,
+    *,
+    pd: Annotated[int | None, "number of PD members wanted"] = None,
+    tikv: Annotated[int | None, "number of TiKV members wanted"] = None,
+    timeout_s: Annotated[float, "how long a step may go on without progress"] = 120.0,
+) -> Report:
+    """Add members to a running cluster, or remove them.
+
+    The cluster keeps its data and continues to serve."""
+    from drillyard.flows.scale import scale
+    from drillyard.model.resize import Size
+
+    return await scale(cluster, Size(pd, tikv), timeout_s)

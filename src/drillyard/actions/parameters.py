@@ -1,0 +1,120 @@
+"""The parameters of actions, read from their signatures.
+
+    limit: Annotated[int, "the most regions to show", Least(1)] = 20
+
+The text is for help and schemas. A parameter without a default has to be given.
+"""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass
+from enum import StrEnum
+from types import SimpleNamespace
+from typing import TYPE_CHECKING, Annotated, Any, Union, get_args, get_type_hints
+
+from drillyard.errors import Misuse
+
+if TYPE_CHECKING:
+    from drillyard.model.deployment import Deployment
+
+LARGEST = 2**63 - 1  # of a number
+MOST_CHARACTERS = 1000  # of a text
+
+
+@dataclass(frozen=True, slots=True)
+class OfRole:
+    """The parameter names a member of this role; of any role if it is empty."""
+
+    role: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class Least:
+    value: float
+
+
+MemberName = Annotated[str, "name of the member, such as tikv1", OfRole()]
+StoreName = Annotated[str, "name of the TiKV member, such as tikv1", OfRole("tikv")]
+PdName = Annotated[str, "name of the PD member, such as pd1", OfRole("pd")]
+
+
+class ParameterType(StrEnum):
+    """What a form or a program has to ask for."""
+
+    TEXT = "text"
+    NUMBER = "number"
+    MEMBER = "member"
+    STORE = "store"  # a TiKV member
+
+
+@dataclass(frozen=True, slots=True)
+class Parameter:
+    name: str
+    about: str
+    types: tuple[type, ...]  # of its values, without None
+    default: Any = None
+    is_required: bool = True
+    least: float | None = None
+    role: str | None = None  # of the member that it names; empty: any; None: it names no member
+
+    @property
+    def type(self) -> ParameterType:
+        if self.role is not None:
+            return ParameterType.STORE if self.role == "tikv" else ParameterType.MEMBER
+        return ParameterType.TEXT if str in self.types else ParameterType.NUMBER
+
+    @property
+    def schema(self) -> dict[str, Any]:
+        """As JSON Schema."""
+        json_type = "string" if str in self.types else "number" if float in self.types else "integer"
+        optional = {"minimum": self.least, "default": self.default}
+        return {"type": json_type, "description": self.about} | {k: v for k, v in optional.items() if v is not None}
+
+    def value_of(self, given: object) -> Any:
+        """The value as the action takes it; a number may be given as a text. Raises Misuse."""
+        import msgspec
+
+        wanted = {"string": "a text", "number": "a number", "integer": "a whole number"}[self.schema["type"]]
+        wrong = Misuse(f"{self.name} must be {wanted}, not {given!r:.60}")
+        if isinstance(given, str) and len(given) > MOST_CHARACTERS:
+            raise Misuse(f"{self.name} has more than {MOST_CHARACTERS} characters")
+        if isinstance(given, str) and not given.isprintable():
+            raise wrong
+        try:
+            value = msgspec.convert(given, Union[self.types], strict=False)  # noqa: UP007
+        except msgspec.ValidationError:
+            raise wrong from None
+        if not isinstance(value, str) and not abs(value) <= LARGEST:
+            raise wrong
+        if self.least is not None and value < self.least:
+            raise Misuse(f"{self.name} must be {self.least:g} or more, not {value}")
+        return value
+
+    def check_member(self, name: str, deployment: Deployment) -> None:
+        """Raises Misuse."""
+        known = [member.name for member in deployment.members if self.role in ("", member.role.value)]
+        if name not in known:
+            raise Misuse(f"there is no member {name!r}", f"there are: {', '.join(known)}")
+
+
+def parameters_of(function: Callable[..., Any]) -> tuple[Parameter, ...]:
+    """All but the first, which is the cluster."""
+    _, *parameters = inspect.signature(function).parameters.values()
+    return tuple(_parameter(one, function.__globals__) for one in parameters)
+
+
+def _parameter(declared: inspect.Parameter, names: Mapping[str, Any]) -> Parameter:
+    holder = SimpleNamespace(__annotations__={"one": declared.annotation})
+    base, about, *marks = get_args(get_type_hints(holder, dict(names), include_extras=True)["one"])
+    is_required = declared.default is declared.empty
+    return Parameter(
+        declared.name,
+        about,
+        tuple(one for one in get_args(base) or (base,) if one is not type(None)),
+        None if is_required else declared.default,
+        is_required,
+        next((mark.value for mark in marks if isinstance(mark, Least)), None),
+        next((mark.role for mark in marks if isinstance(mark, OfRole)), None),
+    )

@@ -1,0 +1,53 @@
+"""Actions on the locks of transactions that began long ago."""
+
+from __future__ import annotations
+
+from collections import Counter
+from typing import TYPE_CHECKING, Annotated, Any
+
+from drillyard.actions.cost import Cost
+from drillyard.actions.parameters import Least
+from drillyard.actions.table import action
+from drillyard.errors import Misuse
+
+if TYPE_CHECKING:
+    from drillyard.access import ClusterAccess
+    from drillyard.wire import kvrpcpb
+
+LEAST_OLD_S = 5
+
+Age = Annotated[int | float, "how long ago they began, in seconds", Least(0)]
+
+
+@action(changes=False)
+async def locks(cluster: ClusterAccess, older_s: Age = 10) -> list[dict[str, Any]]:
+    """Show the transactions that began long ago and still lock keys."""
+    from drillyard.clients.old_locks import old_locks
+
+    await cluster.running()
+    async with cluster.transactions() as client:
+        return _by_transaction(await old_locks(client, older_s))
+
+
+async def _cost_of_ending(cluster: ClusterAccess, older_s: float) -> Cost:
+    if older_s < LEAST_OLD_S:
+        raise Misuse(f"clients of transactions under {LEAST_OLD_S} s may be alive")
+    return Cost(is_final=True)
+
+
+@action(cost=_cost_of_ending)
+async def end_transactions(cluster: ClusterAccess, older_s: Age = 10) -> list[dict[str, Any]]:
+    """Roll back the transactions that began long ago and still lock keys: their clients are gone."""
+    from drillyard.clients import old_locks
+
+    await cluster.running()
+    async with cluster.transactions() as client:
+        found = await old_locks.old_locks(client, older_s)
+        await old_locks.end_transactions(client, found)
+    return _by_transaction(found)
+
+
+def _by_transaction(found: list[kvrpcpb.LockInfo]) -> list[dict[str, Any]]:
+    counts = Counter(lock.lock_version for lock in found)
+    first = {lock.lock_version: lock.key.decode(errors="backslashreplace") for lock in reversed(found)}
+    return [{"transaction": start, "keys": count, "first": first[start]} for start, count in counts.items()]

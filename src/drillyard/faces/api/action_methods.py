@@ -1,0 +1,50 @@
+"""A method for each action of the table, with the action's signature. The stub beside this file is generated."""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import Callable
+from typing import Any
+
+from drillyard.actions.table import Action, actions
+
+OWN = ("logs",)  # `Cluster` has other methods of these names
+
+
+class ActionMethods:
+    """For a class with an asynchronous `act(action, **arguments)`."""
+
+
+class BlockingActionMethods:
+    """For a class with a blocking `act(action, **arguments)`."""
+
+
+def _method(action: Action, *, is_blocking: bool) -> Callable[..., Any]:
+    declared = inspect.signature(action.run)
+    first, *rest = declared.parameters.values()
+    plain = [one.replace(annotation=_plain(action, one)) for one in rest]
+    signature = declared.replace(parameters=[inspect.Parameter("self", first.kind), *plain])
+
+    def blocking(*args: Any, **kwargs: Any) -> Any:
+        arguments = signature.bind(*args, **kwargs).arguments
+        return arguments.pop("self").act(action.name, **arguments)
+
+    async def waiting(*args: Any, **kwargs: Any) -> Any:
+        return await blocking(*args, **kwargs)
+
+    method: Any = blocking if is_blocking else waiting
+    method.__name__ = method.__qualname__ = action.python_name
+    method.__doc__, method.__signature__ = action.help, signature
+    return method
+
+
+def _plain(action: Action, declared: inspect.Parameter) -> str:
+    """The type of a parameter without what is for help and checks."""
+    parameter = next(one for one in action.parameters if one.name == declared.name)
+    return " | ".join([*(one.__name__ for one in parameter.types), *(["None"] if declared.default is None else [])])
+
+
+for _action in actions().values():
+    if _action.python_name not in OWN:
+        setattr(ActionMethods, _action.python_name, _method(_action, is_blocking=False))
+        setattr(BlockingActionMethods, _action.python_name, _method(_action, is_blocking=True))

@@ -1,0 +1,156 @@
+"""The deployments of one home."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from collections.abc import Callable, Sequence
+from contextlib import (
+    AbstractContextManager,
+)
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from drillyard.access import Scope
+from drillyard.errors import RuntimeRefusal
+from drillyard.faces.api.handle import Cluster
+from drillyard.faces.api.wanted import Wanted, new_name
+from drillyard.flows import inspect, operate
+from drillyard.flows.inspect import Listing, Standing
+from drillyard.flows.prove import prove
+from drillyard.flows.scale import up_to_size
+from drillyard.judge.report import DownReport, Listener, ProofReport, Report
+from drillyard.model.deployment import DEFAULT_NAME
+
+if TYPE_CHECKING:  # what few programs ask for is imported when they do: every command pays for imports
+    from drillyard.drills.run import GradedTrial
+    from drillyard.faults.fault import Injected
+    from drillyard.flows.conformance.table import ConformanceReport
+    from drillyard.model.tape import TapeEvent
+    from drillyard.operators.table import Operate, Operator
+
+
+class Yard:
+    """Every deployment under one home (DRILLYARD_HOME, or this user's state directory)."""
+
+    def __init__(self, home: str | os.PathLike[str] | None = None, listener: Listener | None = None) -> None:
+        self._scope = Scope.of(Path(home) if home is not None else None, listener)
+
+    async def up(self, wanted: Wanted | None = None, name: str = DEFAULT_NAME) -> Report:
+        """Bring up, or take as it runs, and wait for all six gates. The report says how that ended; what cannot
+        be started at all is raised (`RuntimeRefusal`, `TopologyError`)."""
+        async with self._scope.access(name) as cluster:
+            report = await up_to_size(cluster, (wanted or Wanted()).request(name))
+        await self.recover()  # a fault in the data of a cluster that was down can be undone now
+        return report
+
+    async def recover(self) -> tuple[Injected, ...]:
+        """Undo the faults of killed programs that no guard undoes."""
+        if not self._scope.runtime.home.has_faults:
+            return ()
+        from drillyard.faults.inject import recover
+
+        try:
+            return await recover(self._scope)
+        except RuntimeRefusal:  # it stays in the ledger, and the next call tries again
+            return ()
+
+    async def prove(self, wanted: Wanted | None = None, name: str | None = None) -> ProofReport:
+        """The whole procedure: a new deployment up, proven, and down with nothing left. Raises refusals before anything
+        is started, `Misuse` for a name that is there already; the report has what happens afterwards."""
+        request = (wanted or Wanted()).request(name or new_name("prove"))
+        async with self._scope.access(request.name) as cluster:
+            return await prove(cluster, request)
+
+    async def adopt(self, project: str, name: str) -> Standing:
+        """Take a Compose project that was started without drillyard as the deployment `name`. Raises `Misuse` when
+        there is no such project, or a deployment of this name."""
+        return await operate.adopt(self._scope.access(name), project)
+
+    @property
+    def home(self) -> Path:
+        """Where its deployments, tapes and ledger are."""
+        return self._scope.home
+
+    async def drill(
+        self,
+        drill: str,
+        operator: str | Operator | Operate = "rules",
+        *,
+        seed: int | None = None,
+        name: str = "drill",
+        runtime: str | None = None,
+        hear: Callable[[TapeEvent], None] | None = None,
+        tapes: Path | None = None,
+    ) -> GradedTrial:
+        """Test an operator on a cluster made for it, and grade it. `drill` is a name of the catalogue or a file;
+        `operator` one of the command line's, or a function of yours that is called with its `OperatorSession`.
+        `hear` is called with each event of the tape, which is written to the folder `tapes`."""
+        from drillyard.drills.run import TrialOrder, fresh_seed, run_drill
+        from drillyard.operators.table import Operator, operator_of
+
+        seed = fresh_seed() if seed is None else seed
+        if isinstance(operator, str):
+            operator = operator_of(operator, seed, self.home, print, name)
+        elif not isinstance(operator, Operator):
+            operator = Operator(getattr(operator, "__name__", "function"), operator)
+        return await run_drill(self._scope, TrialOrder(drill, operator, seed, name, runtime, tapes), hear)
+
+    async def conformance(
+        self,
+        report: str | os.PathLike[str] | None = None,
+        *,
+        programs: Sequence[str] = (),
+        duration_s: float = 180.0,
+    ) -> ConformanceReport:
+        """Run third-party programs on clusters made for it: official clients, JuiceFS, pd-ctl and a real PD, or only
+        the `programs` that are named. Those that run while members fail do so for `duration_s`. `report` is where the
+        table is written as a page."""
+        from drillyard.flows.conformance.suite import SuiteOptions, conformance
+        from drillyard.flows.conformance.table import markdown
+
+        wanted = SuiteOptions(tuple(programs), duration_s)
+        wanted.names()  # refuses unknown ones before the page is touched
+        page = Path(report) if report is not None else None
+        if page is not None:
+            await asyncio.to_thread(page.touch)  # a long run must not end with a path that cannot be written
+        found = await conformance(self._scope, wanted)
+        if page is not None:
+            await asyncio.to_thread(page.write_text, markdown(found), "utf-8")
+        return found
+
+    def conformance_programs(self, programs: Sequence[str] = (), duration_s: float = 180.0) -> tuple[str, ...]:
+        """The programs that `conformance` with these arguments would run."""
+        from drillyard.flows.conformance.suite import SuiteOptions
+
+        return SuiteOptions(tuple(programs), duration_s).names()
+
+    async def down_orphans(self) -> tuple[DownReport, ...]:
+        """Take down what `cluster` made for programs that were killed meanwhile."""
+        return await operate.down_orphans(self._scope)
+
+    async def down_all(self, *, delete_data: bool = False) -> tuple[DownReport, ...]:
+        """Take down every deployment, one after the other."""
+        return await operate.down_all(self._scope, delete_data=delete_data)
+
+    def remove_hosts(self, path: str | os.PathLike[str]) -> None:
+        """Remove what `write_hosts` wrote into the file, for whichever deployment."""
+        from drillyard.flows import hosts_file
+
+        hosts_file.remove(Path(path))
+
+    def own(self, name: str) -> AbstractContextManager[None]:
+        """A deployment that is made under this name in the block ends with this process."""
+        return self._scope.runtime.own(name, may_exist=True)
+
+    async def list(self) -> Listing:
+        """Every deployment, with the state of its members."""
+        return await inspect.listing(self._scope)
+
+    def cluster(self, name: str = DEFAULT_NAME) -> Cluster:
+        """A handle on a deployment, which need not exist until it is used."""
+        return Cluster(self._scope, name)
+
+    def exists(self, name: str) -> bool:
+        """Whether there is a deployment of this name, up or down."""
+        return self._scope.runtime.remembered(name) is not None

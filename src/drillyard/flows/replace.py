@@ -1,0 +1,67 @@
+"""`replace`: a member whose data is lost, damaged or out of date comes back as a new, empty one.
+
+Rules: its old data is moved aside, never deleted. The others are told first that the old member is gone for good: PD
+fills a new store from the other replicas, and a new PD member joins the others. That is refused while PD or a region
+would lose its quorum by it.
+"""
+
+from __future__ import annotations
+
+from drillyard.access import ClusterAccess
+from drillyard.errors import Misuse, NotSupported
+from drillyard.flows.operate import operate
+from drillyard.flows.pd_joining import join
+from drillyard.flows.up import verify
+from drillyard.judge.ends import FORCED_DELETE
+from drillyard.judge.report import Report
+from drillyard.judge.survivability import survivability_of
+from drillyard.model.deployment import Operation, name_option
+from drillyard.model.member import REAL, Ability
+from drillyard.model.topology import Role
+from drillyard.runtimes.releases import check_release
+
+BACK_S = 120.0
+REMOVAL_S = 30.0
+
+
+async def replace_member(cluster: ClusterAccess, name: str) -> Report:
+    """The report on the cluster afterwards. Raises Misuse before anything is done, when it cannot be done now."""
+    await check_replacement(cluster, name)
+    member, resizing, quiet = cluster.member(name), cluster.runtime.resizing(cluster.name), cluster.quiet()
+    with resizing.alone():
+        if member.running:
+            await operate(quiet, Operation.STOP, name)
+        if member.role is Role.PD:
+            await cluster.pd.remove_member(name, REMOVAL_S)
+        else:
+            for store in await cluster.pd.stores():
+                if store.address == member.address:
+                    await cluster.pd.remove_store(store.store_id, is_destroyed=True)
+        if aside := await resizing.renew(name, f"replaced-{cluster.clock.stamp()}"):
+            cluster.notify(f"the old data of {name} is in {aside}", name)
+        if member.role is Role.PD:
+            return await join(cluster, lambda: operate(quiet, Operation.START, name), BACK_S)
+        await operate(quiet, Operation.START, name)
+    return await verify(cluster, BACK_S)
+
+
+async def check_replacement(cluster: ClusterAccess, name: str) -> None:
+    """Raises Misuse when the member cannot be replaced now."""
+    deployment = await cluster.refresh()
+    member, option = deployment.member(name), name_option(deployment.name)
+    check_release(deployment)
+    if Ability.REPLACE not in member.abilities:
+        removal = "`pd-ctl member delete name`" if member.role is Role.PD else FORCED_DELETE
+        fix = f"stop it, delete it in PD ({removal}) and empty its volume yourself"
+        raise NotSupported(f"{name} cannot {Ability.REPLACE} on the {deployment.runtime} runtime", fix)
+    if len(deployment.of_role(member.role)) == 1:
+        fix = f"start without any data: `drillyard down --delete-data{option}`, then `drillyard up{option}`"
+        raise Misuse(f"{name} is the only {member.role.title}: no other has its data", fix)
+    fix = f"bring the other members back first (`drillyard verify{option}` says which)"
+    away = [pd.name for pd in deployment.of_role(Role.PD) if pd.name != name and (pd.paused or not pd.running)]
+    if member.role is Role.PD and member.kind == REAL and away:
+        raise Misuse(f"{name} cannot be replaced now: a real PD adds no member while {away[0]} is away", fix)
+    margin = survivability_of(await cluster.observe()).of(member.role)
+    if margin.may_fail is None or margin.lost.count or any(loss.member == name for loss in margin.critical):
+        what = "PD" if member.role is Role.PD else "a region"
+        raise Misuse(f"{name} cannot be replaced now: {what} might lose its quorum, and with it its data", fix)

@@ -1,0 +1,58 @@
+"""What an observation takes from the runtime: the members that must be found, and the state of their processes."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Mapping
+from dataclasses import replace
+
+from drillyard.model.deployment import Deployment
+from drillyard.model.observation import Probe, Reading, Started
+from drillyard.model.topology import Config, Role
+
+FRESH_HEARTBEATS = 5  # a heartbeat is fresh for so many of its intervals, at most as long as PD says Up
+MOST_FRESH_S = 20.0
+
+
+def started_of(deployment: Deployment, cluster_id: int | None, since: float | None = None) -> Started:
+    """The members and data that must be found, from the deployment."""
+    configs = [deployment.topology.config_of(member) for member in deployment.topology.of_role(Role.TIKV)]
+    intervals = [_seconds(config.get("raftstore.pd-store-heartbeat-tick-interval", "10s")) for config in configs]
+    fresh_s = min(MOST_FRESH_S, FRESH_HEARTBEATS * max(intervals, default=MOST_FRESH_S))
+    return Started(deployment.members, cluster_id, fresh_s, since, min(map(_election_s, configs), default=1.0))
+
+
+def _election_s(config: Config) -> float:
+    ticks = config.get("raftstore.raft-election-timeout-ticks")
+    return _seconds(config.get("raftstore.raft-base-tick-interval", "1s")) * (ticks if isinstance(ticks, int) else 10)
+
+
+def process_readings(
+    deployment: Deployment, now: float, ignored: Mapping[str, float] | None = None
+) -> tuple[Reading, ...]:
+    ignored = ignored or {}
+    return tuple(
+        Reading(
+            member.name,
+            Probe.PROCESS,
+            now,
+            now,
+            replace(
+                member,
+                is_waiting=member.is_held_back and deployment.is_up,
+                is_exit_ignored=member.exit is not None and member.exit.at <= ignored.get(member.name, 0.0),
+            ),
+        )
+        for member in deployment.members
+    )
+
+
+def _seconds(text: object) -> float:
+    """A duration as the servers' configuration writes it; what we cannot read counts as TiKV's own ten seconds."""
+    units = {"ms": 0.001, "s": 1.0, "m": 60.0, "h": 3600.0}
+    for unit in ("ms", "s", "m", "h"):
+        number = str(text).removesuffix(unit)
+        if number != str(text):
+            with contextlib.suppress(ValueError):
+                return float(number) * units[unit]
+    return 10.0

@@ -1,0 +1,30 @@
+"""The id of a deployment's cluster, kept beside its data: ports are used again, also by other clusters."""
+
+from __future__ import annotations
+
+import json
+import os
+from pathlib import Path
+
+from drillyard.model.deployment import Deployment
+
+
+def _path_of(deployment: Deployment) -> Path:
+    return deployment.directory / "data" / "cluster.json"
+
+
+def recorded_cluster_id(deployment: Deployment) -> int | None:
+    """The cluster id that a first proof recorded beside the data, so that a foreign cluster is recognised."""
+    try:
+        recorded = json.loads(_path_of(deployment).read_bytes())["cluster_id"]
+    except (OSError, ValueError, KeyError, TypeError):
+        return None
+    return recorded if isinstance(recorded, int) else None
+
+
+def record_cluster_id(deployment: Deployment, cluster_id: int) -> None:
+    path = _path_of(deployment)
+    if path.parent.is_dir() and not path.exists():
+        draft = path.with_name(f".{path.name}.{os.getpid()}")
+        draft.write_text(json.dumps({"cluster_id": cluster_id}) + "\n")
+        draft.replace(path)

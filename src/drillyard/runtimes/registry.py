@@ -1,0 +1,56 @@
+"""The runtimes that there are. A new one is a folder beside this file, and an entry here.
+
+A runtime's folder has `runtime.py`, whose `create(home)` returns a `contract.Runtime`, and `plans.py`, whose
+`load(directory)` returns a `contract.StoredPlan` or None. They are imported when they are first used.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+from importlib import import_module
+from pathlib import Path
+from types import ModuleType
+
+from drillyard.errors import Misuse
+from drillyard.model.member import EMULATED, REAL, Ability
+from drillyard.model.topology import Profile
+
+
+@dataclass(frozen=True, slots=True)
+class RuntimeEntry:
+    """What is known of a runtime before it is loaded."""
+
+    name: str  # also of its folder
+    plan_file: str  # in the directory of each of its deployments
+    profile: Profile  # the timings of a cluster that asks for none
+    abilities: Mapping[str, frozenset[Ability]]  # of its members, by their kind of server
+    can_adopt: bool = False  # it is also a `contract.Adopting`
+
+    def module(self, name: str) -> ModuleType:
+        return import_module(f"{__package__}.{self.name}.{name}")
+
+
+LOCAL = RuntimeEntry(
+    "local",
+    "plan.json",
+    Profile.LAPTOP,
+    {EMULATED: frozenset(Ability), REAL: frozenset({Ability.STUTTER, Ability.REPLACE})},
+)
+COMPOSE = RuntimeEntry(
+    "compose", "compose.json", Profile.UPSTREAM, {EMULATED: frozenset(), REAL: frozenset()}, can_adopt=True
+)
+RUNTIMES = {entry.name: entry for entry in (LOCAL, COMPOSE)}
+DEFAULT = LOCAL
+
+
+def entry_named(name: str | None) -> RuntimeEntry:
+    """None is the default runtime. Raises Misuse."""
+    if name is not None and name not in RUNTIMES:
+        raise Misuse(f"{name!r} is not a runtime", f"use {' or '.join(RUNTIMES)}")
+    return RUNTIMES[name] if name else DEFAULT
+
+
+def entry_in(directory: Path) -> RuntimeEntry:
+    """The runtime of the deployment in this directory; the default one where there is none."""
+    return next((entry for entry in RUNTIMES.values() if (directory / entry.plan_file).exists()), DEFAULT)

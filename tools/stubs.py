@@ -1,0 +1,37 @@
+"""Stubs by which type checkers and editors know what is made or imported at run time."""
+
+from __future__ import annotations
+
+import inspect
+
+import drillyard
+from drillyard.faces.api.action_methods import ActionMethods, BlockingActionMethods
+
+HEAD = """\
+# Generated from the table of actions by `./yard docs pages`.
+# fmt: off
+
+from typing import Any
+
+from drillyard.judge.report import MemberRow, Report
+"""
+
+
+def of_action_methods() -> str:
+    lines = [HEAD]
+    for methods in (ActionMethods, BlockingActionMethods):
+        lines.append(f"class {methods.__name__}:")
+        for name, method in vars(methods).items():
+            if inspect.isfunction(method):
+                prefix = "async def" if inspect.iscoroutinefunction(method) else "def"
+                signature = str(inspect.signature(method)).replace("'", "")
+                lines.append(f"    {prefix} {name}{signature}: ...")
+        lines.append("")
+    return "\n".join(lines)
+
+
+def of_package() -> str:
+    homes = {name: getattr(getattr(drillyard, name), "__module__", "drillyard.faces.api") for name in drillyard.__all__}
+    imports = [f"from {home} import {name} as {name}" for name, home in homes.items()]
+    head = "# Generated from `__all__` by `./yard docs pages`.\n# fmt: off\n# isort: skip_file\n"
+    return "\n".join([head, *imports, "", "__version__: str", ""])
