@@ -1,1 +1,1 @@
-"""Where users' files and words come in."""
+"""Reading what users give: files, documents, durations and sizes, within stated limits."""

@@ -1,0 +1,86 @@
+"""TOML and JSON as trees that the rest of the program can trust. Pure.
+
+A tree from here is no deeper than the limit, its numbers are finite, and each of its texts can be written as UTF-8.
+"""
+
+from __future__ import annotations
+
+import json
+import math
+import re
+import sys
+from collections.abc import Callable
+from typing import Any
+
+from drillyard.inputs.limits import DEPTH, BadInput
+
+_SURROGATE = re.compile("[\ud800-\udfff]")
+_TOML_STRING_OR_COMMENT = re.compile(
+    r'''"""(?:[^"\\]|\\.|"(?!""))*+"{0,5}|\'\'\'(?:[^']|'(?!''))*+'{0,5}|"(?:[^"\\\n]|\\.)*+"?|'[^'\n]*+'?|#.*?$''',
+    re.DOTALL | re.MULTILINE,
+)
+_DEEP_TOML_KEY = re.compile(rf"(?:\.[^.,=\n]*+){{{DEPTH}}}")
+
+
+def storable(text: str) -> str:
+    """The text with U+FFFD for each half of a surrogate pair, which no file, database or terminal takes."""
+    if not _SURROGATE.search(text):
+        return text
+    return text.encode("utf-16", "surrogatepass").decode("utf-16", "replace")
+
+
+def parse_toml(text: str, source: str, *, endless: bool = False) -> dict[str, Any]:
+    """`source` names the text in errors; `endless` allows `inf`. Raises BadInput."""
+    import tomllib
+
+    if _DEEP_TOML_KEY.search(_TOML_STRING_OR_COMMENT.sub("", text)):  # tomllib needs quadratic memory for such a key
+        raise _too_deep(source)
+    tree: dict[str, Any] = _parse(tomllib.loads, "TOML", text.lstrip("\ufeff"), source, endless)
+    return tree
+
+
+def parse_json(text: str | bytes, source: str, *, endless: bool = False) -> Any:
+    """`source` names the text in errors; `endless` allows `Infinity`. Raises BadInput."""
+    return _parse(json.loads, "JSON", text.lstrip("\ufeff") if isinstance(text, str) else text, source, endless)
+
+
+def checked(tree: Any, source: str, *, endless: bool = False) -> Any:
+    """A copy of a tree that another parser made, under the same rules. Raises BadInput."""
+    most = math.inf if endless else sys.float_info.max
+
+    def copy(value: Any, path: tuple[str | int, ...]) -> Any:
+        if isinstance(value, str):
+            return storable(value)
+        if isinstance(value, dict | list) and len(path) >= DEPTH:
+            raise _too_deep(source)
+        if isinstance(value, dict):
+            return {(name := copy(key, path)): copy(item, (*path, name)) for key, item in value.items()}
+        if isinstance(value, list):
+            return [copy(item, (*path, at)) for at, item in enumerate(value)]
+        if isinstance(value, int | float) and not (abs(value) <= sys.float_info.max or value == most):
+            where = "".join(f"[{part}]" if isinstance(part, int) else f".{part}" for part in path).lstrip(".")
+            raise BadInput(f"{source}: {where[:200] or 'it'} is not a finite number", "write a smaller number")
+        return value
+
+    return copy(tree, ())
+
+
+def _parse(loads: Callable[..., Any], language: str, text: str | bytes, source: str, endless: bool) -> Any:
+    try:
+        tree = loads(text, parse_float=_float)
+    except RecursionError:
+        raise _too_deep(source) from None
+    except ValueError as error:
+        why = "a number has too many digits" if "int_max_str_digits" in str(error) else f"{error!s:.200}"
+        raise BadInput(f"{source} is not {language}: {why}") from error
+    return checked(tree, source, endless=endless)
+
+
+def _float(text: str) -> float:
+    """NaN for a number such as 1e400, so that it is refused also where `inf` is allowed."""
+    value = float(text)
+    return math.nan if math.isinf(value) and "inf" not in text else value
+
+
+def _too_deep(source: str) -> BadInput:
+    return BadInput(f"{source} is nested deeper than the limit of {DEPTH} levels", "use fewer levels")

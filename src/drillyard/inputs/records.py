@@ -1,0 +1,64 @@
+"""A tree as a typed record: msgspec validates, and its errors are put in the words of the file. Pure."""
+
+from __future__ import annotations
+
+import difflib
+import re
+from typing import Any, TypeVar
+
+import msgspec
+from msgspec import inspect
+
+from drillyard.inputs.limits import BadInput
+
+T = TypeVar("T")
+_ERROR = re.compile(r"(.*?)(?: - at `(?:key` in `)?\$\.?(.*)`)?", re.DOTALL)
+_KINDS = {
+    "str": "a text",
+    "int": "a whole number",
+    "float": "a number",
+    "bool": "true or false",
+    "object": "a table",
+    "array": "a list",
+}
+
+
+def convert(tree: object, kind: type[T], source: str, fix: str = "") -> T:
+    """`source` names the tree in errors, and `fix` ends them. Raises BadInput."""
+    try:
+        return msgspec.convert(tree, kind)
+    except msgspec.ValidationError as error:
+        raise BadInput(f"{source}: {_problem(str(error), kind):.600}", fix) from error
+
+
+def _problem(error: str, kind: type) -> str:
+    parts = _ERROR.fullmatch(error)
+    assert parts is not None  # it fits any text
+    text, path = parts[1], parts[2] or ""
+    prefix = f"{path}." if path else ""
+    if found := re.fullmatch(r"Object missing required field `(.*)`", text):
+        return f"{prefix}{found[1]} is missing"
+    if found := re.fullmatch(r"Object contains unknown field `(.*)`", text, re.DOTALL):
+        name, known = found[1][:60], _fields_at(kind, path)
+        near = difflib.get_close_matches(name, known, 1)
+        hint = f"did you mean {near[0]}?" if near else f"there are: {', '.join(known)}"
+        return f"there is no field {prefix}{name}; {hint}"
+    if found := re.fullmatch(r"Expected `([^`]*)`(?:, got `.*`|( [<>].*))", text):
+        names = [name for name in found[1].split(" | ") if name != "null"]
+        return f"{path or 'it'} must be {' or '.join(_KINDS.get(name, name) for name in names)}{found[2] or ''}"
+    return f"{path}: {text}" if path else text
+
+
+def _fields_at(kind: type, path: str) -> list[str]:
+    """The names of the fields of the record at a path such as `pd[0].config`."""
+    fields = _fields_of(inspect.type_info(kind))
+    for name in re.findall(r"[^.\[\]]+(?![^\[]*\])", path):
+        fields = _fields_of(fields.get(name))
+    return list(fields)
+
+
+def _fields_of(info: Any) -> dict[str, Any]:
+    if hasattr(info, "fields"):
+        return {field.encode_name: field.type for field in info.fields}
+    inner = [getattr(info, name) for name in ("item_type", "value_type") if hasattr(info, name)]
+    return {name: one for each in getattr(info, "types", inner) for name, one in _fields_of(each).items()}

@@ -1,0 +1,94 @@
+import math
+from datetime import timedelta
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from drillyard.inputs.limits import BadInput
+from drillyard.inputs.quantities import byte_count, in_unit_of, seconds
+
+DURATIONS = {
+    "90": 90,
+    90: 90,
+    1.5: 1.5,
+    "0": 0,
+    " 5 ": 5,
+    ".5": 0.5,
+    "1e3": 1000,
+    "1_000": 1000,
+    "+5": 5,
+    "200ms": 0.2,
+    "1m30s": 90,
+    "1m 30s": 90,
+    "1.5m": 90,
+    "1e1m": 600,
+    "2h": 7200,
+    "1d": 86400,
+    "250us": 0.00025,
+    "5 min": 300,
+    "30S": 30,
+    "1h0m0.5s": 3600.5,
+    timedelta(minutes=2): 120,
+}
+NO_NUMBERS = ["", " ", "s", "-1", -1, "1,5", "nan", math.nan, "1e400", "1.2.3", True, None, [1], 10**400, "1" * 10**6]
+
+
+@pytest.mark.parametrize(("text", "expected"), DURATIONS.items())
+def test_durations(text, expected):
+    assert seconds(text) == expected
+
+
+@pytest.mark.parametrize(
+    "text", [*NO_NUMBERS, "-5s", "1m30", "5 weeks", "1:30", "1e400s", "1,5s", "1GB"], ids=lambda one: f"{one!r:.12}"
+)
+@pytest.mark.parametrize("endless", [False, True])
+def test_what_is_no_duration_is_refused_with_the_field_and_examples(text, endless):
+    with pytest.raises(BadInput, match=r"^timeout: .{1,60} is not a duration; write it as 90, 200ms or 1m30s$"):
+        seconds(text, "timeout", endless=endless)
+
+
+@pytest.mark.parametrize("text", ["inf", "Infinity", math.inf])
+def test_a_duration_is_endless_only_where_that_is_allowed(text):
+    assert seconds(text, endless=True) == math.inf
+    with pytest.raises(BadInput):
+        seconds(text)
+
+
+@pytest.mark.parametrize(
+    ("text", "expected"),
+    {"4096": 4096, 7: 7, "100B": 100, "10k": 10240, "1KB": 1024, "512 MiB": 2**29, "1.5gb": 3 * 2**29}.items(),
+)
+def test_sizes(text, expected):
+    assert byte_count(text) == expected
+
+
+@pytest.mark.parametrize("text", [*NO_NUMBERS, "inf", "1.5", 1.5, "1k1k", "5s"], ids=lambda one: f"{one!r:.12}")
+def test_what_is_no_size_is_refused(text):
+    with pytest.raises(BadInput, match="write it as 4096"):
+        byte_count(text)
+
+
+@pytest.mark.parametrize(
+    ("name", "text", "expected"),
+    [
+        ("delay_ms", "20", 20),
+        ("delay_ms", "20ms", 20),
+        ("delay_ms", "1.5s", 1500),
+        ("ttl_s", "1h", 3600),
+        ("left_mb", 0.5, 0.5),
+        ("left_mb", "1GB", 1024),
+        ("value_bytes", "1KB", 1024),
+    ],
+)
+def test_a_number_without_a_unit_has_the_unit_of_its_field(name, text, expected):
+    assert in_unit_of(name, text) == expected
+
+
+@given(st.text("0123456789.e+-_ msµhdkib", max_size=12) | st.text())
+def test_any_text_is_a_finite_duration_or_refused(text):
+    try:
+        value = seconds(text)
+    except BadInput:
+        return
+    assert 0 <= value < math.inf
