@@ -13,12 +13,16 @@ fault. Each function gets an access that was just refreshed, and raises `Runtime
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Annotated, Any, Literal
 
 from drillyard.errors import Misuse, RuntimeRefusal
 from drillyard.faults.ledger import FaultEntry, FaultState, opened
+from drillyard.inputs.documents import storable
+from drillyard.inputs.limits import BadInput, quoted
+from drillyard.inputs.quantities import has_unit, in_unit_of
 from drillyard.model.member import Ability
 
 if TYPE_CHECKING:
@@ -137,19 +141,23 @@ def options_of(kind: FaultKind, given: Mapping[str, Value]) -> dict[str, Value]:
 
 
 def _value(kind: FaultKind, option: FaultOption, given: Value) -> Value:
-    wrong = f"{kind.name}: {option.name} cannot be {given!r}"
-    if isinstance(option.default, bool) or isinstance(given, bool):
-        if type(given) is not type(option.default):
-            raise FaultRefused(wrong, "give true or false" if isinstance(option.default, bool) else option.about)
-        return given
-    if isinstance(option.default, str):
-        if not isinstance(given, str) or (option.choices and given not in option.choices):
-            raise FaultRefused(wrong, f"use {' or '.join(option.choices)}" if option.choices else "give a text")
-        return given
+    """A number may be given as a text, and a duration or a size with its unit."""
+    import msgspec
+
+    wrong = f"{kind.name}: {option.name} cannot be {quoted(given)}"
+    wanted: Any = Annotated[float, msgspec.Meta(ge=option.least, le=sys.float_info.max)]
+    fix = f"give a number from {option.least:g} on"
+    if isinstance(option.default, bool):
+        wanted, fix = bool, "give true or false"
+    elif option.choices:
+        wanted, fix = Literal[option.choices], f"use {' or '.join(option.choices)}"
+    elif isinstance(option.default, str):
+        wanted, fix = str, "give a text"
     try:
-        number = float(given)
-    except (TypeError, ValueError):
-        raise FaultRefused(wrong, "give a number") from None
-    if not option.least <= number < float("inf"):
-        raise FaultRefused(wrong, f"give a number from {option.least:g} on")
-    return number
+        plain = in_unit_of(option.name, given) if isinstance(option.default, float) else given
+        value: Value = msgspec.convert(plain, wanted, strict=False)
+    except BadInput as error:
+        raise FaultRefused(wrong, f"{fix}; {error.fix}" if has_unit(option.name) else fix) from None
+    except msgspec.ValidationError:
+        raise FaultRefused(wrong, fix) from None
+    return storable(value) if isinstance(value, str) else value

@@ -48,7 +48,11 @@ def has_unit(name: str) -> bool:
 
 
 def in_unit_of(name: str, given: object) -> float:
-    """The value of a field in the unit that its name ends with: `delay_ms` and "2s" give 2000. Raises BadInput."""
+    """A number in the unit that the field's name ends with, if any: `delay_ms` and "2s" give 2000. Raises BadInput."""
+    if not has_unit(name):
+        if (number := _number(given)) is None or not math.isfinite(number):
+            raise _refusal(given, name, "a number", "write it as 10 or 2.5")
+        return number
     unit = name.rpartition("_")[2]
     if unit == "bytes":
         return byte_count(given, name)

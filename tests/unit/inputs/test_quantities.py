@@ -76,6 +76,7 @@ def test_what_is_no_size_is_refused(text):
         ("delay_ms", "20ms", 20),
         ("delay_ms", "1.5s", 1500),
         ("ttl_s", "1h", 3600),
+        ("keys", "5.", 5),
         ("left_mb", 0.5, 0.5),
         ("left_mb", "1GB", 1024),
         ("value_bytes", "1KB", 1024),
