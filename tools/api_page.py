@@ -22,7 +22,7 @@ from drillyard.faces import api
 from drillyard.faults.fault import Injected
 from drillyard.flows.conformance.table import ConformanceReport
 from drillyard.flows.measure import OutageReport
-from drillyard.judge.ends import Cause
+from drillyard.judge.causes.cause import Cause
 from drillyard.judge.incidents import IncidentEvent
 from drillyard.load import Line, LoadEnd, LoadPlan, Running
 from drillyard.model.tape import TapeEvent

@@ -8,8 +8,12 @@ from __future__ import annotations
 
 import re
 
-from drillyard.judge import causes, ends
-from drillyard.judge.ends import Cause, EndedMember
+from drillyard.judge.causes import ends, search
+from drillyard.judge.causes.catalogue import OF_VERIFY, WITH_OPEN_GATES
+from drillyard.judge.causes.cause import Cause
+from drillyard.judge.causes.end_rules import END_RULES, EndRule
+from drillyard.judge.causes.state_rules import STATE_RULES, StateRule
+from drillyard.judge.exits import EndedMember
 from drillyard.model.member import DeployedMember, EndedBy, Exit
 from drillyard.model.topology import Role
 
@@ -19,21 +23,27 @@ INTRODUCTION = """\
 When a gate is closed or a member ends, Drillyard names the cause where it is known: `error.cause` of the
 [JSON document](json.md), the line `cause:` on a terminal. The name is stable; the sentence behind it tells the details.
 
-**Root before symptom.** One trouble closes many gates: two stores that were killed are also two stores that PD does not
-hear, regions without a leader and writes that hang. So the catalogue is in order, and the first entry that fits is the
-cause:
+**Root before symptom.** One trouble closes many gates: two stores that were killed are also two stores without
+heartbeats, regions without a leader and writes that hang. So the catalogue is in order, and the first entry that
+fits is the cause:
 
 1. a bad certificate; then the reason for an unexpected end, from the member's last lines or from the kernel;
 2. what happened to the whole machine: it slept, its clock jumped, somebody else answers in this cluster's place;
 3. quorums that are lost, of PD or of regions, whoever took them away;
 4. members that somebody ended or paused;
-5. what ails members that run: full disks, slow disks, too few files, a PD without a leader;
+5. trouble with members that run: full disks, slow disks, too few files, a PD without a leader;
 6. what PD says of stores;
 7. cut links, members that do not serve, replicas that are behind;
 8. and last a busy machine, and a member that is stuck or still starting.
 
 Log lines support a cause and never make a gate pass. If no cause fits, it is `unknown`, with the first thing that is
 missing. In the order of precedence:
+"""
+
+OPEN_GATES = """\
+## Causes that close no gate
+
+In a [drill](drills.md), each cause above can be the diagnosis. So can these, which `verify` never names:
 """
 
 # A symptom, as somebody would tell it, and the causes to look at. Every cause is led to by one.
@@ -139,8 +149,8 @@ EXAMPLES = {
     "slow-disk": "sync duration of 3.1s",
     "slow-start": "2.5 s",
     "too-few-stores": "3 replicas of each region on 1 TiKV",
-    "store-disconnected": "PD heard of it last 31 s ago",
-    "store-down": "PD heard of it last 1900 s ago",
+    "store-disconnected": "last heartbeat 31 s ago",
+    "store-down": "last heartbeat 1900 s ago",
     "store-tombstone": "store is tombstone",
     "stopped": "tikv1 is not running: it was killed with `drillyard kill`",
     "unknown": "tikv1 ended with exit code 7",
@@ -161,11 +171,13 @@ OF_PD = {
 
 
 def text() -> str:
-    names = causes.names()
+    names = OF_VERIFY
     order = ",\n".join(f"[`{name}`](#{name})" for name in names)
     rows = [f"| {told} | {', '.join(f'[`{name}`](#{name})' for name in led)} |" for told, led in SYMPTOMS]
     symptoms = "\n".join(["## By symptom", "", "| what is seen | may be |", "| --- | --- |", *rows, ""])
-    return "\n".join([INTRODUCTION, f"{order}.\n", symptoms, *(_section(name) for name in names)])
+    sections = map(_section, names)
+    others = [f"- `{name}`: {meaning}" for name, meaning in WITH_OPEN_GATES.items()]
+    return "\n".join([INTRODUCTION, f"{order}.\n", symptoms, *sections, OPEN_GATES, *others, ""])
 
 
 def _section(name: str) -> str:
@@ -173,13 +185,13 @@ def _section(name: str) -> str:
     told = _made_in_code(name)
     if name == "out-of-memory":
         lines += ["Recognised by the kernel's word: a member that ended is marked as out of memory."]
-    for kind in ends.KINDS:
+    for kind in END_RULES:
         if kind.name == name:
             lines += _shown_by(kind)
             lines += ["", *_told(_filled(name, kind.text, kind.data, _fix(kind)))]
-    for known in causes.CATALOGUE:
+    for known in STATE_RULES:
         if known.name == name:
-            lines += [f"{'Also recognised' if len(lines) > 2 else 'Recognised'} by this: {_lower(known.shows)}"]
+            lines += [f"{'Also recognised' if len(lines) > 2 else 'Recognised'} by this: {_lower(known.meaning)}"]
             lines += ["", *_told(told or _filled(name, known.text, known.data, _fix(known)))]
             told = None
     if told is not None:
@@ -187,11 +199,11 @@ def _section(name: str) -> str:
     return "\n".join(lines)
 
 
-def _fix(entry: ends.EndKind | causes.CatalogueEntry) -> str:
-    return f"`drillyard replace {{who}}`; in a container: {entry.fix}" if entry.is_replaced else entry.fix
+def _fix(entry: EndRule | StateRule) -> str:
+    return f"`drillyard replace {{who}}`; where that is not supported: {entry.fix}" if entry.is_replaced else entry.fix
 
 
-def _shown_by(kind: ends.EndKind) -> list[str]:
+def _shown_by(kind: EndRule) -> list[str]:
     about = BY.get(kind.by, "") if kind.by is not None else ""
     if not kind.pattern:
         return [f"Recognised by a member that ended because {about}."]
@@ -217,7 +229,7 @@ def _made_in_code(name: str) -> Cause | None:
 def _filled(name: str, text: str, data: str, fix: str) -> Cause:
     who = OF_PD.get(name, "pd0" if name.startswith("pd-") else MEMBER)
     first = who.replace(" and ", ",").partition(",")[0]
-    words = causes.ONE if first == who else causes.SEVERAL
+    words = search.ONE if first == who else search.SEVERAL
     words = words | {"member": who, "who": who, "first": first, "option": "", "found": EXAMPLES.get(name, "")}
     words["number"] = "1"
     words["revive"] = f"`drillyard {'resume' if name == 'paused' else 'start'} {first}`"
@@ -226,7 +238,7 @@ def _filled(name: str, text: str, data: str, fix: str) -> Cause:
 
 def needs_example(name: str) -> bool:
     """Whether a sentence of this cause has a place for what was found."""
-    texts = [(kind.name, kind.text) for kind in ends.KINDS] + [(known.name, known.text) for known in causes.CATALOGUE]
+    texts = [(kind.name, kind.text) for kind in END_RULES] + [(known.name, known.text) for known in STATE_RULES]
     return any(one == name and "{found}" in text for one, text in texts) and _made_in_code(name) is None
 
 

@@ -65,7 +65,7 @@ _HOMES = {  # the public names, by the module that has them
     "faults.ledger": ("FaultState",),
     "flows.conformance.table": ("Check", "ConformanceReport", "Result", "Row"),
     "flows.measure": ("Order", "OutageReport"),
-    "judge.ends": ("Cause",),
+    "judge.causes.cause": ("Cause",),
     "judge.incidents": ("Change", "Finding", "Incident", "IncidentEvent", "Symptom"),
     "judge.outage": ("Gap", "Move", "Outage", "Strike"),
     "judge.readiness": ("Gate", "Lack", "Readiness", "Status", "Verdict"),

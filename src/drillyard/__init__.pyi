@@ -63,7 +63,7 @@ from drillyard.flows.conformance.table import Result as Result
 from drillyard.flows.conformance.table import Row as Row
 from drillyard.flows.measure import Order as Order
 from drillyard.flows.measure import OutageReport as OutageReport
-from drillyard.judge.ends import Cause as Cause
+from drillyard.judge.causes.cause import Cause as Cause
 from drillyard.judge.incidents import Change as Change
 from drillyard.judge.incidents import Finding as Finding
 from drillyard.judge.incidents import Incident as Incident

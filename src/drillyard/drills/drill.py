@@ -19,8 +19,8 @@ from drillyard.actions.table import actions
 from drillyard.drills.fields import problems_in
 from drillyard.drills.grading import Limits
 from drillyard.errors import Misuse
+from drillyard.judge.causes.catalogue import CAUSES
 from drillyard.model.topology import Topology
-from drillyard.operators.causes import CAUSES
 
 CATALOGUE = Path(__file__).with_name("catalogue")
 FIX = "compare it with one that works: `drillyard drill show store-lost`"

@@ -25,9 +25,9 @@ from drillyard.actions.requests import Policy
 from drillyard.drills.drill import Drill, PlannedFault
 from drillyard.drills.grading import Grade, grade
 from drillyard.drills.recording import Recorder
+from drillyard.judge.causes.catalogue import CAUSES
 from drillyard.model.tape import FORMAT, IN_EFFECT, Kind
 from drillyard.model.topology import Topology
-from drillyard.operators.causes import CAUSES
 from drillyard.operators.session import OperatorSession
 from drillyard.operators.table import Operator
 

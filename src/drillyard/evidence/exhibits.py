@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 
-from drillyard.judge.ends import Cause
+from drillyard.judge.causes.cause import Cause
 from drillyard.judge.report import Entry, Picture, Report, Trouble
 from drillyard.model.deployment import Deployment
 from drillyard.model.observation import Reading

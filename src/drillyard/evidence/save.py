@@ -24,8 +24,9 @@ from drillyard.errors import EvidenceLost as EvidenceLost
 from drillyard.errors import RuntimeRefusal
 from drillyard.evidence.exhibits import Exhibits, PdAnswer
 from drillyard.evidence.exhibits import Subject as Subject
-from drillyard.judge import ends
-from drillyard.judge.ends import Cause, EndedMember
+from drillyard.judge.causes import ends
+from drillyard.judge.causes.cause import Cause
+from drillyard.judge.exits import EndedMember
 from drillyard.judge.report import Ending, Entry, Saved, Trouble, cause_record
 from drillyard.judge.report import clock_text as clock_text
 from drillyard.model.deployment import Deployment, name_option

@@ -11,8 +11,9 @@ from dataclasses import dataclass
 
 from drillyard.access import ClusterAccess
 from drillyard.errors import RuntimeRefusal
-from drillyard.judge import causes, ends
-from drillyard.judge.ends import Cause, EndedMember
+from drillyard.judge.causes import ends, search
+from drillyard.judge.causes.cause import UNKNOWN, Cause
+from drillyard.judge.exits import CRASHES, EndedMember, how_ended
 from drillyard.judge.facts import Facts, WaitTiming
 from drillyard.judge.log_lines import cut
 from drillyard.judge.readiness import Verdict
@@ -38,7 +39,7 @@ async def explain(cluster: ClusterAccess, picture: Picture, pace: WaitTiming, en
     # Report how a member ended, also when it was the last one.
     is_down = ending is Ending.NOT_READY and not any(member.running for member in deployment.members)
     waited = f" after {picture.elapsed_s:.1f} s" if pace.waited_s and ending is Ending.NOT_READY else ""
-    why = cause.text if cause is not None and cause.name != causes.UNKNOWN else lacks[0]
+    why = cause.text if cause is not None and cause.name != UNKNOWN else lacks[0]
     return Trouble(
         ending=ending,
         text=_down_words(deployment) if is_down else f"{deployment.name} is not ready{waited}: {why}",
@@ -88,7 +89,7 @@ def _cause_of(picture: Picture, pace: WaitTiming, words: Mapping[str, tuple[str,
         if _speaks_of_its_end(member, since) or _keeps_falling(picture, member)
     )
     certificates = _certificate_problems(deployment)
-    return causes.cause_of(Facts(picture.observation, picture.readiness, ended, words, pace, option, certificates))
+    return search.cause_of(Facts(picture.observation, picture.readiness, ended, words, pace, option, certificates))
 
 
 def _certificate_problems(deployment: Deployment) -> dict[str, str]:
@@ -114,7 +115,7 @@ def _log_explains(member: DeployedMember) -> bool:
     end = member.exit
     if member.running or end is None:
         return not member.paused
-    return not end.asked and (end.signal is None or end.signal in ends.CRASHES)
+    return not end.asked and (end.signal is None or end.signal in CRASHES)
 
 
 def _speaks_of_its_end(member: DeployedMember, since: float) -> bool:
@@ -169,7 +170,7 @@ async def last_words(cluster: ClusterAccess, member: DeployedMember, since: floa
 
 def _down_words(deployment: Deployment) -> str:
     ended = ((member.name, member.exit) for member in deployment.members)
-    unasked = ", ".join(f"{name} {ends.how_ended(end)}" for name, end in ended if end is not None and not end.asked)
+    unasked = ", ".join(f"{name} {how_ended(end)}" for name, end in ended if end is not None and not end.asked)
     return f"{deployment.name} is down: no member is running" + (f" ({unasked})" if unasked else "")
 
 

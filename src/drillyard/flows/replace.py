@@ -12,7 +12,7 @@ from drillyard.errors import Misuse, NotSupported
 from drillyard.flows.operate import operate
 from drillyard.flows.pd_joining import join
 from drillyard.flows.up import verify
-from drillyard.judge.ends import FORCED_DELETE
+from drillyard.judge.causes.end_rules import FORCED_DELETE
 from drillyard.judge.report import Report
 from drillyard.judge.survivability import survivability_of
 from drillyard.model.deployment import Operation, name_option

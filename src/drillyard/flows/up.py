@@ -22,8 +22,9 @@ from drillyard.errors import Misuse, RuntimeRefusal, WrongState
 from drillyard.evidence import save as evidence
 from drillyard.flows import hosts_file
 from drillyard.flows.explain import explain, has_fallen, last_words, state_words
-from drillyard.judge import ends
-from drillyard.judge.ends import EndedMember
+from drillyard.judge.causes import ends
+from drillyard.judge.causes.end_rules import TIMESTAMP_RACE
+from drillyard.judge.exits import EndedMember
 from drillyard.judge.readiness import Gate, Status
 from drillyard.judge.report import Diagnosis, Ending, Entry, Picture, Report, Saved, Trouble, report_of
 from drillyard.model.deployment import Deployment, Operation, name_option
@@ -172,7 +173,7 @@ async def _start_again(cluster: ClusterAccess, wait: _Wait, observer: Observer, 
             continue
         words = await last_words(cluster, member, wait.began)
         cause = ends.cause_of(EndedMember(member, words.lines))
-        is_race = cause is not None and cause.name == ends.TIMESTAMP_RACE
+        is_race = cause is not None and cause.name == TIMESTAMP_RACE
         if member.role is not Role.TIKV or not is_race or observer.is_exit_ignored(member.name):
             return False
         races.append((member, cause))

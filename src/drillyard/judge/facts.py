@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 
-from drillyard.judge.ends import EndedMember
+from drillyard.judge.exits import EndedMember
 from drillyard.judge.log_lines import logged_at, of_last_run
 from drillyard.judge.readiness import Readiness, Status
 from drillyard.model.member import DeployedMember

@@ -19,7 +19,7 @@ from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, replace
 from enum import StrEnum
 
-from drillyard.judge.ends import how_ended
+from drillyard.judge.exits import how_ended
 from drillyard.judge.replicas import cut_links, full_in_effect, lagging, late_by_pd, link_text
 from drillyard.model.member import DeployedMember
 from drillyard.model.observation import (

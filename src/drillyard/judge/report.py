@@ -13,7 +13,7 @@ from enum import Enum, StrEnum
 from pathlib import Path
 from typing import Any, Protocol
 
-from drillyard.judge.ends import Cause
+from drillyard.judge.causes.cause import Cause
 from drillyard.judge.readiness import Gate, Readiness, Status, exit_words
 from drillyard.judge.survivability import Survivability, survivability_of
 from drillyard.model.deployment import Deployment, Network

@@ -9,7 +9,7 @@ from __future__ import annotations
 from typing import Any
 
 from drillyard.actions.requests import Outcome
-from drillyard.operators.causes import EVICTED
+from drillyard.judge.causes.catalogue import EVICTED
 from drillyard.operators.session import OperatorSession
 
 LOOK_AGAIN_S = 1.0

@@ -47,7 +47,7 @@ def up(drillyard: Shell, *words: str) -> Ran:
 def bring_up(drillyard: Shell, *words: str) -> None:
     """On ports of its own: those that `up` chooses are free for the test beside this one as soon as the keeper is gone,
     and a deployment that comes back wants its own."""
-    ran = up(drillyard, "--topology", str(drillyard.model.topology()), *words)
+    ran = up(drillyard, "--topology", str(drillyard.topology()), *words)
     assert ran.code == 0, ran
 
 
@@ -148,7 +148,7 @@ def test_stopped_by_a_signal_from_outside(drillyard: Shell) -> None:
 
 def topology(drillyard: Shell, tmp_path: Path, name: str, line: str) -> str:
     """A topology in which one member has one line more."""
-    path = drillyard.model.topology()
+    path = drillyard.topology()
     path.write_text(path.read_text().replace(f'name = "{name}"\n', f'name = "{name}"\n{line}\n'))
     return str(path)
 
@@ -273,7 +273,7 @@ def test_duplicate_store_address(drillyard: Shell) -> None:
 @provokes("store-tombstone")
 def test_a_removed_store_that_starts_again(drillyard: Shell) -> None:
     """The printed fix brings it back as a new one."""
-    path = drillyard.model.topology(pd=1, tikv=2)
+    path = drillyard.topology(pd=1, tikv=2)
     path.write_text("pd-config = { replication = { max-replicas = 1 } }\n" + path.read_text())
     assert up(drillyard, "--topology", str(path)).code == 0
     address = member(drillyard, "tikv1")["addresses"]["client"]
@@ -356,7 +356,7 @@ def test_a_disk_that_fills_up(drillyard: Shell, tmp_path: Path) -> None:
 
 @provokes("disk-full")
 def test_a_disk_that_is_too_full_for_writes(drillyard: Shell, tmp_path: Path) -> None:
-    path = drillyard.model.topology(tikv=1)
+    path = drillyard.topology(tikv=1)
     reserve = 'config = {"storage.reserve-space" = "900TB"}'  # more than any disk here has left
     path.write_text(path.read_text().replace('name = "tikv0"', f'name = "tikv0"\n{reserve}'))
     cause = cause_of_up(drillyard, "--topology", str(path), "--timeout", "8")
@@ -365,7 +365,7 @@ def test_a_disk_that_is_too_full_for_writes(drillyard: Shell, tmp_path: Path) ->
 
 @provokes("disk-full")
 def test_a_disk_without_room_for_a_replica(drillyard: Shell) -> None:
-    path = drillyard.model.topology()
+    path = drillyard.topology()
     reserve = 'config = {"storage.reserve-space" = "900TB"}'
     path.write_text(path.read_text().replace('name = "tikv2"', f'name = "tikv2"\n{reserve}'))
     cause = cause_of_up(drillyard, "--topology", str(path), "--timeout", "12")
@@ -458,7 +458,7 @@ def test_machine_slept(drillyard: Shell, tmp_path: Path) -> None:
 @provokes("too-few-stores")
 def test_too_few_stores(drillyard: Shell) -> None:
     """As with a configuration file of a cluster of three."""
-    topology = drillyard.model.topology(1, 1)
+    topology = drillyard.topology(1, 1)
     topology.write_text(f"pd-config = {{ replication = {{ max-replicas = 3 }} }}\n{topology.read_text()}")
     cause = cause_of_up(drillyard, "--topology", str(topology), "--timeout", "8")
     assert cause["name"] == "too-few-stores"

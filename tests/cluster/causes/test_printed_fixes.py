@@ -72,7 +72,7 @@ TROUBLES = {
 
 @pytest.fixture
 def cluster(drillyard: Shell) -> Shell:
-    assert drillyard("up", "--name", NAME, "--topology", str(drillyard.model.topology())).code == 0
+    assert drillyard("up", "--name", NAME, "--topology", str(drillyard.topology())).code == 0
     return drillyard
 
 

@@ -48,7 +48,7 @@ def evidence_of(error: dict[str, Any]) -> Path:
 
 
 def test_a_reset_makes_a_used_cluster_as_new(drillyard: Shell) -> None:
-    assert drillyard("up", "--topology", str(drillyard.model.topology(1, 1))).code == exits.OK
+    assert drillyard("up", "--topology", str(drillyard.topology(1, 1))).code == exits.OK
     address = drillyard("connect").out.strip()
 
     async def put() -> bool:
@@ -70,7 +70,7 @@ def test_a_reset_makes_a_used_cluster_as_new(drillyard: Shell) -> None:
 
 
 def test_the_life_of_a_cluster(drillyard: Shell) -> None:
-    topology = str(drillyard.model.topology())
+    topology = str(drillyard.topology())
 
     ran = drillyard("up", "--topology", topology, "--json")
     assert ran.code == exits.OK, ran
@@ -140,7 +140,7 @@ def test_every_deployment_is_taken_down(drillyard: Shell) -> None:
     missing = drillyard("down", "--if-exists")
     assert (missing.code, missing.out) == (exits.OK, "there is no deployment 'default'\n")
     for name in ("a", "b"):
-        assert drillyard("up", "--name", name, "--topology", str(drillyard.model.topology(tikv=1))).code == exits.OK
+        assert drillyard("up", "--name", name, "--topology", str(drillyard.topology(tikv=1))).code == exits.OK
     downs = drillyard("down", "--all", "--delete-data", "--json").document["downs"]
     assert [(down["deployment"], down["is_clean"], down["is_data_deleted"]) for down in downs] == [
         ("a", True, True),
@@ -151,7 +151,7 @@ def test_every_deployment_is_taken_down(drillyard: Shell) -> None:
 
 def test_an_end_that_nobody_asked_for(drillyard: Shell) -> None:
     """A wait that sees it ends at once; the evidence survives the removal of the data."""
-    ran = drillyard("up", "--topology", str(drillyard.model.topology()), "--json")
+    ran = drillyard("up", "--topology", str(drillyard.topology()), "--json")
     assert ran.code == exits.OK, ran
     running = pids(ran.document["report"])
     drillyard("pause", "tikv0")
@@ -175,7 +175,7 @@ def test_an_end_that_nobody_asked_for(drillyard: Shell) -> None:
 
 
 def test_down_saves_what_nobody_saved(drillyard: Shell) -> None:
-    ran = drillyard("up", "--topology", str(drillyard.model.topology(1, 1)), "--json")
+    ran = drillyard("up", "--topology", str(drillyard.topology(1, 1)), "--json")
     assert ran.code == exits.OK, ran
     os.kill(pids(ran.document["report"])["tikv0"], signal.SIGKILL)
     deadline = time.monotonic() + 60
@@ -189,7 +189,7 @@ def test_down_saves_what_nobody_saved(drillyard: Shell) -> None:
 
 
 def test_an_interrupted_scale_says_how_it_goes_on(drillyard: Shell) -> None:
-    assert drillyard("up", "--name", "a", "--topology", str(drillyard.model.topology(1, 1))).code == exits.OK
+    assert drillyard("up", "--name", "a", "--topology", str(drillyard.topology(1, 1))).code == exits.OK
     scaling = drillyard.begin("scale", "--name", "a", "--pd", "2", "--tikv", "2")
     assert scaling.stdout is not None
     assert "adding PD 2 of 2" in scaling.stdout.readline()
@@ -203,7 +203,7 @@ def test_an_interrupted_scale_says_how_it_goes_on(drillyard: Shell) -> None:
 
 
 def test_ctrl_c_saves_evidence_and_says_what_runs(drillyard: Shell) -> None:
-    assert drillyard("up", "--topology", str(drillyard.model.topology(1, 1))).code == exits.OK
+    assert drillyard("up", "--topology", str(drillyard.topology(1, 1))).code == exits.OK
     drillyard("pause", "tikv0")
     for number, code in ((signal.SIGINT, exits.INTERRUPTED), (signal.SIGTERM, exits.TERMINATED)):
         waiting = drillyard.begin("verify", "--wait", "--timeout", "100")
@@ -228,7 +228,7 @@ def test_a_member_that_cannot_start_ends_up_at_once(drillyard: Shell, tmp_path: 
     broken = tmp_path / "tikv-server"
     broken.write_text("#!/bin/sh\necho 'the disk is on fire' >&2\nexit 3\n")
     broken.chmod(0o755)
-    topology = str(drillyard.model.topology())
+    topology = str(drillyard.topology())
     ran = drillyard("up", "--topology", topology, "--tikv-binary", str(broken), "--timeout", "100")
     assert ran.code == exits.MEMBER_EXITED, ran
     assert "tikv0 exited with code 3" in ran.err
@@ -236,7 +236,7 @@ def test_a_member_that_cannot_start_ends_up_at_once(drillyard: Shell, tmp_path: 
 
 
 def test_a_wait_that_is_too_short_says_what_was_missing(drillyard: Shell) -> None:
-    assert drillyard("up", "--topology", str(drillyard.model.topology(1, 1))).code == exits.OK
+    assert drillyard("up", "--topology", str(drillyard.topology(1, 1))).code == exits.OK
     drillyard("stop", "tikv0")
     ran = drillyard("verify", "--wait", "--timeout", "0.5", "--json")
     assert ran.code == exits.NOT_READY
@@ -249,7 +249,7 @@ def test_a_wait_that_is_too_short_says_what_was_missing(drillyard: Shell) -> Non
 
 
 def test_prove_is_the_whole_procedure_in_one_exit_code(drillyard: Shell) -> None:
-    ran = drillyard("prove", "--topology", str(drillyard.model.topology()), "--json")
+    ran = drillyard("prove", "--topology", str(drillyard.topology()), "--json")
     assert ran.code == exits.OK, ran
     document = ran.document
     assert all(check["holds"] for check in document["checks"])
@@ -267,7 +267,7 @@ def test_a_proof_that_fails_still_cleans_up_and_keeps_its_evidence(drillyard: Sh
     broken = tmp_path / "tikv-server"
     broken.write_text("#!/bin/sh\nexit 7\n")
     broken.chmod(0o755)
-    ran = drillyard("prove", "--topology", str(drillyard.model.topology()), "--tikv-binary", str(broken), "--json")
+    ran = drillyard("prove", "--topology", str(drillyard.topology()), "--tikv-binary", str(broken), "--json")
     assert ran.code == exits.MEMBER_EXITED, ran
     document = ran.document
     assert document["error"]["culprit"] == "tikv0"
@@ -279,7 +279,7 @@ def test_a_proof_that_fails_still_cleans_up_and_keeps_its_evidence(drillyard: Sh
 
 
 def test_prove_starts_from_nothing(drillyard: Shell) -> None:
-    assert drillyard("up", "--topology", str(drillyard.model.topology(1, 1))).code == exits.OK
+    assert drillyard("up", "--topology", str(drillyard.topology(1, 1))).code == exits.OK
     ran = drillyard("prove", "--name", "default", "--json")
     assert ran.code == exits.BAD_INPUT
     assert "exists, and a proof starts from nothing" in ran.document["error"]["text"]
@@ -287,7 +287,7 @@ def test_prove_starts_from_nothing(drillyard: Shell) -> None:
 
 
 def test_a_taken_port_is_named_with_its_owner(drillyard: Shell) -> None:
-    topology = str(drillyard.model.topology(1, 1))
+    topology = str(drillyard.topology(1, 1))
     assert drillyard("up", "--topology", topology).code == exits.OK
     ran = drillyard("up", "--topology", topology, "--name", "second", "--json")
     assert ran.code == exits.COULD_NOT_START
@@ -295,7 +295,7 @@ def test_a_taken_port_is_named_with_its_owner(drillyard: Shell) -> None:
 
 
 def test_a_deployment_that_is_down_is_not_ready_and_comes_back_the_same(drillyard: Shell) -> None:
-    first = drillyard("up", "--topology", str(drillyard.model.topology(1, 1)), "--json").document["report"]
+    first = drillyard("up", "--topology", str(drillyard.topology(1, 1)), "--json").document["report"]
     assert drillyard("down").code == exits.OK
     error = drillyard("verify", "--json").document["error"]
     assert error["gate"] == "processes"
@@ -309,7 +309,7 @@ def test_a_deployment_that_is_down_is_not_ready_and_comes_back_the_same(drillyar
 
 
 def test_an_operation_that_the_state_refuses_names_the_command_that_changes_it(drillyard: Shell) -> None:
-    assert drillyard("up", "--topology", str(drillyard.model.topology(1, 2)), "--name", "n").code == exits.OK
+    assert drillyard("up", "--topology", str(drillyard.topology(1, 2)), "--name", "n").code == exits.OK
 
     def mend(*words: str) -> str:
         ran = drillyard(*words, "--name", "n", "--json")
@@ -328,7 +328,7 @@ def test_an_operation_that_the_state_refuses_names_the_command_that_changes_it(d
 
 
 def test_a_lost_keeper_ends_the_wait_with_evidence(drillyard: Shell) -> None:
-    assert drillyard("up", "--topology", str(drillyard.model.topology(1, 1))).code == exits.OK
+    assert drillyard("up", "--topology", str(drillyard.topology(1, 1))).code == exits.OK
     drillyard("pause", "tikv0")
     waiting = drillyard.begin("verify", "--wait", "--timeout", "100")
     assert waiting.stdout is not None
@@ -348,7 +348,7 @@ def test_an_interrupted_proof_leaves_nothing_but_evidence(drillyard: Shell, tmp_
     silent = tmp_path / "tikv-server"
     silent.write_text("#!/bin/sh\nexec sleep 1000\n")
     silent.chmod(0o755)
-    topology = str(drillyard.model.topology(1, 1))
+    topology = str(drillyard.topology(1, 1))
     proving = drillyard.begin("prove", "--name", "p", "--topology", topology, "--tikv-binary", str(silent))
     assert proving.stdout is not None
     while "gate timestamps is open" not in (line := proving.stdout.readline()):
@@ -365,7 +365,7 @@ def test_an_interrupted_proof_leaves_nothing_but_evidence(drillyard: Shell, tmp_
 
 
 def test_a_damaged_plan_is_listed_refused_and_removed(drillyard: Shell) -> None:
-    assert drillyard("up", "--topology", str(drillyard.model.topology(1, 1))).code == exits.OK
+    assert drillyard("up", "--topology", str(drillyard.topology(1, 1))).code == exits.OK
     assert drillyard("down").code == exits.OK
     (drillyard.home / "deployments" / "default" / "plan.json").write_text("{")
     assert drillyard("list", "--json").document["unreadable"] == ["default"]
@@ -378,7 +378,7 @@ def test_a_damaged_plan_is_listed_refused_and_removed(drillyard: Shell) -> None:
 
 def test_diagnose_says_what_is_wrong_and_where_the_page_is(drillyard: Shell) -> None:
     """In the words of `verify`, whether nothing is wrong, a member is, or all is down."""
-    assert drillyard("up", "--topology", str(drillyard.model.topology(1, 1))).code == exits.OK
+    assert drillyard("up", "--topology", str(drillyard.topology(1, 1))).code == exits.OK
     ran = drillyard("diagnose")
     assert ran.code == exits.OK, ran
     assert "default is ready: 6 of 6 gates are open" in ran.out
@@ -402,7 +402,7 @@ def test_diagnose_says_what_is_wrong_and_where_the_page_is(drillyard: Shell) -> 
 
 
 def test_a_diagnosis_that_cannot_be_kept_is_told_all_the_same(drillyard: Shell) -> None:
-    assert drillyard("up", "--topology", str(drillyard.model.topology(1, 1))).code == exits.OK
+    assert drillyard("up", "--topology", str(drillyard.topology(1, 1))).code == exits.OK
     evidence = drillyard.home / "deployments" / "default" / "evidence"
     evidence.rmdir()
     evidence.write_text("no directory")
@@ -436,7 +436,7 @@ def check_bundle(bundle: Path, *members: str) -> None:
 def test_an_end_that_nobody_was_left_to_see_is_saved_by_the_next_command(drillyard: Shell) -> None:
     """SIGKILL to a command of ours that waits, after a member ended: the next `up` saves the evidence before it starts
     anything, and the one after that has nothing to add."""
-    topology = str(drillyard.model.topology(1, 1))
+    topology = str(drillyard.topology(1, 1))
     ran = drillyard("up", "--topology", topology, "--json")
     assert ran.code == exits.OK, ran
     running = pids(ran.document["report"])

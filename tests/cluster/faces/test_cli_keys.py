@@ -8,7 +8,7 @@ from drillyard.faces import exits
 
 
 def test_keys_from_the_command_line(drillyard: Shell) -> None:
-    assert drillyard("up", "--topology", str(drillyard.model.topology(1, 1))).code == exits.OK
+    assert drillyard("up", "--topology", str(drillyard.topology(1, 1))).code == exits.OK
     missing = drillyard("get", "k")
     assert (missing.code, missing.out) == (exits.BAD_INPUT, "")
     assert "there is no key 'k'" in missing.err

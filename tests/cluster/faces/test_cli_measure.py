@@ -27,7 +27,7 @@ def keys_of_ours(pd_endpoints: list[str]) -> list[bytes]:
 
 
 def test_an_outage_is_measured_told_and_cleaned_up_after(drillyard: Shell) -> None:
-    up = drillyard("up", "--topology", str(drillyard.model.topology()), "--json")
+    up = drillyard("up", "--topology", str(drillyard.topology()), "--json")
     assert up.code == exits.OK, up
     leaders = []
     for member in ("tikv0", "tikv1", "tikv2"):
@@ -54,7 +54,7 @@ def test_an_outage_is_measured_told_and_cleaned_up_after(drillyard: Shell) -> No
 
 
 def test_a_lost_quorum_is_told_by_its_exit_code_and_an_interruption_by_what_is_known(drillyard: Shell) -> None:
-    assert drillyard("up", "--topology", str(drillyard.model.topology())).code == exits.OK
+    assert drillyard("up", "--topology", str(drillyard.topology())).code == exits.OK
     drillyard("kill", "tikv0")
     assert drillyard("verify").code == exits.NOT_READY
     ran = drillyard("pause", "tikv1", "--measure", "--timeout", "3")

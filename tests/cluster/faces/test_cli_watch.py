@@ -54,7 +54,7 @@ def next_of(alerts: Alerts, name: str) -> dict[str, Any]:
 
 def test_incidents_go_to_a_webhook_and_to_prometheus(drillyard: Shell, receiver: tuple[str, Alerts]) -> None:
     url, alerts = receiver
-    assert drillyard("up", "--topology", str(drillyard.model.topology())).code == exits.OK
+    assert drillyard("up", "--topology", str(drillyard.topology())).code == exits.OK
     watching = drillyard.begin("watch", "--webhook", url, "--metrics", "0")
     assert watching.stdout is not None
     assert watching.stderr is not None

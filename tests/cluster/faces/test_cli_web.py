@@ -34,7 +34,7 @@ def names(state: dict[str, Any]) -> list[str]:
 
 
 def test_the_page_follows_its_cluster(drillyard: Shell) -> None:
-    assert drillyard("up", "--topology", str(drillyard.model.topology(1, 1))).code == exits.OK
+    assert drillyard("up", "--topology", str(drillyard.topology(1, 1))).code == exits.OK
     with drillyard.begin("web", "--policy", "look") as serving:
         try:
             assert serving.stdout is not None
@@ -64,7 +64,7 @@ def test_the_page_follows_its_cluster(drillyard: Shell) -> None:
 
 
 def test_a_port_that_is_taken_is_refused(drillyard: Shell) -> None:
-    assert drillyard("up", "--topology", str(drillyard.model.topology(1, 1))).code == exits.OK
+    assert drillyard("up", "--topology", str(drillyard.topology(1, 1))).code == exits.OK
     with socket.create_server(("127.0.0.1", 0)) as taken:
         port = taken.getsockname()[1]
         ran = drillyard("web", "--port", str(port))

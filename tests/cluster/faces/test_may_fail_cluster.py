@@ -28,7 +28,7 @@ def healed(drillyard: Shell, *members: str) -> None:
 
 
 def test_what_may_fail_while_members_do(drillyard: Shell) -> None:
-    ran = drillyard("up", "--topology", str(drillyard.model.topology()), "--json")
+    ran = drillyard("up", "--topology", str(drillyard.topology()), "--json")
     assert ran.code == exits.OK, ran
     survivability = ran.document["report"]["survivability"]
     assert survivability["text"] == ANY_ONE
@@ -65,7 +65,7 @@ def test_what_may_fail_while_members_do(drillyard: Shell) -> None:
 
 
 def test_members_are_told_while_pd_hangs(drillyard: Shell) -> None:
-    ran = drillyard("up", "--topology", str(drillyard.model.topology(1, 1)), "--json")
+    ran = drillyard("up", "--topology", str(drillyard.topology(1, 1)), "--json")
     assert ran.code == exits.OK, ran
     told = ran.document["report"]["survivability"]
     assert told["text"][0] == "tolerates no PD failure: there is only 1 voter"

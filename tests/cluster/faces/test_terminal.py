@@ -30,7 +30,7 @@ def on_terminal(shell: Shell, *words: str) -> tuple[int, str]:
 
 
 def test_a_terminal_gets_a_row_per_member_and_a_line_per_gate(drillyard: Shell) -> None:
-    code, drawn = on_terminal(drillyard, "up", "--topology", str(drillyard.model.topology(1, 1)))
+    code, drawn = on_terminal(drillyard, "up", "--topology", str(drillyard.topology(1, 1)))
     assert code == exits.OK, drawn
     assert re.search(r"pd0 +emulated PD 8\.\d+\.\d+ +running +\d+ +127\.0\.0\.1:\d+", drawn)
     assert re.search(r"tikv0 +emulated TiKV 8\.\d+\.\d+ +running", drawn)
@@ -47,7 +47,7 @@ def test_a_terminal_gets_a_row_per_member_and_a_line_per_gate(drillyard: Shell) 
 
 
 def test_a_reader_that_leaves_changes_neither_the_work_nor_its_exit_code(drillyard: Shell) -> None:
-    command = drillyard.begin("up", "--topology", str(drillyard.model.topology(1, 1)))
+    command = drillyard.begin("up", "--topology", str(drillyard.topology(1, 1)))
     assert command.stdout is not None
     assert command.stderr is not None
     command.stdout.close()
@@ -58,7 +58,7 @@ def test_a_reader_that_leaves_changes_neither_the_work_nor_its_exit_code(drillya
 
 @pytest.mark.parametrize("count", ["0", "1", "100000"])
 def test_following_a_quiet_cluster_ends_with_its_reader(drillyard: Shell, count: str) -> None:
-    assert drillyard("up", "--topology", str(drillyard.model.topology(1, 1))).code == exits.OK
+    assert drillyard("up", "--topology", str(drillyard.topology(1, 1))).code == exits.OK
     assert drillyard("down").code == exits.OK
     command = drillyard.begin("logs", "--follow", "--lines", count)
     assert command.stdout is not None
@@ -72,7 +72,7 @@ def test_following_a_quiet_cluster_ends_with_its_reader(drillyard: Shell, count:
 
 
 def test_logs_are_followed_until_nobody_reads(drillyard: Shell) -> None:
-    assert drillyard("up", "--topology", str(drillyard.model.topology(1, 1))).code == exits.OK
+    assert drillyard("up", "--topology", str(drillyard.topology(1, 1))).code == exits.OK
     command = drillyard.begin("logs", "tikv0", "--follow", "--lines", "1", "--json")
     assert command.stdout is not None
     assert command.stderr is not None

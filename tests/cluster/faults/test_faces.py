@@ -141,7 +141,5 @@ def test_a_fault_costs_nothing_while_there_is_none(tmp_path: Path) -> None:
     imported = {line.rpartition("|")[2].strip() for line in ran.stderr.splitlines()}
     assert ran.returncode == 0
     assert "drillyard.runtimes.choice" in imported
-    assert not {
-        name for name in imported if name.startswith(("drillyard.faults", "drillyard.faults.ledger", "sqlite3"))
-    }
+    assert not {name for name in imported if name.startswith(("drillyard.faults", "sqlite3"))}
     assert not home.exists()

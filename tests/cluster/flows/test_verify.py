@@ -442,7 +442,7 @@ def test_a_deadline_names_the_first_closed_gate_the_reading_and_the_next_command
     trouble = report.trouble
     assert report.ending is Ending.NOT_READY
     assert trouble is not None
-    words = r"stub is not ready after \d+\.\d s: PD does not hear tikv2"
+    words = r"stub is not ready after \d+\.\d s: PD gets no heartbeats from tikv2"
     assert re.match(words, trouble.text), trouble.text
     assert trouble.gate == "stores-up"
     assert trouble.last_reading.startswith("stores by pd0 at ")

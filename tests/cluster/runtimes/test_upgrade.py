@@ -43,7 +43,7 @@ def test_after_an_upgrade_commands_work_or_name_down_and_up(drillyard: Shell, tm
     installed = shutil.copytree(release.ROOT, tmp_path / "installed" / "drillyard")
     drillyard.env["PYTHONPATH"] = str(installed.parent)
     directory = drillyard.home / "deployments" / "default"
-    assert drillyard("up", "--topology", str(drillyard.model.topology(pd=1))).code == exits.OK
+    assert drillyard("up", "--topology", str(drillyard.topology(pd=1))).code == exits.OK
     assert drillyard("fault", "add", "kill", "tikv2", "--force").code == exits.OK
     (installed / "emulator" / "more.py").write_text("IS_NEW = True\n")
 

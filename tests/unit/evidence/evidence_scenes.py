@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Any
 
 from drillyard.evidence.exhibits import Disk, Exhibits, Host, Kept, PdAnswer, Subject
-from drillyard.judge.ends import Cause
+from drillyard.judge.causes.cause import Cause
 from drillyard.judge.readiness import judge
 from drillyard.judge.report import Ending, Entry, Happened, Picture, Trouble, report_of
 from drillyard.model.deployment import Deployment

@@ -24,9 +24,12 @@ from readiness_scenes import (
     without,
 )
 
-from drillyard.judge import causes, ends
-from drillyard.judge.causes import cause_of
-from drillyard.judge.ends import EndedMember
+from drillyard.judge.causes import search
+from drillyard.judge.causes.catalogue import CAUSES, OF_VERIFY
+from drillyard.judge.causes.end_rules import END_RULES
+from drillyard.judge.causes.search import cause_of
+from drillyard.judge.causes.state_rules import STATE_RULES
+from drillyard.judge.exits import EndedMember
 from drillyard.judge.facts import Facts, WaitTiming
 from drillyard.judge.readiness import judge
 from drillyard.model.member import DeployedMember, EndedBy, Exit
@@ -326,7 +329,7 @@ def test_a_late_replica_that_was_not_counted_a_moment_before_closes_the_gate(lat
 
 
 def test_every_entry_of_the_catalogue_has_a_scene_here() -> None:
-    assert {known.name for known in causes.CATALOGUE} <= {case.name for case in CASES}
+    assert {known.name for known in STATE_RULES} <= {case.name for case in CASES}
 
 
 @pytest.mark.parametrize("case", CASES, ids=[f"{at}-{case.name}" for at, case in enumerate(CASES)])
@@ -550,7 +553,7 @@ def test_what_only_looks_like_it_is_not_it(name: str, case: Case) -> None:
     ],
 )
 def test_which_lines_the_catalogue_knows(text: str, is_telling: bool) -> None:
-    assert causes.is_telling(text) is is_telling
+    assert search.is_known(text) is is_telling
 
 
 def test_every_cause_is_brought_about_for_real_by_some_test() -> None:
@@ -562,12 +565,17 @@ def test_every_cause_is_brought_about_for_real_by_some_test() -> None:
         for names in re.findall(r"^@(?:pytest\.mark\.)?provokes\(([^)]*)\)", source, re.MULTILINE)
         for name in re.findall(r'"([a-z-]+)"', names)
     }
-    assert provoked == set(causes.names())
+    assert provoked == set(OF_VERIFY)
 
 
 def test_names_are_stable_words_in_order_of_precedence() -> None:
-    names = causes.names()
+    names = list(OF_VERIFY)
     assert len(names) == len(set(names)) >= 30
     assert all(re.fullmatch(r"[a-z][a-z-]+[a-z]", name) for name in names)
     assert names.index("pd-quorum-lost") < names.index("killed") < names.index("store-disconnected")
-    assert {kind.name for kind in ends.KINDS} < set(names)
+    assert {kind.name for kind in END_RULES} < set(names)
+
+
+def test_each_cause_of_verify_can_be_a_diagnosis_and_has_a_meaning():
+    assert {rule.name for rule in (*END_RULES, *STATE_RULES)} | {"out-of-memory"} == set(OF_VERIFY) < set(CAUSES)
+    assert all(meaning.endswith(".") and "{" not in meaning for meaning in CAUSES.values())

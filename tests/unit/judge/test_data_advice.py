@@ -9,7 +9,8 @@ from readiness_scenes import saying
 from test_causes import Case, end, gone
 from test_real_logs import DAMAGE, LOGS
 
-from drillyard.judge.causes import cause_of
+from drillyard.judge.causes.search import cause_of
+from drillyard.model.member import Ability
 from drillyard.model.observation import CountSeen, Probe
 
 ONE_REPLICA = saying(Probe.MAX_REPLICAS, CountSeen(1))
@@ -18,7 +19,7 @@ ONE_REPLICA = saying(Probe.MAX_REPLICAS, CountSeen(1))
 
 def cause_for(name, text, *changes, alone=False, kind="real"):
     ended = end(name, *([f'[FATAL] ["{text}"]'] if text else []), code=1)
-    ended = replace(ended, member=replace(ended.member, kind=kind))
+    ended = replace(ended, member=replace(ended.member, kind=kind, abilities=frozenset(Ability)))
     facts = Case("", (), (gone(name, signal=None, code=1), *changes), ends=(ended,)).facts()
     if alone:
         started = facts.observation.started
@@ -45,7 +46,7 @@ def test_the_only_copy_is_not_said_to_be_on_other_replicas(name, changes, alone)
     assert (damaged.name, damaged.data) == ("data-corrupted", "no other member has a copy of its data")
     assert "replace" not in damaged.fix
     full = cause_for(name, "no space left on device", *changes, alone=alone)
-    assert full.data == "what it acknowledged is on its disk"
+    assert full.data == "no data is lost"
 
 
 @pytest.mark.parametrize(("kind", "is_told"), [("real", True), ("emulated", False)])

@@ -7,8 +7,9 @@ from typing import Any
 
 import pytest
 
-from drillyard.judge import ends
-from drillyard.judge.ends import EndedMember, cause_of
+from drillyard.judge.causes.end_rules import END_RULES
+from drillyard.judge.causes.ends import cause_of
+from drillyard.judge.exits import EndedMember
 from drillyard.model.member import DeployedMember, EndedBy, Exit, MemberContainer
 from drillyard.model.topology import Role
 
@@ -268,7 +269,7 @@ def test_the_servers_own_words_name_their_cause(ended: EndedMember, name: str, t
 
 
 def test_every_entry_of_the_catalogue_has_its_words_here() -> None:
-    assert {name for _, name, _ in WORDS} == {known.name for known in ends.KINDS}
+    assert {name for _, name, _ in WORDS} == {known.name for known in END_RULES}
 
 
 @pytest.mark.parametrize(("ended", "name", "text"), WORDS, ids=[f"{case[1]}-{at}" for at, case in enumerate(WORDS)])

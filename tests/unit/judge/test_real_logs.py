@@ -9,8 +9,9 @@ import pytest
 from test_causes import SHORT, Case, end, gone, line, store
 
 from drillyard.evidence.pages.log_marks import Mark, mark_of
-from drillyard.judge import causes, ends
-from drillyard.judge.ends import EndedMember
+from drillyard.judge.causes import ends, search
+from drillyard.judge.causes.end_rules import END_RULES
+from drillyard.judge.exits import EndedMember
 from drillyard.judge.log_lines import FATAL, level_of, logged_at
 from drillyard.model.member import DeployedMember, Exit
 from drillyard.model.topology import Role
@@ -87,12 +88,12 @@ def test_no_earlier_line_changes_the_cause_of_a_panic_or_a_signal() -> None:
 def test_a_fix_that_destroys_data_needs_a_fatal_line(form: str, words: str) -> None:
     for level in ("INFO", "WARN", "ERROR"):
         assert name_of(ended(form.format(level=level, words=words))) is None
-    destroying = {kind.name for kind in ends.KINDS if kind.destroys_data}
+    destroying = {kind.name for kind in END_RULES if kind.destroys_data}
     assert name_of(ended(form.format(level="FATAL", words=words))) in destroying
 
 
 def test_every_fix_that_offers_an_empty_start_counts_as_destroying() -> None:
-    assert all(kind.destroys_data for kind in ends.KINDS if "empty" in kind.fix or "delete" in kind.fix)
+    assert all(kind.destroys_data for kind in END_RULES if "empty" in kind.fix or "delete" in kind.fix)
 
 
 def test_a_run_that_logged_nothing_does_not_inherit_a_fatal_line() -> None:
@@ -115,13 +116,13 @@ def test_the_output_of_an_earlier_run_is_no_evidence(tmp_path: Path) -> None:
 def test_panics_come_before_the_quorum_that_they_cost() -> None:
     names, panic = ("tikv0", "tikv1"), PANIC[0].partition("] ")[2]
     exits = tuple(gone(name, signal=None, code=1) for name in names)
-    cause = causes.cause_of(Case("", (), exits, ends=tuple(end(name, panic, code=1) for name in names)).facts())
+    cause = search.cause_of(Case("", (), exits, ends=tuple(end(name, panic, code=1) for name in names)).facts())
     assert cause is not None
     assert (cause.name, cause.members) == ("crashed", names)
 
 
 def of_a_running_store(case: Case, *messages: str) -> str:
-    cause = causes.cause_of(replace(case, logs={"tikv1": tuple(map(line, messages))}).facts())
+    cause = search.cause_of(replace(case, logs={"tikv1": tuple(map(line, messages))}).facts())
     assert cause is not None
     return cause.name
 

@@ -8,7 +8,9 @@ from pathlib import Path
 import pytest
 
 from drillyard.faces import api
-from drillyard.judge import causes, ends
+from drillyard.judge.causes.catalogue import OF_VERIFY
+from drillyard.judge.causes.end_rules import END_RULES
+from drillyard.judge.causes.state_rules import STATE_RULES
 from tools import api_page, causes_page, commands_page, pages, performance_page, shots, site
 
 DOCS = pages.DOCS
@@ -38,26 +40,26 @@ def test_every_command_and_option_is_on_the_page() -> None:
 
 def test_every_cause_has_an_anchor_and_says_what_to_do() -> None:
     page = (DOCS / "causes.md").read_text()
-    for name in causes.names():
+    for name in OF_VERIFY:
         section = re.search(rf"^## `{name}`\n.*?(?=^## |\Z)", page, re.MULTILINE | re.DOTALL)
         assert section is not None, name
         for part in ("Recognised by", "**Message:**", "**The data:**", "**Next:**"):
             assert part in section[0], f"{name}: {part}"
         assert "{" not in section[0].replace("{}", ""), f"{name}: something is not filled in"
-    shown = [known.shows.partition(" ")[2] for known in causes.CATALOGUE]
+    shown = [known.meaning.partition(" ")[2] for known in STATE_RULES]
     assert all(words in page for words in shown)
 
 
 def test_every_cause_is_led_to_by_a_symptom_and_has_an_example() -> None:
     led = {name for _, names in causes_page.SYMPTOMS for name in names}
-    assert led == set(causes.names()), "tools/causes_page.py: SYMPTOMS"
-    wanted = {name for name in causes.names() if causes_page.needs_example(name)}
+    assert led == set(OF_VERIFY), "tools/causes_page.py: SYMPTOMS"
+    wanted = {name for name in OF_VERIFY if causes_page.needs_example(name)}
     assert wanted == set(causes_page.EXAMPLES), "tools/causes_page.py: EXAMPLES"
 
 
 @pytest.mark.parametrize("name", ["cluster-id-mismatch", "port-taken", "bad-flag", "disk-full", "open-files"])
 def test_the_example_of_an_end_is_one(name: str) -> None:
-    pattern = next(kind.pattern for kind in ends.KINDS if kind.name == name)
+    pattern = next(kind.pattern for kind in END_RULES if kind.name == name)
     assert re.search(pattern, causes_page.EXAMPLES[name], re.IGNORECASE)
 
 

@@ -9,7 +9,7 @@ from typing import Any
 from readiness_scenes import NOW, STARTED, TIKVS, healthy, read
 
 from drillyard.faces.web.state import Episode, PageData
-from drillyard.judge.ends import Cause
+from drillyard.judge.causes.cause import Cause
 from drillyard.judge.incidents import Finding, Incident, Symptom
 from drillyard.judge.outage import Gap
 from drillyard.judge.readiness import judge

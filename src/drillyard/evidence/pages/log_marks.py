@@ -14,7 +14,7 @@ from dataclasses import dataclass, replace
 from enum import StrEnum
 from functools import lru_cache
 
-from drillyard.judge import causes
+from drillyard.judge.causes import search
 
 HEAD_LINES = 40  # version, configuration
 TAIL_LINES = 400  # more is in the log itself, one click away
@@ -60,7 +60,7 @@ def _is_known(line: str) -> bool:
 @lru_cache(maxsize=4096)
 def _is_telling(words: str) -> bool:
     """A log says much the same again and again, and the catalogue is long."""
-    return causes.is_telling(words)
+    return search.is_known(words)
 
 
 @dataclass(frozen=True, slots=True)

@@ -10,7 +10,7 @@ from datetime import UTC, datetime
 from drillyard.evidence.exhibits import Exhibits, Subject
 from drillyard.evidence.pages.log_marks import Marked
 from drillyard.html.markup import Html, code, el, link, table, text
-from drillyard.judge.ends import Cause
+from drillyard.judge.causes.cause import Cause
 from drillyard.judge.report import Entry, Happened, MemberRow, answer_words, clock_text, ended_entry, started_entry
 from drillyard.model.member import DeployedMember
 from drillyard.model.observation import Reading

@@ -211,7 +211,7 @@ def answer(cause: str | None, members: tuple[str, ...], is_done: bool, deploymen
 def causes(as_json: bool) -> int:
     """Show the causes that a diagnosis can name."""
     from drillyard.faces import console, exits
-    from drillyard.operators.causes import CAUSES
+    from drillyard.judge.causes.catalogue import CAUSES
 
     command, _ = begin("drill causes", as_json)
 

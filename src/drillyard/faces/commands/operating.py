@@ -94,7 +94,8 @@ def _incident(event: IncidentEvent, as_json: bool) -> str:
     incident = event.incident
     finding = incident.finding
     if as_json:
-        fields = {"cause": finding.symptom.value, "member": finding.member, "text": finding.text}
+        symptom = dict.fromkeys(("symptom", "cause"), finding.symptom.value)  # `cause` is its released name
+        fields = {**symptom, "member": finding.member, "text": finding.text}
         times = {"first": incident.first, "last": incident.last}
         return json.dumps({"at": event.at, "event": event.change.value, "key": incident.key, **fields, **times})
     what = finding.text if event.change == "opened" else f"after {incident.last - incident.first:.0f} s"
@@ -175,7 +176,7 @@ def _pair(word: str) -> tuple[str, str]:
 def mcp(port: int | None, policy: str, name: str) -> int:
     """Let an MCP client look at a cluster and operate it (stdio)."""
     from drillyard.faces import console
-    from drillyard.operators.causes import CAUSES
+    from drillyard.judge.causes.catalogue import CAUSES
     from drillyard.operators.session import OperatorSession
 
     command, yard = begin("mcp", as_json=False)

@@ -20,7 +20,7 @@ from drillyard.faces.web.state import Episode, OperatorAct, PageData, State, sta
 from drillyard.faults import ledger
 from drillyard.flows.explain import explain
 from drillyard.flows.loading import folder_of
-from drillyard.judge.causes import UNKNOWN
+from drillyard.judge.causes.cause import UNKNOWN
 from drillyard.judge.facts import WaitTiming
 from drillyard.judge.incidents import Change, IncidentEvent
 from drillyard.judge.outage import Gap

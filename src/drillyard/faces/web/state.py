@@ -24,7 +24,7 @@ from drillyard.watch.alerts import MEANINGS
 
 if TYPE_CHECKING:
     from drillyard.faults.ledger import FaultEntry
-    from drillyard.judge.ends import Cause
+    from drillyard.judge.causes.cause import Cause
     from drillyard.judge.incidents import Incident
     from drillyard.judge.outage import Gap
     from drillyard.judge.report import Entry, MemberRow, Trouble

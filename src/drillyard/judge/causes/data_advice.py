@@ -8,11 +8,13 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from drillyard.judge.ends import DUPLICATE_ADDRESS, KEPT, KINDS, ON_ITS_DISK, Cause, refused_store_id
+from drillyard.judge.causes.cause import Cause
+from drillyard.judge.causes.end_rules import DUPLICATE_ADDRESS, END_RULES
+from drillyard.judge.causes.ends import refused_store_id
 from drillyard.judge.facts import Facts
 from drillyard.model.observation import CountSeen, Probe, StoresSeen
 
-_REPLACED = {kind.name for kind in KINDS if kind.is_replaced and kind.name != "store-tombstone"}
+_REPLACED = {rule.name for rule in END_RULES if rule.is_replaced and rule.name != "store-tombstone"}
 
 
 def corrected(cause: Cause, facts: Facts) -> Cause:
@@ -38,10 +40,8 @@ def _for_moved_data(cause: Cause, facts: Facts) -> Cause | None:
 
 
 def _for_only_copy(cause: Cause, facts: Facts) -> Cause | None:
-    if not cause.members or not all(_has_only_copy(name, facts) for name in cause.members):
+    if cause.name not in _REPLACED or not all(_has_only_copy(name, facts) for name in cause.members):
         return None
-    if cause.name not in _REPLACED:
-        return replace(cause, data=cause.data.replace(KEPT, ON_ITS_DISK))
     empty = f"`drillyard down --delete-data{facts.option}`, then `drillyard up{facts.option}`"
     fix = f"put its data back from a backup, or start all members empty: {empty}"
     return replace(cause, data="no other member has a copy of its data", fix=fix)

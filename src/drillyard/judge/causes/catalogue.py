@@ -1,0 +1,25 @@
+"""Every cause, with what it means. `verify` names them, and each can be the diagnosis in a drill."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+from drillyard.judge.causes.end_rules import END_RULES
+from drillyard.judge.causes.ends import OUT_OF_MEMORY
+from drillyard.judge.causes.state_rules import CERTIFICATE, STATE_RULES
+
+EVICTED = "leaders-evicted"
+WITH_OPEN_GATES = {  # `verify` names none of these, because the cluster is ready
+    EVICTED: "A scheduler keeps region leaders away from a store that is well.",
+    "link-slow": "Messages between members, or to clients, are late.",
+    "locks-left": "A transaction of a client that is gone still locks keys.",
+}
+
+# In the order of precedence. Of two rules with one name, the one about exits has the wider meaning.
+OF_VERIFY: Mapping[str, str] = {
+    CERTIFICATE.name: CERTIFICATE.meaning,
+    OUT_OF_MEMORY: "The kernel killed a member because it used too much memory.",
+    **{rule.name: rule.meaning for rule in END_RULES},
+    **{rule.name: rule.meaning for rule in STATE_RULES if rule.name not in {one.name for one in END_RULES}},
+}
+CAUSES: Mapping[str, str] = {**OF_VERIFY, **WITH_OPEN_GATES}

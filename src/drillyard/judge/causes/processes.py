@@ -1,0 +1,43 @@
+"""Signs of members that have ended or are paused."""
+
+from __future__ import annotations
+
+from drillyard.judge.causes import ends
+from drillyard.judge.causes.cause import Found
+from drillyard.judge.exits import how_ended
+from drillyard.judge.facts import Facts
+from drillyard.model.topology import Role
+
+
+def paused(facts: Facts) -> Found | None:
+    paused = [one.name for one in facts.observation.started.members if facts.process(one.name).paused]
+    return Found(tuple(paused)) if paused else None
+
+
+def killed(facts: Facts) -> Found | None:
+    return _signalled(facts, "killed")
+
+
+def crashed(facts: Facts) -> Found | None:
+    return _signalled(facts, "crashed")
+
+
+def _signalled(facts: Facts, name: str) -> Found | None:
+    causes = [cause for one in facts.unasked if (cause := ends.cause_by_signal(one)) and cause.name == name]
+    if not causes:
+        return None
+    return Found(tuple(who for cause in causes for who in cause.members), "; ".join(cause.text for cause in causes))
+
+
+def unexplained(facts: Facts) -> Found | None:
+    unasked = [one for one in facts.ends if not one.end.asked and ends.cause_of(one) is None]
+    how = [f"{one.name} {how_ended(one.end)}" for one in unasked]
+    if any(one.member.role is Role.TIKV and one.member.kind == "real" and one.end.code == 1 for one in unasked):
+        how[-1] += " (a real TiKV often exits before it has logged why; another start may show it)"
+    return Found(tuple(one.name for one in unasked), "; ".join(how)) if unasked else None
+
+
+def stopped(facts: Facts) -> Found | None:
+    asked = [one for one in facts.ends if one.end.asked and not facts.process(one.name).running]
+    how = [f"{one.name} is not running: it {how_ended(one.end)}" for one in asked]
+    return Found(tuple(one.name for one in asked), "; ".join(how)) if asked else None

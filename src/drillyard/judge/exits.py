@@ -1,0 +1,55 @@
+"""A member that has ended, and how it ended in words."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from drillyard.model.member import DeployedMember, EndedBy, Exit
+
+CRASHES = {4, 5, 6, 7, 8, 11, 31}  # SIGILL, TRAP, ABRT, BUS, FPE, SEGV, SYS: what a program brings upon itself
+
+
+@dataclass(frozen=True, slots=True)
+class EndedMember:
+    """A member that has ended, and its last log lines."""
+
+    member: DeployedMember
+    lines: tuple[str, ...] = ()
+    option: str = ""  # what a command needs to mean this deployment, such as " --name other"
+
+    @property
+    def name(self) -> str:
+        return self.member.name
+
+    @property
+    def end(self) -> Exit:
+        assert self.member.exit is not None
+        return self.member.exit
+
+
+def how_ended(end: Exit) -> str:
+    """The end of a member, as the rest of a sentence about it: "was killed with `drillyard kill`"."""
+    if end.is_oom:
+        return "was killed by the kernel because it used too much memory"
+    if end.by in _COMMANDS:
+        how = _COMMANDS[end.by]
+        return f"{how}, and killed because it did not end in time" if end.is_forced else how
+    if end.by is EndedBy.NOT_STARTED:
+        return f"could not be started: {end.error}"
+    if end.signal in CRASHES:
+        return f"crashed ({end.signal_name})"
+    if end.signal is not None:
+        return f"was ended by an outside signal ({end.signal_name})"
+    return "has ended" if end.code is None else f"exited with code {end.code}"
+
+
+_COMMANDS = {
+    EndedBy.STOP: "was stopped with `drillyard stop`",
+    EndedBy.RESTART: "was stopped with `drillyard restart`",
+    EndedBy.KILL: "was killed with `drillyard kill`",
+    EndedBy.DOWN: "was stopped with `drillyard down`",
+    EndedBy.OWNER_GONE: "was stopped because the program that used it has ended",
+    EndedBy.DOCKER: "was ended with `docker kill` or `docker stop`",
+    EndedBy.KEEPER_LOST: "was ended because the process that manages the members was lost",
+    EndedBy.REMOVED: "has no container any more",
+}
