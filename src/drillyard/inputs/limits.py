@@ -9,6 +9,8 @@ FILE_BYTES = MIB  # of a file that people write: topology, drill, workload, conf
 RECORDING_BYTES = 64 * MIB  # of a file that Drillyard wrote and reads whole: tape, plan, journal
 REQUEST_BYTES = MIB  # of the body of an HTTP request
 DEPTH = 64  # of lists and tables within each other
+TABLES = 200  # in one list of a file: members of a role, faults, steps
+SETTINGS = 5000  # in one table of settings, and properties in a workload
 PROBLEMS = 10  # that one refusal lists
 
 

@@ -1,4 +1,4 @@
-"""A topology from TOML text: the edge where outside words come in.
+"""A topology from TOML text: pydantic checks its fields.
 
 Rules: an unknown key is refused and named, with the nearest known one; a value of the wrong kind names its field. The
 file says `pd = 3` or has one `[[pd]]` table per member, and so for `tikv`. Reading the file from disk is the caller's.
@@ -7,11 +7,12 @@ file says `pd = 3` or has one `[[pd]]` table per member, and so for `tikv`. Read
 from __future__ import annotations
 
 import difflib
-import tomllib
 from typing import Any, Literal
 
 from pydantic import BaseModel, ConfigDict, Field, StrictInt, ValidationError
 
+from drillyard.inputs.documents import parse_toml
+from drillyard.inputs.limits import PROBLEMS, SETTINGS, TABLES, BadInput, quoted
 from drillyard.model.topology import Member, Problem, Profile, Purpose, Role, Topology, TopologyError, flatten
 
 
@@ -49,27 +50,30 @@ class _File(_Table):
 
 
 def parse_topology(text: str, source: str = "topology file", usual: Profile = Profile.LAPTOP) -> Topology:
-    """The topology that the TOML text describes; raises TopologyError with every problem found.
+    """The topology that the TOML text describes; raises TopologyError with the problems found.
 
     `source` is what to call the text where no field can be named, `usual` the profile of a text that names none.
     """
     try:
-        raw = tomllib.loads(text)
-    except tomllib.TOMLDecodeError as error:
-        raise TopologyError([Problem(source, f"this is not TOML: {error}", "fix the named line")]) from error
+        raw = parse_toml(text, "the file")
+    except BadInput as error:
+        raise TopologyError([Problem(source, error.problem, error.fix or "fix the named line")]) from error
     try:
         file = _File.model_validate(raw)
     except ValidationError as error:
-        raise TopologyError([_problem(one) for one in _meant(error)]) from error
+        raise TopologyError([_problem(one) for one in _meant(error)[:PROBLEMS]]) from error
+    Topology.of(file.pd if isinstance(file.pd, int) else 1, file.tikv if isinstance(file.tikv, int) else 1)  # counts
     members = [*_members(file, Role.PD), *_members(file, Role.TIKV)]
-    if isinstance(file.pd, int) or isinstance(file.tikv, int):  # counts are checked where they are understood
-        Topology.of(file.pd if isinstance(file.pd, int) else 1, file.tikv if isinstance(file.tikv, int) else 1)
     return Topology(tuple(members), usual if file.profile is None else Profile(file.profile))
 
 
 def _members(file: _File, role: Role) -> list[Member]:
     tables = file.pd if role is Role.PD else file.tikv
     shared = flatten(file.pd_config if role is Role.PD else file.tikv_config)
+    if len(shared) > SETTINGS:
+        raise TopologyError([Problem(f"{role.value}-config", f"more than {SETTINGS} settings", "give fewer")])
+    if isinstance(tables, list) and len(tables) > TABLES:
+        raise TopologyError([Problem(role.value, f"more than {TABLES} tables", "give fewer members")])
     if isinstance(tables, int):
         return [Member(f"{role.value}{at}", role, file.host, config=shared) for at in range(tables)]
     members = []
@@ -100,7 +104,7 @@ def _problem(error: dict[str, Any]) -> Problem:
         known = [_kebab(name) for name in table.model_fields]
         near = difflib.get_close_matches(str(path[-1]), known, 1)
         return Problem(where, "unknown key", f"did you mean {near[0]}?" if near else f"known are: {', '.join(known)}")
-    return Problem(where, f"{error['input']!r} is not valid here", _error_text(error))
+    return Problem(where, f"{quoted(error['input'])} is not valid here", _error_text(error))
 
 
 def _error_text(error: dict[str, Any]) -> str:

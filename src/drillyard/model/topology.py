@@ -14,7 +14,7 @@ from enum import Enum
 
 from drillyard.errors import DrillyardError
 
-ConfigValue = str | int | float | bool | Sequence["ConfigValue"]
+ConfigValue = str | int | float | bool | Sequence["ConfigValue"] | Mapping[str, "ConfigValue"]
 Config = Mapping[str, ConfigValue]  # dotted key -> value, e.g. {"raftstore.raft-heartbeat-ticks": 2}
 
 NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,62}")
@@ -336,8 +336,11 @@ def render_config(config: Config) -> str:
     tables: dict[str, list[str]] = {}
     for key in sorted(config):
         table, _, last = key.rpartition(".")
-        tables.setdefault(table, []).append(f"{last} = {_toml(config[key])}")
-    parts = ["\n".join(([f"[{table}]"] if table else []) + lines) for table, lines in sorted(tables.items())]
+        tables.setdefault(table, []).append(f"{_toml_key(last)} = {_toml(config[key])}")
+    parts = [
+        "\n".join(([f"[{'.'.join(map(_toml_key, table.split('.')))}]"] if table else []) + lines)
+        for table, lines in sorted(tables.items())
+    ]
     return "\n\n".join(parts) + "\n"
 
 
@@ -348,11 +351,23 @@ def flatten(nested: Mapping[str, object], before: str = "") -> dict[str, ConfigV
         dotted = f"{before}{key}"
         if isinstance(value, Mapping):
             flat.update(flatten(value, f"{dotted}."))
-        elif isinstance(value, str | int | float | list):
-            flat[dotted] = value
         else:
-            raise TopologyError([Problem(dotted, f"{value!r} cannot be a setting", "write a string, number or list")])
+            flat[dotted] = _setting(dotted, value)
     return flat
+
+
+def _setting(name: str, value: object) -> ConfigValue:
+    if isinstance(value, str | int | float):
+        return value
+    if isinstance(value, list):
+        return [_setting(name, item) for item in value]
+    if isinstance(value, Mapping):  # in a list, such as PD's [[schedule.schedulers]]
+        return {key: _setting(name, item) for key, item in value.items()}
+    raise TopologyError([Problem(name, f"{value!r} cannot be a setting", "write a string, number or list")])
+
+
+def _toml_key(name: str) -> str:
+    return name if re.fullmatch(r"[A-Za-z0-9_-]+", name) else _toml(name)
 
 
 def _toml(value: ConfigValue) -> str:
@@ -363,6 +378,8 @@ def _toml(value: ConfigValue) -> str:
     if isinstance(value, str):
         escaped = value.replace("\\", "\\\\").replace('"', '\\"')
         return '"' + "".join(c if c >= " " and c != "\x7f" else f"\\u{ord(c):04x}" for c in escaped) + '"'
+    if isinstance(value, Mapping):
+        return "{" + ", ".join(f"{_toml_key(key)} = {_toml(item)}" for key, item in value.items()) + "}"
     return "[" + ", ".join(_toml(item) for item in value) + "]"
 
 
@@ -392,7 +409,7 @@ def _problems(topology: Topology) -> Iterator[Problem]:
                 f"{place}.name", f"there is a member {member.name!r} already", "give each member its own name"
             )
         names.add(member.name)
-        if not member.host or any(c.isspace() or c in "/,=@" for c in member.host):
+        if not member.host or any(c.isspace() or c in "/,=@\0" for c in member.host):
             yield Problem(f"{place}.host", f"{member.host!r} is not a valid host", "write a host name or an IP address")
         if any(not path.startswith("/") for path in member.tls_paths or ()):
             yield Problem(f"{place}.config.security", "a path is relative", "write the paths from / on")
@@ -418,6 +435,8 @@ def _port_problems(place: str, member: Member, owners: dict[str, str]) -> Iterat
 def _flag_problems(place: str, member: Member) -> Iterator[Problem]:
     for flag in member.flags:
         name = flag.lstrip("-").partition("=")[0]
+        if "\0" in flag:
+            yield Problem(f"{place}.flags", f"{flag!r} has a NUL character", "leave it out")
         if flag.startswith("-") and name in OWN_FLAGS[member.role]:
             yield Problem(
                 f"{place}.flags", f"{flag} is set by the topology", "leave it out, or set the topology's field"

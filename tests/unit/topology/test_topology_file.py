@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import tomllib
+
 import pytest
 
 from drillyard.inputs.topology_file import parse_topology
-from drillyard.model.topology import Profile, Purpose, Role, Topology, TopologyError
+from drillyard.model.topology import Profile, Purpose, Role, Topology, TopologyError, render_config
 
 
 def test_an_empty_file_is_the_default() -> None:
@@ -66,6 +68,11 @@ def test_a_file_that_says_everything() -> None:
         ('profile = "fast"', "profile", "write one of 'laptop' or 'upstream'"),
         ("pd = 0", "pd", "0 PD members; give a number from 1 to 50"),
         ("[pd-config]\nsince = 1979-05-27", "since", "cannot be a setting"),
+        ("[pd-config]\nsince = [1979-05-27]", "since", "cannot be a setting"),
+        ("[pd-config]\nlease = 1e400", "cluster.toml", "pd-config.lease is not a finite number"),
+        ("tikv = 100_000_000_000", "tikv", "give a number from 1 to 50"),
+        pytest.param("[[tikv]]\n" * 201, "tikv", "more than 200 tables", id="many-tables"),
+        ('[[pd]]\nflags = ["\\u0000"]', "pd[0] (pd0).flags", "NUL"),
         ("[[pd]]\nclient-port = 70000", "pd[0] (pd0).client-port", "out of range"),
         ("pd = 2\n[[tikv]]\nstatus-port = 70000", "tikv[0] (tikv0).status-port", "out of range"),
     ],
@@ -75,6 +82,11 @@ def test_what_is_refused(text: str, field: str, words: str) -> None:
         parse_topology(text, "cluster.toml")
     assert field in [problem.field for problem in caught.value.problems]
     assert words in str(caught.value)
+
+
+def test_settings_reach_the_server_as_they_were_written() -> None:
+    text = '[[pd-config.schedule.schedulers]]\ntype = "label"\nargs = ["a"]\n[pd-config."a b"]\n"c=d" = 1'
+    assert tomllib.loads(render_config(parse_topology(text).members[0].config)) == tomllib.loads(text)["pd-config"]
 
 
 def test_tables_are_not_blamed_for_being_no_count() -> None:
