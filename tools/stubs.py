@@ -10,6 +10,7 @@ from drillyard.faces.api.action_methods import ActionMethods, BlockingActionMeth
 HEAD = """\
 # Generated from the table of actions by `./yard docs pages`.
 # fmt: off
+# ruff: noqa: E501
 
 from typing import Any
 

@@ -15,6 +15,8 @@ from types import SimpleNamespace
 from typing import TYPE_CHECKING, Annotated, Any, Union, get_args, get_type_hints
 
 from drillyard.errors import Misuse
+from drillyard.inputs.limits import quoted
+from drillyard.inputs.quantities import has_unit, in_unit_of
 
 if TYPE_CHECKING:
     from drillyard.model.deployment import Deployment
@@ -73,11 +75,14 @@ class Parameter:
         return {"type": json_type, "description": self.about} | {k: v for k, v in optional.items() if v is not None}
 
     def value_of(self, given: object) -> Any:
-        """The value as the action takes it; a number may be given as a text. Raises Misuse."""
+        """The value as the action takes it; a number may be given as a text, also with a unit. Raises Misuse."""
         import msgspec
 
+        if has_unit(self.name) and not isinstance(given, int | float):
+            number = in_unit_of(self.name, given)
+            given = int(number) if number == int(number) else number
         wanted = {"string": "a text", "number": "a number", "integer": "a whole number"}[self.schema["type"]]
-        wrong = Misuse(f"{self.name} must be {wanted}, not {given!r:.60}")
+        wrong = Misuse(f"{self.name} must be {wanted}, not {quoted(given)}")
         if isinstance(given, str) and len(given) > MOST_CHARACTERS:
             raise Misuse(f"{self.name} has more than {MOST_CHARACTERS} characters")
         if isinstance(given, str) and not given.isprintable():

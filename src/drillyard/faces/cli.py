@@ -93,7 +93,7 @@ def _misused(error: Any) -> int:
 
 def _fix(path: str) -> str:
     """The fix for a command line that cannot be read."""
-    hint = "say how long with --timeout SECONDS; " if _gives_wait_a_length(sys.argv[1:]) else ""
+    hint = "say how long with --timeout DURATION; " if _gives_wait_a_length(sys.argv[1:]) else ""
     return f"{hint}see {path} --help"
 
 

@@ -18,6 +18,10 @@ class Option(NamedTuple):
     is_file: bool = False
 
     @property
+    def is_duration(self) -> bool:
+        return self.name.endswith("_s")
+
+    @property
     def flag(self) -> str:
         return self.name.removesuffix("_s").replace("_", "-")
 
@@ -37,5 +41,5 @@ WANTED = (
     Option("version", str, "TAG", "compose: version of both images."),
     Option("pd_image", str, "IMAGE", "compose: the image of PD."),
     Option("tikv_image", str, "IMAGE", "compose: the image of TiKV."),
-    Option("timeout_s", float, "SECONDS", "How long to wait for all gates.", default=60.0),
+    Option("timeout_s", float, "DURATION", "How long to wait for all gates.", default=60.0),
 )

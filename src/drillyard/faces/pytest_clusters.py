@@ -24,6 +24,7 @@ from drillyard.faces import console
 from drillyard.faces.api import NotReady, SyncCluster, Wanted, cluster_sync
 from drillyard.faces.api.blocking import down_orphans_sync
 from drillyard.faces.api.wanted import new_name
+from drillyard.inputs.quantities import timeout
 from drillyard.judge.report import Ending, Report, Silence, Trouble
 from drillyard.model.deployment import name_option
 from drillyard.model.topology import TopologyError
@@ -168,7 +169,7 @@ class _Begun:
 
     @property
     def timeout_s(self) -> float:
-        return float(self.options.get("timeout_s", Wanted().timeout_s))
+        return timeout(self.options.get("timeout_s", Wanted().timeout_s), "timeout_s")
 
 
 class _CutShortListener(Silence):

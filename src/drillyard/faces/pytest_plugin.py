@@ -41,7 +41,8 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     group = parser.getgroup("drillyard", "TiKV clusters for tests (drillyard)")
     for one in WANTED:
         flag = f"--{_ini(one.name).replace('_', '-')}"
-        group.addoption(flag, dest=_ini(one.name), type=one.type, default=None, metavar=one.metavar, help=one.about)
+        type_ = str if one.is_duration else one.type
+        group.addoption(flag, dest=_ini(one.name), type=type_, default=None, metavar=one.metavar, help=one.about)
         parser.addini(_ini(one.name), one.about, default="")
     group.addoption("--drillyard-keep", dest="drillyard_keep", action="store_true", default=None, help=KEEP)
     parser.addini("drillyard_keep", KEEP, type="bool", default=False)
@@ -59,17 +60,28 @@ def _options_of(config: pytest.Config) -> dict[str, Any]:
         name = one.name
         asked = config.getoption(_ini(name))
         text = config.getini(_ini(name))
-        if asked is None and text:
+        if one.is_duration and (asked is not None or text):
+            asked = _timeout(text if asked is None else asked, _ini(name))
+        elif asked is None and text:
             try:
                 asked = one.type(text)
             except ValueError:
-                words = "a number" if one.type is float else "a whole number"
-                raise pytest.UsageError(f"{_ini(name)} = {text!r}: give {words}") from None
+                raise pytest.UsageError(f"{_ini(name)} = {text!r}: give a whole number") from None
             if one.is_file and config.inipath is not None and (name == "topology" or os.sep in text):
                 asked = str(config.inipath.parent / text)
         if asked is not None:
             found[name] = asked
     return found
+
+
+def _timeout(text: str, name: str) -> float:
+    from drillyard.inputs.limits import BadInput
+    from drillyard.inputs.quantities import timeout
+
+    try:
+        return timeout(text, name)
+    except BadInput as error:
+        raise pytest.UsageError(str(error)) from None
 
 
 @pytest.fixture(scope="session")

@@ -29,9 +29,23 @@ _WRITE_SIZE = "write it as 4096, 10KB or 1.5GiB"
 
 def seconds(given: object, name: str = "", *, endless: bool = False) -> float:
     """A duration in seconds. `name` is the field, for the error; `endless` allows `inf`. Raises BadInput."""
-    if endless and (given == math.inf or (isinstance(given, str) and given.strip().lower() in ("inf", "infinity"))):
-        return math.inf
-    return _duration(given, "s", name)
+    return math.inf if endless and _is_endless(given) else _duration(given, "s", name)
+
+
+def timeout(given: object, name: str = "", unit: str = "s") -> float:
+    """A time to wait, in `unit`. It may be `inf`, or a negative number when the time is over. Raises BadInput."""
+    number = _number(given)
+    if number is not None and (-math.inf < number < 0 or _is_endless(given)):
+        return number
+    return _duration(given, unit, name)
+
+
+def whole_seconds(given: object, name: str = "") -> int:
+    """A duration without a fraction of a second. Raises BadInput."""
+    found = seconds(given, name)
+    if found != int(found):
+        raise _refusal(given, name, "a whole number of seconds", "write it as 5, 30s or 1m")
+    return int(found)
 
 
 def byte_count(given: object, name: str = "") -> int:
@@ -57,6 +71,11 @@ def in_unit_of(name: str, given: object) -> float:
     if unit == "bytes":
         return byte_count(given, name)
     return _size(given, unit, name) if unit == "mb" else _duration(given, unit, name)
+
+
+def _is_endless(given: object) -> bool:
+    """By its word: 1e400 is a mistake."""
+    return _number(given) == math.inf and "inf" in str(given).lower()
 
 
 def _duration(given: object, unit: str, name: str) -> float:

@@ -49,7 +49,7 @@ BAD_INPUT = [
     ("no deployment to reset", ["reset", "--delete-data"], "there is no deployment 'default'"),
     ("no member named", ["kill"], "MEMBER"),
     ("all and one", ["down", "--all", "--name", "a"], "--all"),
-    ("a time without its unit", ["logs", "--since", "10"], "write it as 30s, 10m or 2h"),
+    ("no duration", ["logs", "--since", "10x"], "write it as 90, 200ms or 1m30s"),
     ("several to measure", ["kill", "tikv0", "tikv1", "--measure"], "one member at a time"),
     ("several to replace", ["replace", "tikv0", "tikv1"], "one member at a time"),
     ("a measure's option without it", ["kill", "tikv0", "--watch", "3"], "--watch"),
@@ -75,8 +75,8 @@ def test_bad_input_is_named_with_its_fix_and_exit_code_2(drillyard: Shell, words
 
 @pytest.mark.parametrize("words", [["--wait", "3"], ["--wait=3"]], ids=" ".join)
 def test_a_wait_that_is_given_its_length_is_told_where_that_goes(drillyard: Shell, words: list[str]) -> None:
-    assert "fix: say how long with --timeout SECONDS; see " in drillyard("verify", *words).err
-    assert "--timeout SECONDS" in drillyard("verify", *words, "--json").document["error"]["mend"]
+    assert "fix: say how long with --timeout DURATION; see " in drillyard("verify", *words).err
+    assert "--timeout DURATION" in drillyard("verify", *words, "--json").document["error"]["mend"]
 
 
 @pytest.mark.parametrize("case", [BAD_INPUT[0], BAD_INPUT[3], BAD_INPUT[11]], ids=lambda case: str(case[0]))

@@ -59,7 +59,7 @@ def test_a_fault_of_the_command_line_stays_until_it_is_healed(faults: Faults, sh
         (("latency", "tikv1", "--speed", "1"), "has no option 'speed'"),
         (("cut", "tikv1", "--peer", "tikv1"), "no link to itself"),
         (("low-space", "pd0"), "pd0 is a PD"),
-        (("pause", "tikv1", "--for", "soon"), "'soon' is not a time"),
+        (("pause", "tikv1", "--for", "soon"), "'soon' is not a duration"),
     ],
 )
 def test_what_cannot_be_done_is_refused(faults: Faults, shell: Shell, words: tuple[str, ...], wrong: str) -> None:

@@ -252,7 +252,7 @@ def test_never_runs(tikv_cluster):
     ("options", "told"),
     [
         (["--drillyard-pd", "many"], "argument --drillyard-pd: invalid int value: 'many'"),
-        (["-o", "drillyard_timeout=soon"], "drillyard_timeout = 'soon': give a number"),
+        (["-o", "drillyard_timeout=soon"], "drillyard_timeout: 'soon' is not a duration"),
     ],
     ids=["command line", "file"],
 )

@@ -73,7 +73,7 @@ def test_looking(executor: ActionExecutor) -> None:
         ("regions", {"limit": 0}, "limit must be 1 or more"),
         ("regions", {"limit": True}, "limit must be a whole number"),
         ("regions", {"limit": 10**30}, "limit must be a whole number"),
-        ("locks", {"older_s": "nan"}, "older_s must be a number"),
+        ("locks", {"older_s": "nan"}, "older_s: 'nan' is not a duration"),
         ("end-transactions", {"older_s": 4.5}, "may be alive"),
         ("add-scheduler", {"scheduler": "x" * 1001}, "more than 1000 characters"),
         ("add-scheduler", {"scheduler": chr(0xD800)}, "scheduler must be a text"),

@@ -7,6 +7,7 @@ from collections.abc import Callable
 from typing import Any
 
 from drillyard.actions.table import Action, actions
+from drillyard.inputs.quantities import has_unit
 
 OWN = ("logs",)  # `Cluster` has other methods of these names
 
@@ -41,7 +42,8 @@ def _method(action: Action, *, is_blocking: bool) -> Callable[..., Any]:
 def _plain(action: Action, declared: inspect.Parameter) -> str:
     """The type of a parameter without what is for help and checks."""
     parameter = next(one for one in action.parameters if one.name == declared.name)
-    return " | ".join([*(one.__name__ for one in parameter.types), *(["None"] if declared.default is None else [])])
+    types = (*parameter.types, str) if has_unit(parameter.name) else parameter.types
+    return " | ".join([*(one.__name__ for one in types), *(["None"] if declared.default is None else [])])
 
 
 for _action in actions().values():

@@ -17,6 +17,7 @@ from drillyard.faces.api.context import cluster
 from drillyard.faces.api.handle import Cluster
 from drillyard.faces.api.wanted import ClusterOptions
 from drillyard.faces.api.yard import Yard
+from drillyard.inputs.quantities import Duration
 from drillyard.judge.report import DownReport, Report
 
 if TYPE_CHECKING:  # what few programs ask for is imported when they do: every command pays for imports
@@ -81,7 +82,13 @@ class SyncCluster(BlockingActionMethods):
 
     @contextmanager
     def fault(
-        self, kind: str, target: str, *, for_s: float | None = None, force: bool = False, **options: str | float | bool
+        self,
+        kind: str,
+        target: str,
+        *,
+        for_s: Duration | None = None,
+        force: bool = False,
+        **options: str | float | bool,
     ) -> Iterator[Injected]:
         context = self._handle.fault(kind, target, for_s=for_s, force=force, **options)
         injected = self._loop.run(_entered(context))

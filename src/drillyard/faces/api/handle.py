@@ -18,6 +18,7 @@ from drillyard.faces.api.action_methods import ActionMethods
 from drillyard.flows import inspect, operate, up
 from drillyard.flows.inspect import Connection, LogLine, Standing
 from drillyard.flows.reset import reset
+from drillyard.inputs.quantities import Duration, timeout, whole_seconds
 from drillyard.judge.report import Diagnosis, DownReport, MemberRow, Report, ResetReport
 from drillyard.model.deployment import Operation
 from drillyard.runtimes.contract import TIMEOUT_S
@@ -63,10 +64,10 @@ class Cluster(ActionMethods):
         plan = self._scope.runtime.remembered(self.name)
         return plan.topology.pd_endpoints if plan is not None else ()
 
-    async def verify(self, wait_s: float | None = None) -> Report:
+    async def verify(self, wait_s: Duration | None = None) -> Report:
         """Judge it from outside: once, or for at most `wait_s` seconds until it is ready. The result is in the
         report, also that it is down. Raises `NoSuchDeployment`."""
-        self.report = await self._run(up.verify, wait_s)
+        self.report = await self._run(up.verify, None if wait_s is None else timeout(wait_s, "wait_s"))
         return self.report
 
     async def diagnose(self) -> Diagnosis:
@@ -91,7 +92,7 @@ class Cluster(ActionMethods):
 
         await self._run(hosts_file.write, Path(path))
 
-    async def scrape_config(self, interval_s: int = 5, watch_port: int | None = None, rules: str = "") -> str:
+    async def scrape_config(self, interval_s: Duration = 5, watch_port: int | None = None, rules: str = "") -> str:
         """A configuration with which Prometheus scrapes every member, and `drillyard watch --metrics` if its port is
         given. `rules` is the path of a rule file for it."""
         from drillyard.monitoring.scraping import PURPOSE, ScrapeTls, scrape_config, server_name
@@ -108,7 +109,7 @@ class Cluster(ActionMethods):
             for address in addresses.values()
             if (files := tls.files_of(address)) is not None
         }
-        return scrape_config(self.name, targets, interval_s, watch_port, rules, secured)
+        return scrape_config(self.name, targets, whole_seconds(interval_s, "interval_s"), watch_port, rules, secured)
 
     async def operate(self, operation: Operation, member: str) -> MemberRow:
         """Start, stop, restart, kill, pause or resume; the member as it is afterwards."""
@@ -124,6 +125,7 @@ class Cluster(ActionMethods):
             return await self._execute(action, arguments)
         if not wanted.parameters:
             arguments.pop("member", None)
+        arguments |= {name: timeout(value, name) for name, value in arguments.items() if name.endswith("_s")}
         done = await self._run(wanted.run, **arguments)  # the runtime's journal records it
         if isinstance(done, Report):
             self.report = done
@@ -150,13 +152,14 @@ class Cluster(ActionMethods):
             yield await self.act(action, name)
 
     async def measure(
-        self, operation: Operation | str, member: str, *, timeout_s: float = TIMEOUT_S, watch_s: float = 0.0
+        self, operation: Operation | str, member: str, *, timeout_s: Duration = TIMEOUT_S, watch_s: Duration = 0.0
     ) -> OutageReport:
         """Do it, and measure what clients lose by it: kill, stop, pause or restart. `timeout_s` is how long the service
         may be away, `watch_s` how long after it is back PD is given to notice."""
         from drillyard.flows.measure import Order, measure
 
-        return await self._run(measure, Order(self.name, Operation(operation), member, timeout_s, watch_s))
+        times = timeout(timeout_s, "timeout_s"), timeout(watch_s, "watch_s")
+        return await self._run(measure, Order(self.name, Operation(operation), member, *times))
 
     async def get(self, key: bytes) -> bytes | None:
         """The value of a key (RawKV), or None if there is no such key. Raises `NotServed`, as `put` and `scan` do."""
@@ -178,14 +181,20 @@ class Cluster(ActionMethods):
 
     @asynccontextmanager
     async def fault(
-        self, kind: str, target: str, *, for_s: float | None = None, force: bool = False, **options: str | float | bool
+        self,
+        kind: str,
+        target: str,
+        *,
+        for_s: Duration | None = None,
+        force: bool = False,
+        **options: str | float | bool,
     ) -> AsyncIterator[Injected]:
         """Bring a fault about for a block, and undo it at its end, also when this program is killed. Which kinds there
         are, and their options, is in docs/faults.md. `force` allows what would take a quorum."""
         from drillyard.faults.fault import Fault
         from drillyard.faults.inject import during
 
-        wanted = Fault(kind, target, options, for_s)
+        wanted = Fault(kind, target, options, None if for_s is None else timeout(for_s, "for_s"))
         async with self._access() as cluster, during(cluster, wanted, force=force) as injected:
             yield injected
 
@@ -195,7 +204,7 @@ class Cluster(ActionMethods):
         kind: str,
         target: str,
         *,
-        for_s: float | None = None,
+        for_s: Duration | None = None,
         force: bool = False,
         **options: str | float | bool,
     ) -> Injected:
@@ -203,7 +212,7 @@ class Cluster(ActionMethods):
         from drillyard.faults.fault import Fault
         from drillyard.faults.inject import add
 
-        wanted = Fault(kind, target, options, for_s)
+        wanted = Fault(kind, target, options, None if for_s is None else timeout(for_s, "for_s"))
         return await self._run(add, wanted, is_kept=True, force=force)
 
     async def faults(self) -> tuple[Injected, ...]:
@@ -265,9 +274,9 @@ class Cluster(ActionMethods):
         """Every line that is written from now on, without end."""
         return inspect.follow(self._access(), member)
 
-    async def reset(self, timeout_s: float = TIMEOUT_S) -> ResetReport:
+    async def reset(self, timeout_s: Duration = TIMEOUT_S) -> ResetReport:
         """Bring every member back and delete ALL keys: as it was when it was new, proven by all gates and a scan."""
-        done = await self._run(reset, timeout_s)
+        done = await self._run(reset, timeout(timeout_s, "timeout_s"))
         self.report = done.report
         return done
 

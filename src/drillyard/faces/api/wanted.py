@@ -6,16 +6,15 @@ import os
 import secrets
 from dataclasses import dataclass
 from pathlib import Path
-from typing import TYPE_CHECKING, TypedDict
+from typing import TypedDict
 
+from drillyard.inputs.limits import BadInput
+from drillyard.inputs.quantities import Duration, timeout
 from drillyard.judge.report import Listener
 from drillyard.model.deployment import DEFAULT_NAME
 from drillyard.model.topology import Problem, Profile, Role, Topology, TopologyError
 from drillyard.runtimes.contract import TIMEOUT_S, Images, UpRequest
 from drillyard.runtimes.registry import entry_named
-
-if TYPE_CHECKING:  # what few programs ask for is imported when they do: every command pays for imports
-    pass
 
 
 @dataclass(frozen=True, slots=True)
@@ -28,7 +27,7 @@ class Wanted:
     topology: Topology | str | os.PathLike[str] | None = None
     pd_binary: str | None = None
     tikv_binary: str | None = None
-    timeout_s: float = TIMEOUT_S
+    timeout_s: Duration = TIMEOUT_S
     runtime: str | None = None
     version: str | None = None
     pd_image: str | None = None
@@ -36,15 +35,19 @@ class Wanted:
     port: int | None = None
 
     def request(self, name: str) -> UpRequest:
-        if not self.timeout_s > 0:
-            wrong = f"must be above 0, not {self.timeout_s:g}"
+        try:
+            timeout_s = timeout(self.timeout_s)
+        except BadInput as error:
+            raise TopologyError([Problem("timeout", error.problem, error.fix)]) from None
+        if not timeout_s > 0:
+            wrong = f"must be above 0, not {timeout_s:g}"
             raise TopologyError([Problem("timeout", wrong, "give a number of seconds")])
         return UpRequest(
             name=name,
             topology=self._topology(),
             pd_binary=self.pd_binary,
             tikv_binary=self.tikv_binary,
-            timeout_s=self.timeout_s,
+            timeout_s=timeout_s,
             runtime=self.runtime,
             images=self._images(),
             port=self.port,
@@ -83,7 +86,7 @@ class WantedOptions(TypedDict, total=False):
     port: int | None
     pd_binary: str | None
     tikv_binary: str | None
-    timeout_s: float
+    timeout_s: Duration
     runtime: str | None
     version: str | None
     pd_image: str | None
@@ -104,13 +107,13 @@ def new_name(stem: str) -> str:
 
 
 def _read_topology(path: Path, usual: Profile) -> Topology:
+    from drillyard.inputs.files import read_text
     from drillyard.inputs.topology_file import parse_topology
 
     try:
-        text = path.read_text(encoding="utf-8")
-    except (OSError, UnicodeDecodeError) as error:
-        why = getattr(error, "strerror", None) or str(error)
-        raise TopologyError([Problem("topology", f"{path} cannot be read: {why}", "name a TOML file")]) from error
+        text = read_text(path)
+    except BadInput as error:
+        raise TopologyError([Problem("topology", error.problem, error.fix)]) from error
     return parse_topology(text, str(path), usual)
 
 

@@ -19,6 +19,7 @@ from drillyard.flows import inspect, operate
 from drillyard.flows.inspect import Listing, Standing
 from drillyard.flows.prove import prove
 from drillyard.flows.scale import up_to_size
+from drillyard.inputs.quantities import Duration, timeout
 from drillyard.judge.report import DownReport, Listener, ProofReport, Report
 from drillyard.model.deployment import DEFAULT_NAME
 
@@ -101,7 +102,7 @@ class Yard:
         report: str | os.PathLike[str] | None = None,
         *,
         programs: Sequence[str] = (),
-        duration_s: float = 180.0,
+        duration_s: Duration = 180.0,
     ) -> ConformanceReport:
         """Run third-party programs on clusters made for it: official clients, JuiceFS, pd-ctl and a real PD, or only
         the `programs` that are named. Those that run while members fail do so for `duration_s`. `report` is where the
@@ -109,7 +110,7 @@ class Yard:
         from drillyard.flows.conformance.suite import SuiteOptions, conformance
         from drillyard.flows.conformance.table import markdown
 
-        wanted = SuiteOptions(tuple(programs), duration_s)
+        wanted = SuiteOptions(tuple(programs), timeout(duration_s, "duration_s"))
         wanted.names()  # refuses unknown ones before the page is touched
         page = Path(report) if report is not None else None
         if page is not None:
@@ -119,11 +120,11 @@ class Yard:
             await asyncio.to_thread(page.write_text, markdown(found), "utf-8")
         return found
 
-    def conformance_programs(self, programs: Sequence[str] = (), duration_s: float = 180.0) -> tuple[str, ...]:
+    def conformance_programs(self, programs: Sequence[str] = (), duration_s: Duration = 180.0) -> tuple[str, ...]:
         """The programs that `conformance` with these arguments would run."""
         from drillyard.flows.conformance.suite import SuiteOptions
 
-        return SuiteOptions(tuple(programs), duration_s).names()
+        return SuiteOptions(tuple(programs), timeout(duration_s, "duration_s")).names()
 
     async def down_orphans(self) -> tuple[DownReport, ...]:
         """Take down what `cluster` made for programs that were killed meanwhile."""

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from drillyard.faces.commands.common import (
+    DURATION,
     begin,
     end_with_report,
     finish,
@@ -14,7 +15,6 @@ from drillyard.faces.commands.common import (
     name_option,
     new_name_option,
     option,
-    span,
     timeout_option,
     wanted_options,
 )
@@ -181,7 +181,7 @@ def list_(as_json: bool) -> int:
 @name_option
 @option("--follow", "-f", help="Continue with new lines.")
 @option("--lines", "--tail", help="Number of lines of each log (100).", metavar="N", type=click.IntRange(min=0))
-@option("--since", help="Only what was written in this time, such as 30s or 10m.", metavar="TIME", type=span)
+@option("--since", help="Only what was written in this time, such as 30s or 10m.", metavar="DURATION", type=DURATION)
 @json_option
 def logs(member: str | None, name: str, follow: bool, lines: int | None, since: float | None, as_json: bool) -> int:
     """Show the last log lines of all members, or of one."""

@@ -22,7 +22,32 @@ if TYPE_CHECKING:
 
 F = TypeVar("F", bound="Callable[..., Any]")
 DEFAULT = "default"
-UNITS = {"s": 1.0, "m": 60.0, "h": 3600.0, "d": 86400.0}
+
+
+class Quantity(click.ParamType):  # type: ignore[type-arg]
+    """A duration or a size. `reader` is a function of `inputs.quantities`; `bounds` checks the number it gives."""
+
+    def __init__(self, reader: str, bounds: Any = None, **more: str) -> None:
+        self.name = reader
+        self._bounds = bounds
+        self._more = more
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
+        from drillyard.inputs import limits, quantities
+
+        try:
+            number = getattr(quantities, self.name)(value, **self._more)
+        except limits.BadInput as error:
+            self.fail(str(error), param, ctx)
+        return number if self._bounds is None else self._bounds.convert(number, param, ctx)
+
+
+DURATION = Quantity("seconds")
+POSITIVE_DURATION = Quantity("seconds", click.FloatRange(0, min_open=True))
+TIMEOUT = Quantity("timeout")
+MINUTES = Quantity("timeout", unit="m")
+INTERVAL = Quantity("whole_seconds", click.IntRange(1, 3600))
+SIZE = Quantity("byte_count", click.IntRange(1))
 
 
 def option(*names: str, help: str, metavar: str | None = None, **more: Any) -> Callable[[F], F]:
@@ -46,7 +71,14 @@ def flags_of(options: Iterable[Option]) -> Callable[[F], F]:
     """Options of the table, as flags."""
     return together(
         *(
-            option(f"--{one.flag}", one.name, help=one.about, metavar=one.metavar, type=one.type, default=one.default)
+            option(
+                f"--{one.flag}",
+                one.name,
+                help=one.about,
+                metavar=one.metavar,
+                type=TIMEOUT if one.is_duration else one.type,
+                default=one.default,
+            )
             for one in options
         )
     )
@@ -60,15 +92,9 @@ wanted_options = flags_of(WANTED)
 
 
 def timeout_option(field: str) -> Callable[[F], F]:
-    return option("--timeout", field, help="How long to wait for all gates.", metavar="SECONDS", default=60.0)
-
-
-def span(text: str) -> float:
-    """A time with its unit, such as 30s, 10m or 2h, in seconds."""
-    number, unit = text[:-1], text[-1:]
-    if not number.isdecimal() or unit not in UNITS:
-        raise click.BadParameter(f"{text!r} is not a duration; write it as 30s, 10m or 2h")
-    return int(number) * UNITS[unit]
+    return option(
+        "--timeout", field, help="How long to wait for all gates.", metavar="DURATION", type=TIMEOUT, default=60.0
+    )
 
 
 def receiver(url: str) -> Receiver:

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from drillyard.faces.commands.common import begin, finish, json_option, name_option
+from drillyard.faces.commands.common import DURATION, begin, finish, json_option, name_option
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
@@ -51,7 +51,7 @@ def list_(name: str, as_json: bool) -> int:
 @click.argument("target", metavar="TARGET")
 @click.argument("options", metavar="[--OPTION VALUE ...]", nargs=-1, type=click.UNPROCESSED)
 @name_option
-@click.option("--for", "for_s", help="Undo it after this time, such as 60 or 5m.", metavar="SECONDS")
+@click.option("--for", "for_s", help="Undo it after this time, such as 60 or 5m.", metavar="DURATION", type=DURATION)
 @click.option("--force", help="Also if it takes a quorum.", is_flag=True)
 @json_option
 def add(kind: str, target: str, options: tuple[str, ...], **more: Any) -> int:
@@ -59,7 +59,7 @@ def add(kind: str, target: str, options: tuple[str, ...], **more: Any) -> int:
 
     It stays until its time is over or it is healed. The kinds, and the options of each, are in docs/faults.md.
     """
-    for_s, wanted = _seconds(more["for_s"]), _options(options)
+    for_s, wanted = more["for_s"], _options(options)
     command, yard = begin("fault add", more["as_json"])
 
     async def work() -> int:
@@ -140,14 +140,3 @@ def _options(words: Sequence[str]) -> dict[str, str]:
             raise click.UsageError(f"{name!r} is not an option with a value; write --delay-ms 200")
         found[name.removeprefix("--").replace("-", "_")] = value if is_joined else rest.pop(0)
     return found
-
-
-def _seconds(text: str | None) -> float | None:
-    if text is None:
-        return None
-    units = {"s": 1.0, "m": 60.0, "h": 3600.0}
-    number, unit = (text[:-1], units[text[-1]]) if text[-1:] in units else (text, 1.0)
-    try:
-        return float(number) * unit
-    except ValueError:
-        raise click.BadParameter(f"{text!r} is not a time; write 60, 60s or 5m", param_hint="--for") from None

@@ -6,7 +6,16 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from drillyard.faces.commands.common import begin, finish, json_option, name_option, option
+from drillyard.faces.commands.common import (
+    POSITIVE_DURATION,
+    SIZE,
+    TIMEOUT,
+    begin,
+    finish,
+    json_option,
+    name_option,
+    option,
+)
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -19,19 +28,17 @@ if TYPE_CHECKING:
 @name_option
 @option("--rate", help="Start this many operations a second.", metavar="N", type=click.FloatRange(0))
 @option("--threads", help="Number of clients at once.", metavar="N", type=click.IntRange(1))
-@option(
-    "--duration", "duration_s", help="End after this time.", metavar="SECONDS", type=click.FloatRange(0, min_open=True)
-)
+@option("--duration", "duration_s", help="End after this time.", metavar="DURATION", type=POSITIVE_DURATION)
 @option("--keys", help="Number of records or accounts.", metavar="N", type=click.IntRange(1))
-@option("--value-bytes", help="Size of a record.", metavar="BYTES", type=click.IntRange(1))
+@option("--value-bytes", help="Size of a record.", metavar="SIZE", type=SIZE)
 @option("--distribution", help="How keys are chosen, such as zipfian or uniform.", metavar="NAME")
 @option("--seed", help="Decides which operations come.", metavar="N", type=int, default=1)
 @option(
     "--timeout",
     "timeout_s",
     help="When an operation has failed.",
-    metavar="SECONDS",
-    type=click.FloatRange(0),
+    metavar="DURATION",
+    type=TIMEOUT,
     default=5.0,
 )
 @click.option("-p", "properties", help="A property of YCSB.", metavar="NAME=VALUE", multiple=True)

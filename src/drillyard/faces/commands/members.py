@@ -11,6 +11,7 @@ import click
 from drillyard.actions.parameters import Parameter
 from drillyard.actions.table import Action, OwnCommand, actions
 from drillyard.faces.commands.common import (
+    TIMEOUT,
     begin,
     end_with_report,
     finish,
@@ -26,8 +27,8 @@ if TYPE_CHECKING:
 
 measure_options = together(
     option("--measure", help="Measure the outage that clients see."),
-    option("--timeout", help="With --measure: longest outage to wait for (60).", metavar="SECONDS", type=float),
-    option("--watch", help="With --measure: how long to wait for PD's notice (0).", metavar="SECONDS", type=float),
+    option("--timeout", help="With --measure: longest outage to wait for (60).", metavar="DURATION", type=TIMEOUT),
+    option("--watch", help="With --measure: how long to wait for PD's notice (0).", metavar="DURATION", type=TIMEOUT),
 )
 
 
@@ -76,8 +77,8 @@ def _takes_member(action: Action) -> bool:
 
 def _option_for(parameter: Parameter) -> Callable[[Any], Any]:
     flag, about = parameter.name.removesuffix("_s"), f"{parameter.about[0].upper()}{parameter.about[1:]}."
-    metavar = "N" if flag == parameter.name else "SECONDS"
-    more = {"type": parameter.types[-1], "default": parameter.default, "required": parameter.is_required}
+    metavar, type_ = ("N", parameter.types[-1]) if flag == parameter.name else ("DURATION", TIMEOUT)
+    more = {"type": type_, "default": parameter.default, "required": parameter.is_required}
     return option(f"--{flag.replace('_', '-')}", parameter.name, help=about, metavar=metavar, **more)
 
 

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from drillyard.faces.commands.common import begin, finish, name_option, option, receiver, shape_options
+from drillyard.faces.commands.common import INTERVAL, begin, finish, name_option, option, receiver, shape_options
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -36,11 +36,11 @@ def render_compose(**shape: Any) -> int:
 
 interval_option = option(
     "--interval",
-    type=click.IntRange(1, 3600),
+    type=INTERVAL,
     default=5,
     show_default=True,
-    metavar="SECONDS",
-    help="Time between two scrapes.",
+    metavar="DURATION",
+    help="Time between two scrapes, from 1s to 1h.",
 )
 
 

@@ -8,6 +8,8 @@ from typing import Any
 import click
 
 from drillyard.faces.commands.common import (
+    MINUTES,
+    TIMEOUT,
     begin,
     finish,
     json_option,
@@ -18,7 +20,7 @@ from drillyard.faces.commands.common import (
 @click.command()
 @option("--seed", help="Run one seed and print its history.", metavar="N", type=click.IntRange(min=0))
 @option("--seeds", help="Run all seeds of a range.", metavar="A..B")
-@option("--minutes", help="Run new random seeds for this long.", metavar="MINUTES", type=float)
+@option("--minutes", help="Run new random seeds for this long.", metavar="MINUTES", type=MINUTES)
 @option("--stores", help="Stores in each cluster (3 to 5, by seed).", metavar="N", type=click.IntRange(3, 5))
 @option("--jobs", help="Processes; 0 means one for each core.", metavar="N", type=click.IntRange(min=0), default=0)
 @json_option
@@ -48,7 +50,7 @@ def sim(as_json: bool, **ordered: Any) -> int:
 
 @click.command()
 @click.argument("programs", metavar="[PROGRAM]...", nargs=-1)
-@option("--duration", help="How long programs run while members fail.", metavar="SECONDS", default=180.0)
+@option("--duration", help="How long programs run while members fail.", metavar="DURATION", type=TIMEOUT, default=180.0)
 @option("--report", help="Write the table to this file.", metavar="FILE")
 @option("--complete", help="Fail if anything could not be run.")
 @option("--list", "is_list", help="Print the names of the programs and run nothing.")

@@ -16,6 +16,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import replace
 
 from drillyard.errors import Misuse
+from drillyard.inputs.quantities import byte_count
 from drillyard.model.topology import LOOPBACK, Config, Files, Member, Profile, Purpose, Role, Topology, render_config
 from drillyard.runtimes import store_settings
 
@@ -147,7 +148,7 @@ def render(asked: Topology) -> str:
     topology = in_containers(asked)
     ports = published(asked)
     count = {role: len(topology.of_role(role)) for role in Role}
-    limits = {role: _bytes(DEFAULTS[MEMORY_OF[role]]) for role in Role}
+    limits = {role: byte_count(DEFAULTS[MEMORY_OF[role]]) for role in Role}
     total = sum(limits[role] * count[role] for role in Role) / (1 << 30)
     parts = [_HEADER.format(pd=count[Role.PD], tikv=count[Role.TIKV], total=f"{total:g} GiB"), "services:"]
     parts += ["\n".join(_service(topology, member, ports)) for member in topology.members]
@@ -259,8 +260,3 @@ def _mount(name: str) -> str:
 def _literal(text: str) -> str:
     """Text in which Compose sees no variable."""
     return text.replace("$", "$$")
-
-
-def _bytes(text: str) -> int:
-    powers = {"k": 10, "m": 20, "g": 30}
-    return int(text[:-1]) << powers[text[-1]]
