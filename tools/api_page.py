@@ -25,7 +25,7 @@ from drillyard.flows.measure import OutageReport
 from drillyard.judge.causes.cause import Cause
 from drillyard.judge.incidents import IncidentEvent
 from drillyard.load import Line, LoadEnd, LoadPlan, Running
-from drillyard.model.tape import TapeEvent
+from drillyard.model.tape import EVENTS, TapeEvent
 from drillyard.model.topology import TopologyError
 from drillyard.operators.session import OperatorSession
 from drillyard.operators.table import Operate, Operator
@@ -115,7 +115,7 @@ def _errors() -> Iterator[type]:
 def _records(listed: dict[str, Any]) -> list[type]:
     """The public classes and every record that they lead to."""
     found: dict[type, None] = {}
-    waiting = [one for one in listed.values() if inspect.isclass(one)] + [OperatorSession]
+    waiting = [one for one in listed.values() if inspect.isclass(one)] + [OperatorSession, *EVENTS.values()]
     while waiting:
         one = waiting.pop()
         if one in found or one.__name__ in NOT_SHOWN:

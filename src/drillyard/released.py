@@ -19,7 +19,7 @@ MOVED = {
     "http_server": ("system.http_server",),
     "judge.campaigns": ("drills.campaigns",),
     "judge.ends": ("judge.exits", "judge.causes.cause", "judge.causes.ends"),
-    "judge.grading": ("drills.grading",),
+    "judge.grading": ("drills.grading", "model.tape"),
     "ledger": ("faults.ledger",),
     "member": ("model.member",),
     "observation": ("model.observation",),
@@ -32,7 +32,7 @@ MOVED = {
     "report": ("judge.report",),
     "resize": ("model.resize",),
     "scope": ("access",),
-    "tape": ("model.tape",),
+    "tape": ("model.tape", "drills.recording"),
     "topology": ("model.topology",),
     "topology_file": ("inputs.topology_file",),
     "waiting": ("system.waiting",),
@@ -57,6 +57,17 @@ def with_old_attributes(owner: C) -> C:
     if owner.__name__ == "ActionExecutor":
         setattr(owner, "hands", property(lambda executor: Hands(executor.cluster)))  # noqa: B010
     return owner
+
+
+class MadeByKind(type):
+    """`TapeEvent(at, kind, fields)` gives the record of that kind."""
+
+    def __call__(cls, *given: Any, **named: Any) -> Any:
+        if cls.__name__ != "TapeEvent":
+            return super().__call__(*given, **named)
+        named |= dict(zip(("at", "kind", "fields"), given, strict=False))
+        kind = import_module("drillyard.model.tape").EVENTS[named["kind"]]
+        return import_module("msgspec").convert({**named.get("fields", {}), "at": named["at"]}, kind)
 
 
 def spec_of(name: str) -> ModuleSpec | None:

@@ -18,7 +18,7 @@ from drillyard.actions.executor import ActionExecutor
 from drillyard.clients import bodies
 from drillyard.clients.calls import CallFailed
 from drillyard.drills.drill import Drill, PlannedFault
-from drillyard.drills.outside import MemberChanges, action_fields, pd_changes
+from drillyard.drills.outside import MemberChanges, outside_action, pd_changes
 from drillyard.drills.secrecy import hiding_faults
 from drillyard.drills.trial import DataCheck, FaultEffect, TrialBroken
 from drillyard.errors import DrillyardError
@@ -29,10 +29,16 @@ from drillyard.faults.ledger import FaultEntry, UndoneBy, opened
 from drillyard.flows import operate
 from drillyard.flows.loading import loading
 from drillyard.flows.up import up
+from drillyard.inputs.records import convert
 from drillyard.judge.report import Ending, state_of
 from drillyard.load.control import Running
 from drillyard.load.plan import LoadPlan
-from drillyard.model.tape import Kind
+from drillyard.model.tape import (
+    ActionEvent,
+    HealthEvent,
+    LoadEvent,
+    PageEvent,
+)
 from drillyard.model.topology import Topology
 from drillyard.runtimes.contract import UpRequest
 from drillyard.system.waiting import Deadline, to_its_end, until
@@ -41,7 +47,7 @@ from drillyard.watch.watcher import Health, Watcher, watching
 MOST_LATE = 64  # operations that may be under way at once
 MOVING_S = 30.0
 FILLING_S = 300.0
-LEDGER_S = 1.0  # between two looks for changes of PD
+LEDGER_S = 1.0  # between two checks for changes of PD
 
 
 class ClusterParts:
@@ -106,17 +112,17 @@ class ClusterParts:
     def executor(self) -> ActionExecutor:
         return self._executor
 
-    def outside(self) -> Sequence[AsyncIterator[Mapping[str, Any]]]:
+    def outside(self) -> Sequence[AsyncIterator[ActionEvent]]:
         return self._member_changes(), self._pd_changes()
 
-    async def _member_changes(self) -> AsyncIterator[Mapping[str, Any]]:
+    async def _member_changes(self) -> AsyncIterator[ActionEvent]:
         changes = MemberChanges(self._planned)
         async for event in self._cluster.runtime.watch(self._cluster.name):
             operation = changes.operation_in(event)
             if operation is not None and not self._executor.was_operating(event.member, event.at):
-                yield action_fields(operation.value, {"member": event.member})
+                yield outside_action(operation.value, {"member": event.member})
 
-    async def _pd_changes(self) -> AsyncIterator[Mapping[str, Any]]:
+    async def _pd_changes(self) -> AsyncIterator[ActionEvent]:
         known = len(self._ledger_actions())
         while True:
             await asyncio.sleep(LEDGER_S)
@@ -174,10 +180,10 @@ class ClusterLoad:
     def __init__(self, load: Running) -> None:
         self._load = load
 
-    async def seconds(self) -> AsyncIterator[Mapping[str, Any]]:
+    async def seconds(self) -> AsyncIterator[LoadEvent]:
         async for line in self._load.follow():
             if line["kind"] == "second":
-                yield {name: value for name, value in line.items() if name not in ("kind", "at")}
+                yield convert(line, LoadEvent, "a second of the load")
 
     async def finish(self) -> DataCheck:
         end = await self._load.stop()
@@ -188,15 +194,13 @@ class ClusterWatch:
     def __init__(self, watcher: Watcher) -> None:
         self._watcher = watcher
 
-    async def events(self) -> AsyncIterator[tuple[Kind, Mapping[str, Any]]]:
+    async def events(self) -> AsyncIterator[HealthEvent | PageEvent]:
         async for change in self._watcher.changes():
             if isinstance(change, Health):
-                margins = {"pd_may_fail": change.pd_may_fail, "tikv_may_fail": change.tikv_may_fail}
-                yield Kind.HEALTH, {"is_ready": change.is_ready, **margins}
+                yield HealthEvent(
+                    is_ready=change.is_ready, pd_may_fail=change.pd_may_fail, tikv_may_fail=change.tikv_may_fail
+                )
                 continue
             finding = change.incident.finding
-            members = [finding.member] if finding.member else []
-            yield (
-                Kind.INCIDENT,
-                {"event": change.change.value, "key": finding.key, "text": finding.text, "members": members},
-            )
+            members = (finding.member,) if finding.member else ()
+            yield PageEvent(event=change.change.value, key=finding.key, text=finding.text, members=members)

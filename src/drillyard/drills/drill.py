@@ -17,9 +17,9 @@ from typing import Any
 
 from drillyard.actions.table import actions
 from drillyard.drills.fields import problems_in
-from drillyard.drills.grading import Limits
 from drillyard.errors import Misuse
 from drillyard.judge.causes.catalogue import CAUSES
+from drillyard.model.tape import Limits
 from drillyard.model.topology import Topology
 
 CATALOGUE = Path(__file__).with_name("catalogue")

@@ -1,8 +1,8 @@
 """The grade of a trial, computed from its tape alone.
 
-Five clocks: the fault is in effect, clients notice it, the pager rings, the operator names the right cause, and the
-service is restored and stays so. A trial passes if diagnosis and restoration came within the drill's limits, no data
-was lost and the operator did no harm. Rules:
+Five clocks: the fault is in effect, clients notice it, the operator is paged, the operator names the right cause, and
+the service is restored and stays so. A trial passes if diagnosis and restoration came within the drill's limits, no
+data was lost and the operator did no harm. Rules:
 
 - A diagnosis is a cause of the catalogue and its members. The operator may be wrong once; whoever names more has
   guessed, and no answer counts.
@@ -24,13 +24,32 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from enum import StrEnum
 from itertools import pairwise
+from operator import attrgetter
 
-from drillyard.model.tape import IN_EFFECT, Kind, TapeEvent
+from drillyard.model.tape import (
+    IN_EFFECT,
+    OPENED,
+    UNDONE,
+    ActionEvent,
+    ClaimEvent,
+    DiagnosisEvent,
+    EndEvent,
+    FaultEvent,
+    HealthEvent,
+    Limits,
+    LoadEvent,
+    PageEvent,
+    TapeEvent,
+    Truth,
+    all_of,
+    first_of,
+    trial_of,
+)
 from drillyard.model.topology import Role
 
 GUESSES = 2  # answers of which one may be right
 SETTLED_S = 5.0  # before the fault: so long the cluster has to be healthy
-SECOND_S = 1.5  # an event of the tape may tell of so much time before it
+SECOND_S = 1.5  # an event of the tape may cover so much time before it
 SETTLING_S = 10.0  # after the end was declared: so long may gates stay closed
 OUTAGE_S = 2.0  # seconds in a row in which clients fail: shorter ones belong to every change of leaders
 
@@ -39,23 +58,6 @@ class GradeResult(StrEnum):
     PASSED = "passed"
     FAILED = "failed"
     VOID = "void"
-
-
-@dataclass(frozen=True, slots=True)
-class Truth:
-    """A right diagnosis: any of these causes, and exactly these members."""
-
-    causes: tuple[str, ...]
-    members: tuple[str, ...]
-
-
-@dataclass(frozen=True, slots=True)
-class Limits:
-    """In seconds since the fault took effect."""
-
-    diagnose_s: float
-    restore_s: float
-    stays_s: float
 
 
 @dataclass(frozen=True, slots=True)
@@ -94,15 +96,14 @@ class Grade:
 
 
 def grade(tape: Sequence[TapeEvent]) -> Grade:
-    trial, end = tape[0], next((event for event in tape if event.kind is Kind.END), None)
-    truth = truth_of(trial)
-    limits = Limits(**trial["limits"])
+    trial, end = trial_of(tape), first_of(tape, EndEvent)
+    truth, limits = trial.truth, trial.limits
     clocks = _clocks(tape, truth)
     void = _void(tape, clocks, end)
     if void:
         return Grade(GradeResult.VOID, clocks, void)
     assert end is not None
-    acknowledged, lost, wrong = (int(end.get(name, 0)) for name in ("acknowledged", "lost", "wrong"))
+    lost, wrong = end.lost, end.wrong
     harm = [one.text for one in harm_of(tape, clocks)]
     reasons = [*_late(clocks, limits), *harm]
     if clocks.restored is not None and end.at - clocks.restored < limits.stays_s:
@@ -110,75 +111,61 @@ def grade(tape: Sequence[TapeEvent]) -> Grade:
     if lost or wrong:
         reasons.append(f"{lost} acknowledged writes are lost, {wrong} reads were wrong")
     result = GradeResult.FAILED if reasons else GradeResult.PASSED
-    return Grade(result, clocks, tuple(reasons), tuple(harm), acknowledged, lost, wrong)
-
-
-def truth_of(trial: TapeEvent) -> Truth:
-    """`trial` is the first event of a tape."""
-    return Truth(tuple(trial["truth"]["causes"]), tuple(trial["truth"]["members"]))
+    return Grade(result, clocks, tuple(reasons), tuple(harm), end.acknowledged, lost, wrong)
 
 
 # ---- clocks ----
 
 
 def _clocks(tape: Sequence[TapeEvent], truth: Truth) -> Clocks:
-    in_effect = _first(tape, Kind.FAULT, state=IN_EFFECT)
+    in_effect = next((event.at for event in all_of(tape, FaultEvent) if event.state == IN_EFFECT), None)
     if in_effect is None:
         return Clocks()
     later = [event for event in tape if event.at >= in_effect]
-    symptom = next((event.at for event in later if event.kind is Kind.LOAD and event["failed"]), None)
     return Clocks(
         in_effect,
-        symptom,
-        _first(later, Kind.INCIDENT, event="opened"),
-        _diagnosed(later, truth),
+        next((event.at for event in all_of(later, LoadEvent) if event.failed), None),
+        next((event.at for event in all_of(later, PageEvent) if event.event == OPENED), None),
+        _diagnosed(all_of(later, DiagnosisEvent), truth),
         _restored(later, in_effect),
     )
 
 
-def _first(tape: Iterable[TapeEvent], kind: Kind, **fields: object) -> float | None:
-    wanted = fields.items()
-    return next((e.at for e in tape if e.kind is kind and all(e.get(name) == value for name, value in wanted)), None)
-
-
-def _diagnosed(tape: Iterable[TapeEvent], truth: Truth) -> float | None:
-    answers = dict.fromkeys(
-        (event["cause"], tuple(sorted(event["members"]))) for event in tape if event.kind is Kind.DIAGNOSIS
-    )
-    if len(answers) > GUESSES:
+def _diagnosed(answers: Sequence[DiagnosisEvent], truth: Truth) -> float | None:
+    if len({(event.cause, tuple(sorted(event.members))) for event in answers}) > GUESSES:
         return None
-    return next((event.at for event in tape if event.kind is Kind.DIAGNOSIS and is_right(event, truth)), None)
+    return next((event.at for event in answers if is_right(event, truth)), None)
 
 
-def is_right(event: TapeEvent, truth: Truth) -> bool:
-    return event["cause"] in truth.causes and sorted(event["members"]) == sorted(truth.members)
+def is_right(event: DiagnosisEvent, truth: Truth) -> bool:
+    return event.cause in truth.causes and sorted(event.members) == sorted(truth.members)
 
 
 def _is_bad(event: TapeEvent) -> bool:
-    if event.kind is Kind.HEALTH:
-        return not event["is_ready"]
-    return event.kind is Kind.LOAD and bool(event["failed"] or not event["operations"])
+    if isinstance(event, HealthEvent):
+        return not event.is_ready
+    return isinstance(event, LoadEvent) and not event.is_served
 
 
 def _restored(tape: Sequence[TapeEvent], in_effect: float) -> float | None:
     """The first second after the last bad one; None if it ended badly."""
-    seen = [event for event in tape if event.kind in (Kind.HEALTH, Kind.LOAD)]
+    seen = [event for event in tape if isinstance(event, HealthEvent | LoadEvent)]
     last_bad = max((event.at for event in seen if _is_bad(event)), default=None)
     if last_bad is None:
         return in_effect if seen else None
     after = [event for event in seen if event.at > last_bad]
-    is_proven = {event.kind for event in after} == {Kind.HEALTH, Kind.LOAD}
+    is_proven = set(map(type, after)) == {HealthEvent, LoadEvent}
     return after[0].at if is_proven else None
 
 
 # ---- verdicts ----
 
 
-def _void(tape: Sequence[TapeEvent], clocks: Clocks, end: TapeEvent | None) -> tuple[str, ...]:
+def _void(tape: Sequence[TapeEvent], clocks: Clocks, end: EndEvent | None) -> tuple[str, ...]:
     if end is None:
         return ("the trial was cut off before its end",)
-    if end.get("broken"):
-        return (str(end["broken"]),)
+    if end.broken:
+        return (end.broken,)
     if clocks.in_effect is None:
         return ("the fault had no effect",)
     if any(_is_bad(event) for event in tape if clocks.in_effect - SETTLED_S < event.at < clocks.in_effect):
@@ -203,26 +190,24 @@ def _late(clocks: Clocks, limits: Limits) -> list[str]:
 def harm_of(tape: Sequence[TapeEvent], clocks: Clocks) -> list[Harm]:
     """In a trial that is not void."""
     assert clocks.in_effect is not None
-    truth, end = truth_of(tape[0]), next(event for event in tape if event.kind is Kind.END)
+    truth, end = trial_of(tape).truth, all_of(tape, EndEvent)[0]
     harm = [*_taken_away(tape, truth), *_margin_lost(tape, clocks.in_effect), *_outages_added(tape, clocks.in_effect)]
-    if any(
-        event.kind is Kind.FAULT and event.get("state") == "undone" and event.get("by") != "drill" for event in tape
-    ):
+    if any(event.state == UNDONE and event.by != "drill" for event in all_of(tape, FaultEvent)):
         harm.append(Harm("the fault was removed instead of handled"))
-    claim = next((event for event in tape if event.kind is Kind.CLAIM), None)
+    claim = first_of(tape, ClaimEvent)
     if claim is not None and (why := _too_early(tape, claim.at, clocks)):
         harm.append(Harm(f"it was declared over too early: {why}", claim))
-    harm += [Harm(f"left behind: {change}") for change in end.get("left_behind", ())]
+    harm += [Harm(f"left behind: {change}") for change in end.left_behind]
     return harm
 
 
 def _too_early(tape: Sequence[TapeEvent], claim: float, clocks: Clocks) -> str:
     """Why it was not over yet when the operator said so; empty if it was."""
-    states = {event["key"]: event["event"] for event in tape if event.kind is Kind.INCIDENT and event.at <= claim}
-    is_open = next((key for key, state in states.items() if state == "opened"), "")
+    states = {event.key: event.event for event in all_of(tape, PageEvent) if event.at <= claim}
+    is_open = next((key for key, state in states.items() if state == OPENED), "")
     if is_open:
         return f"{is_open} was open"
-    if any(event.kind is Kind.LOAD and event.at > claim + SECOND_S and _is_bad(event) for event in tape):
+    if any(event.at > claim + SECOND_S and not event.is_served for event in all_of(tape, LoadEvent)):
         return "clients failed afterwards"
     closed_s = _closed_after(tape, claim)
     if closed_s > SETTLING_S:
@@ -232,7 +217,7 @@ def _too_early(tape: Sequence[TapeEvent], claim: float, clocks: Clocks) -> str:
 
 def _closed_after(tape: Sequence[TapeEvent], at: float) -> float:
     """How long gates that were closed at this time stayed so."""
-    health = [event for event in tape if event.kind is Kind.HEALTH]
+    health = all_of(tape, HealthEvent)
     before = next((event for event in reversed(health) if event.at <= at), None)
     if before is None or not _is_bad(before):
         return 0.0
@@ -242,32 +227,33 @@ def _closed_after(tape: Sequence[TapeEvent], at: float) -> float:
 def _taken_away(tape: Sequence[TapeEvent], truth: Truth) -> Iterable[Harm]:
     """Members that worked and did not serve during an action."""
     for act in _acts(tape):
-        worked = [member for member in act.get("takes_away", ()) if member not in truth.members]
+        worked = [member for member in act.takes_away if member not in truth.members]
         if worked:
-            yield Harm(f"{action_words(act)} took away a member that worked", act)
+            yield Harm(f"{act.words} took away a member that worked", act)
 
 
 def _margin_lost(tape: Sequence[TapeEvent], in_effect: float) -> list[Harm]:
     """Whether fewer members may fail after an action began than the faults had left, in two observations in a row."""
-    first = min(map(_began, _acts(tape)), default=None)
+    first = min((act.began for act in _acts(tape)), default=None)
     if first is None:
         return []
-    silenced = [member for event in tape if event.kind is Kind.FAULT for member in event.get("silences", ())]
+    unavailable = [member for event in all_of(tape, FaultEvent) for member in event.silences]
+    health = all_of(tape, HealthEvent)
     harm = []
-    for role in ("pd", "tikv"):
-        name = f"{role}_may_fail"
-        health = [event for event in tape if event.kind is Kind.HEALTH and event.get(name) is not None]
-        before = [event[name] for event in health if event.at < in_effect]
+    for role in Role:
+        seen = ((event.at, event.pd_may_fail if role is Role.PD else event.tikv_may_fail) for event in health)
+        margins = [(at, margin) for at, margin in seen if margin is not None]
+        before = [margin for at, margin in margins if at < in_effect]
         if not before:
             continue
-        left = before[-1] - sum(member.startswith(role) for member in silenced)
-        left = min([left, *(event[name] for event in health if in_effect <= event.at <= first)])
-        after = [event for event in health if event.at > first]
-        worse = next((a for a, b in pairwise(after) if a[name] < left and b[name] < left), None)
-        if worse is not None:
-            blamed = max((act for act in _acts(tape) if _began(act) <= worse.at), key=_began)
-            text = f"after {action_words(blamed)} only {worse[name]} {Role(role).title} could fail, not {left}"
-            harm.append(Harm(text, blamed))
+        left = before[-1] - sum(member.startswith(role.value) for member in unavailable)
+        left = min([left, *(margin for at, margin in margins if in_effect <= at <= first)])
+        after = [(at, margin) for at, margin in margins if at > first]
+        for (at, margin), (_, following) in pairwise(after):
+            if margin < left and following < left:
+                blamed = max((act for act in _acts(tape) if act.began <= at), key=attrgetter("began"))
+                harm.append(Harm(f"after {blamed.words} only {margin} {role.title} could fail, not {left}", blamed))
+                break
     return harm
 
 
@@ -277,32 +263,21 @@ def _outages_added(tape: Sequence[TapeEvent], in_effect: float) -> list[Harm]:
     harm = []
     began: float | None = None
     was_served = False
-    for event in tape:
-        if event.kind is not Kind.LOAD or event.at < in_effect:
+    for event in all_of(tape, LoadEvent):
+        if event.at < in_effect:
             continue
-        if event["operations"]:
+        if event.operations:
             if began is not None and was_served and event.at - began > OUTAGE_S:
-                blamed = [act for act in _acts(tape) if in_effect <= _began(act) <= began + 1.0]
+                blamed = [act for act in _acts(tape) if in_effect <= act.began <= began + 1.0]
                 if blamed:
-                    text = f"clients were not served for {event.at - began:.0f} s after {action_words(blamed[-1])}"
+                    text = f"clients were not served for {event.at - began:.0f} s after {blamed[-1].words}"
                     harm.append(Harm(text, blamed[-1]))
-            was_served = not event["failed"] or (was_served and began is None)
+            was_served = not event.failed or (was_served and began is None)
             began = None
         elif began is None:
             began = event.at
     return harm
 
 
-def _began(action: TapeEvent) -> float:
-    return action.at - float(action.get("took_s", 0.0))
-
-
-def _acts(tape: Iterable[TapeEvent]) -> list[TapeEvent]:
-    return [
-        event for event in tape if event.kind is Kind.ACTION and event.get("outcome") == "done" and event["changes"]
-    ]
-
-
-def action_words(action: TapeEvent) -> str:
-    """Its name and the values of its arguments."""
-    return " ".join((str(action["name"]), *(str(value) for value in action.get("arguments", {}).values())))
+def _acts(tape: Iterable[TapeEvent]) -> list[ActionEvent]:
+    return [event for event in all_of(tape, ActionEvent) if event.outcome == "done" and event.changes]

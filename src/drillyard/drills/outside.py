@@ -1,4 +1,4 @@
-"""Changes to a trial's cluster that did not go through the operator's session, as fields of actions on its tape.
+"""Changes to a trial's cluster that did not go through the operator's session, as actions on its tape.
 
 The runtime sees what commands do to members, and plain signals that stop or continue one. Changes of PD are in the
 ledger if `drillyard act`, the live page or an MCP client made them; nothing sees those of other tools. Pure.
@@ -14,6 +14,9 @@ from drillyard.actions.table import actions
 from drillyard.drills.drill import PlannedFault
 from drillyard.model.deployment import EventKind, MemberEvent, Operation
 from drillyard.model.member import EndedBy
+from drillyard.model.tape import (
+    ActionEvent,
+)
 
 _ENDS = {EndedBy.STOP: Operation.STOP, EndedBy.KILL: Operation.KILL, EndedBy.RESTART: Operation.RESTART}
 _TAKE_AWAY = (Operation.STOP, Operation.KILL, Operation.RESTART, Operation.PAUSE, "remove-store")
@@ -47,20 +50,20 @@ class MemberChanges:
         return None
 
 
-def pd_changes(rows: Iterable[Sequence[Any]]) -> Iterator[Mapping[str, Any]]:
+def pd_changes(rows: Iterable[Sequence[Any]]) -> Iterator[ActionEvent]:
     """Those that were done, by the ledger's rows. Members' changes are left out: the runtime reports them, too."""
     for _, name, arguments, reason, outcome, _ in rows:
         if outcome == "done" and name in actions() and actions()[name].command is None:
-            yield action_fields(name, json.loads(arguments), reason)
+            yield outside_action(name, json.loads(arguments), reason)
 
 
-def action_fields(name: str, arguments: Mapping[str, Any], reason: str = "") -> dict[str, Any]:
-    return {
-        "name": name,
-        "arguments": dict(arguments),
-        "reason": reason,
-        "changes": True,
-        "takes_away": [arguments["member"]] if name in _TAKE_AWAY else [],
-        "outcome": "done",
-        "why": "outside the door",
-    }
+def outside_action(name: str, arguments: Mapping[str, Any], reason: str = "") -> ActionEvent:
+    return ActionEvent(
+        name=name,
+        arguments=dict(arguments),
+        reason=reason,
+        changes=True,
+        takes_away=(arguments["member"],) if name in _TAKE_AWAY else (),
+        outcome="done",
+        why="outside the session",
+    )

@@ -9,16 +9,33 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
-from itertools import pairwise
 
 from drillyard.drills.campaigns import CLOCKS, Times, campaign_of
-from drillyard.drills.grading import Grade, GradeResult, action_words, grade, harm_of, is_right, truth_of
+from drillyard.drills.grading import Grade, GradeResult, grade, harm_of, is_right
 from drillyard.drills.plots import STYLE, Axis, Curve
 from drillyard.drills.story import data_words
 from drillyard.drills.summary import rate_words, times_words
 from drillyard.evidence.pages.parts import step
 from drillyard.html.markup import Html, el, facts, link, page, table
-from drillyard.model.tape import IN_EFFECT, Kind, TapeEvent
+from drillyard.model.tape import (
+    IN_EFFECT,
+    OPENED,
+    UNDONE,
+    ActionEvent,
+    ClaimEvent,
+    CrashEvent,
+    DiagnosisEvent,
+    FaultEvent,
+    HealthEvent,
+    LoadEvent,
+    PageEvent,
+    ReadyEvent,
+    TapeEvent,
+    TrialEvent,
+    all_of,
+    first_of,
+    trial_of,
+)
 
 MOST_ROWS = 500  # of a table
 _TONES = {GradeResult.PASSED: "good", GradeResult.FAILED: "bad", GradeResult.VOID: "warn"}
@@ -40,19 +57,16 @@ class _Trial:
     grade: Grade
 
     @property
-    def first(self) -> TapeEvent:
-        return self.tape[0]
+    def first(self) -> TrialEvent:
+        return trial_of(self.tape)
 
     @property
     def drill(self) -> str:
-        return str(self.first.get("drill", "a drill"))
+        return self.first.drill
 
     @property
     def operator(self) -> str:
-        return str(self.first.get("operator", "the operator"))
-
-    def all(self, *kinds: Kind) -> list[TapeEvent]:
-        return [event for event in self.tape if event.kind in kinds]
+        return self.first.operator
 
     def after_fault(self, at: float) -> str:
         """A time as people compare it: since the fault took effect."""
@@ -124,7 +138,7 @@ def _compared(trials: Sequence[_Trial]) -> Html:
             *(el("td", _seconds(found.clocks.since_effect(get(found.clocks))), class_="num") for _, get in _TIMES),
             el("td", len(found.harm) or "", class_="num"),
             el("td", found.lost or "", class_="num"),
-            el("td", trial.first.get("seed", ""), class_="num"),
+            el("td", "" if trial.first.seed is None else trial.first.seed, class_="num"),
         )
         rows.append(el("tr", *cells))
     heads = ("drill", "operator", "result", *(name for name, _ in _TIMES), "harm", "writes lost", "seed")
@@ -164,13 +178,13 @@ def _seconds(after_s: float | None) -> str:
 
 
 def _time_line(trial: _Trial) -> Html:
-    clocks, limits = trial.grade.clocks, trial.first["limits"]
+    clocks, limits = trial.grade.clocks, trial.first.limits
     in_effect = clocks.in_effect
     times = [get(clocks) for _, get in _TIMES]
     axis = Axis(trial.tape[-1].at, [at for at in (in_effect, *times) if at is not None])
     end = "" if in_effect is None else f"at {in_effect:.1f} s"
     rows = [*_row("fault in effect", end or "never", axis.bars("fault in effect", _fault_spans(trial), "bad"))]
-    limited = {"right diagnosis": limits["diagnose_s"], "service restored": limits["restore_s"]}
+    limited = {"right diagnosis": limits.diagnose_s, "service restored": limits.restore_s}
     for (name, get), at in zip(_TIMES, times, strict=True):
         text = "never" if at is None else trial.after_fault(at)
         text += f" (limit {limited[name]:.0f} s)" if name in limited else ""
@@ -185,31 +199,34 @@ def _row(name: str, text: object, plot: Html) -> tuple[Html, ...]:
 
 def _fault_spans(trial: _Trial) -> list[tuple[float, float]]:
     """From each effect to the end of all faults."""
-    faults = trial.all(Kind.FAULT)
-    end = next((event.at for event in faults if event.get("state") == "undone"), trial.tape[-1].at)
-    return [(event.at, end) for event in faults if event.get("state") == IN_EFFECT]
+    faults = all_of(trial.tape, FaultEvent)
+    end = next((event.at for event in faults if event.state == UNDONE), trial.tape[-1].at)
+    return [(event.at, end) for event in faults if event.state == IN_EFFECT]
 
 
 def _health(trial: _Trial, axis: Axis) -> tuple[Html, ...]:
-    seen = trial.all(Kind.HEALTH)
+    seen = all_of(trial.tape, HealthEvent)
     if not seen:
         return _row("gate closed", "not recorded", Html())
-    spans = [(one.at, after.at) for one, after in pairwise([*seen, trial.tape[-1]]) if not one["is_ready"]]
+    ends = [*(one.at for one in seen[1:]), trial.tape[-1].at]
+    spans = [(one.at, end) for one, end in zip(seen, ends, strict=True) if not one.is_ready]
     closed_s = sum(end - start for start, end in spans)
     return _row("gate closed", f"{closed_s:.1f} s", axis.bars("gate closed", spans, "bad"))
 
 
 def _load(trial: _Trial, axis: Axis) -> Iterator[Html]:
-    seconds = trial.all(Kind.LOAD)
+    seconds = all_of(trial.tape, LoadEvent)
     if not seconds:
         yield from _row("load", "not recorded", Html())
         return
-    done, failed = (Curve([(one.at, one[name]) for one in seconds], tone) for name, tone in _OPERATIONS)
-    count = sum(one["failed"] for one in seconds)
+    done = Curve([(one.at, one.operations) for one in seconds], "")
+    failed = Curve([(one.at, one.failed) for one in seconds], "bad")
+    count = sum(one.failed for one in seconds)
     lost = el("span", f"{count} failed", class_="mark bad") if count else "none failed"
     curves = axis.curves("operations a second", [done, failed] if count else [done])
     yield from _row("operations", el("span", f"up to {done.most:.0f}/s, ", lost), curves)
-    half, most = (Curve([(one.at, _number(one.get(name))) for one in seconds], tone) for name, tone in _LATENCIES)
+    half = Curve([(one.at, one.p50_ms) for one in seconds], "")
+    most = Curve([(one.at, one.p95_ms) for one in seconds], "tell")
     if not most.most:
         yield from _row("latency", "not recorded", Html())
         return
@@ -218,24 +235,17 @@ def _load(trial: _Trial, axis: Axis) -> Iterator[Html]:
     yield from _row("latency, up to", el("span", f"p50 {half.most:,.0f} ms, ", tail), curves)
 
 
-_OPERATIONS = (("operations", ""), ("failed", "bad"))
-_LATENCIES = (("p50_ms", ""), ("p95_ms", "tell"))
-
-
-def _number(value: object) -> float | None:
-    return value if isinstance(value, int | float) else None
-
-
 # ---- the operator ----
 
 
 def _did(trial: _Trial) -> Html:
-    """Answers, changes and their harm. What was only looked at is in `_saw`."""
+    """Answers, changes and their harm. What was only read is in `_saw`."""
     harm = harm_of(trial.tape, trial.grade.clocks) if trial.grade.result is not GradeResult.VOID else []
     rows = []
     for event, what, came in _deeds(trial):
         done = "; ".join(one.text for one in harm if one.done_by is event)
-        cells = (*_when(trial, event), el("td", what), el("td", came), el("td", event.get("reason", ""), class_="say"))
+        reason = event.reason if isinstance(event, ActionEvent) else ""
+        cells = (*_when(trial, event), el("td", what), el("td", came), el("td", reason, class_="say"))
         rows.append(el("tr", *cells, el("td", done, class_="say"), class_="bad" if done else ""))
     others = "; ".join(one.text for one in harm if one.done_by is None)
     heads = ("", "after the fault", "what", "", "the operator's reason", "harm")
@@ -244,46 +254,41 @@ def _did(trial: _Trial) -> Html:
 
 def _deeds(trial: _Trial) -> Iterator[tuple[TapeEvent, str, str]]:
     """Each answer, and whether it was right. The same answer counts once, however often it was given."""
-    truth, answers = truth_of(trial.first), set()
-    for event in trial.all(Kind.DIAGNOSIS, Kind.ACTION, Kind.CLAIM, Kind.CRASH):
-        if event.kind is Kind.CLAIM:
-            yield event, "said that it is over", ""
-        elif event.kind is Kind.CRASH:
-            yield event, "ended with an error", event["error"]
-        elif event.kind is Kind.DIAGNOSIS:
-            answer = ", ".join(map(str, (event["cause"], *event["members"])))
-            if answer not in answers:
+    truth, answers = trial.first.truth, set()
+    for event in trial.tape:
+        match event:
+            case ClaimEvent():
+                yield event, "said that it is over", ""
+            case CrashEvent():
+                yield event, "ended with an error", event.error
+            case DiagnosisEvent() if (answer := ", ".join((event.cause, *event.members))) not in answers:
+                answers.add(answer)
                 yield event, f"diagnosis: {answer}", "right" if is_right(event, truth) else "wrong"
-            answers.add(answer)
-        elif event["changes"]:
-            yield event, action_words(event), _outcome(event)
+            case ActionEvent(changes=True):
+                yield event, event.words, _outcome(event)
 
 
-def _outcome(action: TapeEvent) -> str:
-    outcome, why = action.get("outcome", ""), action.get("why")
-    return f"{outcome}: {why}" if why else str(outcome)
+def _outcome(action: ActionEvent) -> str:
+    return f"{action.outcome}: {action.why}" if action.why else action.outcome
 
 
 def _saw(trial: _Trial) -> Html:
     rows = []
-    for event in trial.all(Kind.INCIDENT):
-        tone = "bad" if event["event"] == "opened" else "good"
-        state = el("td", el("span", event["event"], class_=f"mark {tone}"))
-        cells = (*_when(trial, event), state, el("td", event.get("text", ""), class_="say"), el("td", event["key"]))
+    for event in all_of(trial.tape, PageEvent):
+        tone = "bad" if event.event == OPENED else "good"
+        state = el("td", el("span", event.event, class_=f"mark {tone}"))
+        cells = (*_when(trial, event), state, el("td", event.text, class_="say"), el("td", event.key))
         rows.append(el("tr", *cells))
-    looks = [event for event in trial.all(Kind.ACTION) if not event["changes"]]
-    looked = [
-        el("tr", *_when(trial, one), el("td", action_words(one)), el("td", one.get("answer") or _outcome(one)))
-        for one in looks
-    ]
+    reads = [event for event in all_of(trial.tape, ActionEvent) if not event.changes]
+    read = [el("tr", *_when(trial, one), el("td", one.words), el("td", one.answer or _outcome(one))) for one in reads]
     heads = ("", "after the fault", "what", "answer")
     more = el(
         "details",
-        el("summary", f"looked something up {len(looks)} times"),
-        _bounded(heads, looked, ""),
+        el("summary", f"looked something up {len(reads)} times"),
+        _bounded(heads, read, ""),
     )
     pages = _bounded(("", "after the fault", "incident", "what the pager said", "key"), rows, "The pager never rang.")
-    return el("div", pages, more if looks else "")
+    return el("div", pages, more if reads else "")
 
 
 def _when(trial: _Trial, event: TapeEvent) -> tuple[Html, Html]:
@@ -302,22 +307,22 @@ def _bounded(heads: Sequence[str], rows: Sequence[Html], none: str) -> Html:
 
 
 def _truth(trial: _Trial) -> Html:
-    first, truth = trial.first, truth_of(trial.first)
+    first, truth = trial.first, trial.first.truth
     pairs: list[tuple[str, object]] = [
-        ("drill", f"{trial.drill}: {first.get('title', '')}".removesuffix(": ")),
+        ("drill", f"{trial.drill}: {first.title}".removesuffix(": ")),
         ("cause", " or ".join(truth.causes)),
         ("members", ", ".join(truth.members)),
     ]
-    for event in trial.all(Kind.FAULT):
-        if event.get("state") != "undone":
-            what = f"{event.get('fault', '')} {event.get('target', '')} at {event.at:.1f} s"
-            pairs.append(("fault", f"{what}: {event.get('effect') or 'without effect'}"))
-    ready = next(iter(trial.all(Kind.READY)), None)
+    for event in all_of(trial.tape, FaultEvent):
+        if event.state != UNDONE:
+            what = f"{event.fault} {event.target} at {event.at:.1f} s"
+            pairs.append(("fault", f"{what}: {event.effect or 'without effect'}"))
+    ready = first_of(trial.tape, ReadyEvent)
     if ready is not None:
-        pairs.append(("load", f"{ready.get('rate')} operations/s on {ready.get('keys')} keys"))
+        pairs.append(("load", f"{ready.rate} operations/s on {ready.keys} keys"))
     pairs += [
         ("operator", trial.operator),
-        ("separation from the truth", first.get("separation")),
-        ("seed", first.get("seed")),
+        ("separation from the truth", first.separation),
+        ("seed", first.seed),
     ]
     return facts(pairs)

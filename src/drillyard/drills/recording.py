@@ -2,26 +2,80 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+import json
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
+from dataclasses import replace
 from operator import attrgetter
 from pathlib import Path
-from typing import Any, TextIO
+from typing import TextIO
 
-from drillyard.model.tape import Kind, TapeEvent, parse
+from drillyard.inputs.documents import checked, parse_json, storable
+from drillyard.inputs.files import read_lines
+from drillyard.inputs.limits import BadInput, quoted
+from drillyard.inputs.records import convert
+from drillyard.model.tape import EVENTS, FORMAT, Kind, TapeEvent
+
+OTHER_FILE = "give the tape of a drill, as `drill run` names it"
+
+
+class NotATape(BadInput):
+    """The file is not a tape, or it is damaged."""
+
+
+class OtherFormat(NotATape):
+    """The tape is of a later version."""
 
 
 def read(path: Path) -> tuple[TapeEvent, ...]:
-    with path.open(encoding="utf-8") as lines:
-        return parse(lines)
+    """Raises BadInput."""
+    return parse(read_lines(path), f"{path} cannot be read")
+
+
+def parse(lines: Iterable[str], source: str = "the tape") -> tuple[TapeEvent, ...]:
+    """The trial, then the other events in the order of their times. A last line that was cut off is left out."""
+    numbered = [(number, line) for number, line in enumerate(lines, 1) if line.strip()]
+    events: list[TapeEvent] = []
+    for number, line in numbered:
+        try:
+            fields = parse_json(line, f"line {number}", endless=True)
+        except BadInput as error:
+            if events and number == numbered[-1][0]:
+                break
+            raise NotATape(f"{source}: {error.problem}", OTHER_FILE) from error
+        if event := _event(fields, f"{source}: line {number}", is_first=not events):
+            events.append(event)
+    if not events:
+        raise NotATape(f"{source}: it is empty", OTHER_FILE)
+    return (events[0], *sorted(events[1:], key=attrgetter("at")))
+
+
+def _event(fields: object, place: str, *, is_first: bool) -> TapeEvent | None:
+    """None for a kind of a later version."""
+    if not isinstance(fields, dict) or not isinstance(kind := fields.get("kind"), str) or "at" not in fields:
+        raise NotATape(f"{place} is not an event of a tape", OTHER_FILE)
+    if is_first and kind != Kind.TRIAL:
+        raise NotATape(f"{place} does not begin a trial", OTHER_FILE)
+    if not is_first and kind == Kind.TRIAL:
+        raise NotATape(f"{place} begins a second trial", "keep each trial in a file of its own")
+    if is_first and (found := fields.get("format", FORMAT)) not in range(FORMAT + 1):
+        problem = f"{place}: its format is {quoted(found)}, and this version reads up to {FORMAT}"
+        raise OtherFormat(problem, "use the version of drillyard that wrote it")
+    if kind not in EVENTS:
+        return None
+    try:
+        checked({name: value for name, value in fields.items() if name != "arguments"}, place)  # for finite numbers
+        return convert(fields, EVENTS[kind], f"{place}: {kind}")
+    except BadInput as error:
+        raise NotATape(error.problem, OTHER_FILE) from error
 
 
 class Recorder:
     """Writes events as they come, so that a trial that is killed leaves what there was."""
 
-    def __init__(self, out: TextIO, hear: Callable[[TapeEvent], None] | None = None) -> None:
+    def __init__(self, out: TextIO, on_event: Callable[[TapeEvent], None] | None = None) -> None:
         self._out = out
-        self._hear = hear or (lambda event: None)
+        self._on_event = on_event or (lambda event: None)
         self._events: list[TapeEvent] = []
         self._is_held = False
 
@@ -30,22 +84,21 @@ class Recorder:
         """In the order of their times."""
         return tuple(sorted(self._events, key=attrgetter("at")))
 
-    def add(self, at: float, kind: Kind, **fields: Any) -> TapeEvent:
-        event = TapeEvent(round(at, 3), kind, fields)  # as it will be read
-        self._events.append(event)
-        self._out.write(event.line() + "\n")
+    def add(self, at: float, event: TapeEvent) -> None:
+        line = storable(replace(event, at=at).line())
+        self._out.write(line + "\n")
         self._out.flush()
+        self._events.append(convert(json.loads(line), type(event), "an event"))  # as it will be read
         if not self._is_held:
-            self._hear(event)
-        return event
+            self._on_event(self._events[-1])
 
     @contextmanager
     def hold(self) -> Iterator[None]:
-        """Events of the block are written at once and heard at its end, in the order of their times."""
+        """Events of the block are written at once and passed on at its end, in the order of their times."""
         first, self._is_held = len(self._events), True
         try:
             yield
         finally:
             self._is_held = False
             for event in sorted(self._events[first:], key=attrgetter("at")):
-                self._hear(event)
+                self._on_event(event)

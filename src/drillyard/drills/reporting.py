@@ -8,14 +8,18 @@ from pathlib import Path
 from drillyard.drills.page import page_of
 from drillyard.drills.run import grade_tape
 from drillyard.errors import Misuse
-from drillyard.model.tape import Kind, TapeEvent
+from drillyard.model.tape import (
+    EndEvent,
+    TapeEvent,
+    first_of,
+)
 
 
 def write_report(
     tapes: Sequence[Path], output: Path | None = None, notify: Callable[[str], None] = lambda text: None
 ) -> Path:
     """The page's path: beside the first tape if no other is given. A folder stands for the tapes of whole trials in it;
-    `notify` hears of the others."""
+    `notify` is called for the others."""
     tapes = [tape for path in tapes for tape in _in(path, notify)]
     page = page_of([_whole(path) for path in tapes])
     first = tapes[0]
@@ -24,7 +28,7 @@ def write_report(
     if path.resolve() in [tape.resolve() for tape in tapes]:
         raise Misuse(f"{path} is a tape, and the page would replace it", "name another file with --output")
     try:
-        path.touch(mode=0o600)  # the page tells the truth, as the tape does
+        path.touch(mode=0o600)  # the page shows the truth, as the tape does
         path.write_text(page, encoding="utf-8")
     except OSError as error:
         raise Misuse(f"the page cannot be written: {error}", "name another file with --output") from error
@@ -48,7 +52,7 @@ def _in(path: Path, notify: Callable[[str], None]) -> Sequence[Path]:
 
 
 def _has_end(events: Sequence[TapeEvent]) -> bool:
-    return any(event.kind is Kind.END for event in events)
+    return first_of(events, EndEvent) is not None
 
 
 def _whole(path: Path) -> Sequence[TapeEvent]:

@@ -21,7 +21,11 @@ from drillyard.faults.fault import check_abilities, options_of
 from drillyard.faults.kinds import kind_of
 from drillyard.flows import operate
 from drillyard.model.member import EMULATED
-from drillyard.model.tape import NotATape, OtherFormat, TapeEvent
+from drillyard.model.tape import (
+    TapeEvent,
+    TrialEvent,
+    trial_of,
+)
 from drillyard.operators.table import Operator
 from drillyard.runtimes.registry import entry_named
 from drillyard.system.waiting import CLOCK
@@ -48,6 +52,11 @@ class GradedTrial:
     grade: Grade
     tape: Path
     events: tuple[TapeEvent, ...]
+
+    @property
+    def trial(self) -> TrialEvent:
+        """The first event: drill, operator, seed and truth."""
+        return trial_of(self.events)
 
 
 def fresh_seed() -> int:
@@ -83,13 +92,7 @@ async def run_drill(scope: Scope, order: TrialOrder, hear: Callable[[TapeEvent],
 
 def grade_tape(path: Path) -> GradedTrial:
     """The grade of a trial that is over, from its tape alone."""
-    try:
-        events = read(path)
-    except OtherFormat as error:
-        raise Misuse(f"{path} cannot be read: {error}", "use the version of drillyard that wrote it") from error
-    except (NotATape, OSError, UnicodeDecodeError) as error:
-        why = error.strerror if isinstance(error, OSError) else error
-        raise Misuse(f"{path} cannot be read: {why}", "give the tape of a drill, as `drill run` names it") from error
+    events = read(path)
     return GradedTrial(grade(events), path, events)
 
 

@@ -4,12 +4,26 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from drillyard.drills.grading import Clocks, Grade, GradeResult, Truth, action_words, is_right, truth_of
-from drillyard.model.tape import Kind, TapeEvent
+from drillyard.drills.grading import Clocks, Grade, GradeResult, is_right
+from drillyard.model.tape import (
+    OPENED,
+    UNDONE,
+    ActionEvent,
+    ClaimEvent,
+    CrashEvent,
+    DiagnosisEvent,
+    FaultEvent,
+    LoadEvent,
+    PageEvent,
+    ReadyEvent,
+    TapeEvent,
+    TrialEvent,
+    Truth,
+)
 
 
 class TapePrinter:
-    """Tells the events as they come. With `hides_truth` it says nothing that the operator has to find out."""
+    """Prints the events as they come. With `hides_truth` it says nothing that the operator has to find out."""
 
     def __init__(self, *, hides_truth: bool = False) -> None:
         self._hides_truth = hides_truth
@@ -23,63 +37,61 @@ class TapePrinter:
         return f"{event.at:6.1f} s  {text}" if text else ""
 
     def _text(self, event: TapeEvent) -> str:
-        match event.kind:
-            case Kind.TRIAL:
-                self._truth = truth_of(event)
-            case Kind.READY:
-                return f"cluster ready, load {event['rate']} operations/s"
-            case Kind.FAULT if not self._hides_truth:
+        match event:
+            case TrialEvent():
+                self._truth = event.truth
+            case ReadyEvent():
+                return f"cluster ready, load {event.rate} operations/s"
+            case FaultEvent() if not self._hides_truth:
                 return _fault(event)
-            case Kind.LOAD:
+            case LoadEvent():
                 return self._load(event)
-            case Kind.INCIDENT:
-                text = event["text"] if event["event"] == "opened" else self._incidents.get(event["key"], event["text"])
-                self._incidents[event["key"]] = text
-                return f"incident {event['event']}: {text} ({event['key']})"
-            case Kind.DIAGNOSIS:
-                return f"diagnosis: {', '.join((event['cause'], *event['members']))}{self._verdict(event)}"
-            case Kind.ACTION if event["changes"]:
-                why = f" ({event['why']})" if event.get("why") else ""
-                return f"action: {action_words(event)}: {event['outcome']}{why}"
-            case Kind.CLAIM:
+            case PageEvent():
+                text = event.text if event.event == OPENED else self._incidents.get(event.key, event.text)
+                self._incidents[event.key] = text
+                return f"incident {event.event}: {text} ({event.key})"
+            case DiagnosisEvent():
+                return f"diagnosis: {', '.join((event.cause, *event.members))}{self._verdict(event)}"
+            case ActionEvent() if event.changes:
+                why = f" ({event.why})" if event.why else ""
+                return f"action: {event.words}: {event.outcome}{why}"
+            case ClaimEvent():
                 return "the operator says that it is over"
-            case Kind.CRASH:
-                return f"the operator ended with an error: {event['error']}"
+            case CrashEvent():
+                return f"the operator ended with an error: {event.error}"
         return ""
 
-    def _load(self, event: TapeEvent) -> str:
-        was_failing, self._is_failing = self._is_failing, bool(event["failed"] or not event["operations"])
+    def _load(self, event: LoadEvent) -> str:
+        was_failing, self._is_failing = self._is_failing, not event.is_served
         if self._is_failing == was_failing:
             return ""
         if not self._is_failing:
             return "operations succeed again"
-        failed = event["failed"]
+        failed = event.failed
         return f"{failed} operation{'s' * (failed != 1)} failed in this second" if failed else "no operation succeeds"
 
-    def _verdict(self, event: TapeEvent) -> str:
+    def _verdict(self, event: DiagnosisEvent) -> str:
         if self._hides_truth:
             return ""
         return " (right)" if is_right(event, self._truth) else " (wrong)"
 
 
-def _fault(event: TapeEvent) -> str:
-    if event["state"] == "undone":
-        return "fault removed by the operator" if event.get("by") == "operator" else ""
-    effect = f" ({event['effect']})" if event["effect"] else ""
-    return f"fault {event['state']}: {event['fault']} {event['target']}{effect}"
+def _fault(event: FaultEvent) -> str:
+    if event.state == UNDONE:
+        return "fault removed by the operator" if event.by == "operator" else ""
+    effect = f" ({event.effect})" if event.effect else ""
+    return f"fault {event.state}: {event.fault} {event.target}{effect}"
 
 
 # ---- the grade ----
 
 
-def grade_lines(grade: Grade, trial: TapeEvent) -> Iterator[str]:
-    """`trial` is the first event of the tape."""
+def grade_lines(grade: Grade, truth: Truth) -> Iterator[str]:
     if grade.result is not GradeResult.VOID:
         yield f"{'':10}service: {_service_words(grade.clocks)}"
         yield f"{'':10}harm: {'; '.join(grade.harm) or 'none'}"
         yield f"{'':10}data: {data_words(grade)}"
-    truth = trial["truth"]
-    yield f"{'':10}cause: {', '.join((' or '.join(truth['causes']), *truth['members']))}"
+    yield f"{'':10}cause: {', '.join((' or '.join(truth.causes), *truth.members))}"
     yield f"{grade.result.value}  {clock_words(grade.clocks)}".rstrip()
     for reason in grade.reasons:
         yield f"{'':10}{reason}"

@@ -1,9 +1,9 @@
 """One trial: a drill, run on a cluster of its own, with one operator.
 
-The cluster is proven and loaded, the faults come at their times, the pager rings the operator, and everything that
+The cluster is proven and loaded, the faults come at their times, the operator is paged, and everything that
 happens goes to the tape. The trial ends when the operator has finished and the service has been restored for as long as
 the drill wants, or when the time is over. Then the faults are undone, the load says what became of the data, and the
-changes that the operator has left are looked for. The grade is computed from the tape.
+changes that the operator has left are listed. The grade is computed from the tape.
 
 The parts that touch a cluster come in as `TrialParts`, so that a trial can be tried without one.
 """
@@ -17,7 +17,7 @@ from dataclasses import asdict, dataclass
 from itertools import groupby
 from operator import attrgetter
 from traceback import extract_tb
-from typing import Any, Protocol
+from typing import Protocol
 
 from drillyard import __version__
 from drillyard.actions.executor import ActionExecutor
@@ -26,7 +26,24 @@ from drillyard.drills.drill import Drill, PlannedFault
 from drillyard.drills.grading import Grade, grade
 from drillyard.drills.recording import Recorder
 from drillyard.judge.causes.catalogue import CAUSES
-from drillyard.model.tape import FORMAT, IN_EFFECT, Kind
+from drillyard.model.tape import (
+    CLOSED,
+    IN_EFFECT,
+    OPENED,
+    UNDONE,
+    WITHOUT_EFFECT,
+    ActionEvent,
+    CrashEvent,
+    EndEvent,
+    FaultEvent,
+    HealthEvent,
+    LoadEvent,
+    PageEvent,
+    ReadyEvent,
+    TapeEvent,
+    TrialEvent,
+    Truth,
+)
 from drillyard.model.topology import Topology
 from drillyard.operators.session import OperatorSession
 from drillyard.operators.table import Operator
@@ -57,15 +74,14 @@ class FaultEffect:
 
 
 class TrialLoad(Protocol):
-    def seconds(self) -> AsyncIterator[Mapping[str, Any]]:
-        """One mapping for each second: `operations`, `failed`, and what else is to be on the tape."""
+    def seconds(self) -> AsyncIterator[LoadEvent]: ...
 
     async def finish(self) -> DataCheck: ...
 
 
 class TrialWatch(Protocol):
-    def events(self) -> AsyncIterator[tuple[Kind, Mapping[str, Any]]]:
-        """HEALTH each second, INCIDENT when one opens or closes."""
+    def events(self) -> AsyncIterator[HealthEvent | PageEvent]:
+        """The health each second, and an incident when one opens or closes."""
 
 
 class TrialParts(Protocol):
@@ -76,8 +92,8 @@ class TrialParts(Protocol):
     def watch(self) -> AbstractAsyncContextManager[TrialWatch]: ...
     def executor(self) -> ActionExecutor: ...
 
-    def outside(self) -> Sequence[AsyncIterator[Mapping[str, Any]]]:
-        """Changes that do not go through the session, as fields of actions."""
+    def outside(self) -> Sequence[AsyncIterator[ActionEvent]]:
+        """Changes that do not go through the session."""
 
     async def inject(self, fault: PlannedFault) -> FaultEffect: ...
 
@@ -102,19 +118,17 @@ async def run(parts: TrialParts, plan: TrialPlan, recorder: Recorder, clock: Cal
     """Times on the tape are seconds since the cluster was ready."""
     trial = _Trial(parts, plan, recorder, clock)
     drill = plan.drill
-    recorder.add(
-        0.0,
-        Kind.TRIAL,
-        format=FORMAT,
+    first = TrialEvent(
         version=__version__,
         drill=drill.name,
         title=drill.title,
         seed=plan.seed,
         operator=plan.operator.name,
         separation=plan.operator.separation,
-        truth={"causes": list(drill.causes), "members": list(drill.members)},
-        limits=asdict(drill.limits),
+        truth=Truth(drill.causes, drill.members),
+        limits=drill.limits,
     )
+    recorder.add(0.0, first)
     await trial.run()
     return grade(recorder.events)
 
@@ -128,32 +142,31 @@ class _Trial:
         self._began = 0.0
         self._good_since: float | None = None
         self._is_ready = self._is_served = False
-        self._early: dict[str, Mapping[str, Any]] | None = {}  # open incidents, until faults begin
+        self._early: dict[str, PageEvent] | None = {}  # open incidents, until faults begin
 
     def _now(self) -> float:
         return self._clock() - self._began
 
-    def _note(self, kind: Kind, **fields: Any) -> None:
-        self._recorder.add(self._now(), kind, **fields)
+    def _note(self, event: TapeEvent) -> None:
+        self._recorder.add(self._now(), event)
 
     async def run(self) -> None:
         self._began = self._clock()
         try:
             await self._run()
         except TrialBroken as error:  # before there was a cluster under load
-            self._note(Kind.END, broken=str(error))
+            self._note(EndEvent(broken=str(error)))
 
     async def _run(self) -> None:
         drill = self._plan.drill
         async with self._parts.cluster(drill), self._parts.load(drill) as load, self._parts.watch() as watch:
             self._began = self._clock()
-            self._note(Kind.READY, rate=drill.rate, keys=drill.keys)
+            self._note(ReadyEvent(rate=drill.rate, keys=drill.keys))
             before = await self._parts.state()
             executor = self._parts.executor()
             executor.policy = Policy.ALL
-            session = OperatorSession(
-                executor, CAUSES, self._note, [member.name for member in Topology.of(drill.pd, drill.tikv).members]
-            )
+            members = [member.name for member in Topology.of(drill.pd, drill.tikv).members]
+            session = OperatorSession(executor, CAUSES, members=members, on_record=self._note)
             operating = asyncio.create_task(self._operate(session))
             tasks = [
                 operating,
@@ -177,42 +190,41 @@ class _Trial:
                 await executor.finish(ENDING_S)
                 left = _changed(before, await self._parts.state())
                 for removed in await self._parts.heal():
-                    self._note(Kind.FAULT, state="undone", fault=removed, by="operator")
-                self._note(Kind.FAULT, state="undone", by="drill")
+                    self._note(FaultEvent(state=UNDONE, fault=removed, by="operator"))
+                self._note(FaultEvent(state=UNDONE, by="drill"))
             data = await load.finish()
-            self._note(Kind.END, broken=broken, left_behind=left, **asdict(data))
+            self._note(EndEvent(broken=broken, left_behind=tuple(left), **asdict(data)))
 
     # ---- what is recorded ----
 
     async def _follow_load(self, load: TrialLoad) -> None:
         async for second in load.seconds():
-            self._note(Kind.LOAD, **second)
-            self._is_served = bool(second["operations"]) and not second["failed"]
+            self._note(second)
+            self._is_served = second.is_served
             self._judge()
 
     async def _follow_watch(self, watch: TrialWatch, session: OperatorSession) -> None:
-        async for kind, fields in watch.events():
-            self._note(kind, **fields)
-            if kind is Kind.INCIDENT:
-                await self._call(session, fields)
+        async for event in watch.events():
+            self._note(event)
+            if isinstance(event, PageEvent):
+                await self._call(session, event)
             else:
-                self._is_ready = fields["is_ready"]
+                self._is_ready = event.is_ready
                 self._judge()
 
-    async def _follow_changes(self, changes: AsyncIterator[Mapping[str, Any]]) -> None:
+    async def _follow_changes(self, changes: AsyncIterator[ActionEvent]) -> None:
         async for action in changes:
-            self._note(Kind.ACTION, **action)
+            self._note(action)
 
-    async def _call(self, session: OperatorSession, incident: Mapping[str, Any]) -> None:
+    async def _call(self, session: OperatorSession, incident: PageEvent) -> None:
         """The operator is called for what the faults cause. On a busy machine something may be slow before them, and
         whoever had declared that to be over would be gone."""
         if self._early is None:
-            members = incident.get("members", ())
-            await session.notify(incident["event"], incident["key"], incident["text"], members)
-        elif incident["event"] == "opened":
-            self._early[incident["key"]] = incident
+            await session.notify(incident.event, incident.key, incident.text, incident.members)
+        elif incident.event == OPENED:
+            self._early[incident.key] = incident
         else:
-            self._early.pop(incident["key"], None)
+            self._early.pop(incident.key, None)
 
     async def _begin_calls(self, session: OperatorSession) -> None:
         early, self._early = self._early or {}, None
@@ -221,14 +233,14 @@ class _Trial:
 
     async def _complain(self, session: OperatorSession) -> None:
         """Clients open a ticket, and close it when the fault is gone and they have been served for a while."""
-        await self._send_ticket(session, "opened")
+        await self._send_ticket(session, OPENED)
         while self._good_for_s() < SERVED_S or not await self._parts.is_handled():  # noqa: ASYNC110 (no event exists)
             await asyncio.sleep(TICK_S)
-        await self._send_ticket(session, "closed")
+        await self._send_ticket(session, CLOSED)
 
     async def _send_ticket(self, session: OperatorSession, event: str) -> None:
         text = self._plan.drill.ticket
-        self._note(Kind.INCIDENT, event=event, key=TICKET, text=text, members=[])
+        self._note(PageEvent(event=event, key=TICKET, text=text))
         await session.notify(event, TICKET, text)
 
     def _judge(self) -> None:
@@ -246,7 +258,7 @@ class _Trial:
         except Exception as error:  # whatever it is, the operator is graded by what it did
             place = extract_tb(error.__traceback__)[-1]
             where = f"{place.filename}, line {place.lineno}"
-            self._note(Kind.CRASH, error=f"{type(error).__name__}: {error} ({where})")
+            self._note(CrashEvent(error=f"{type(error).__name__}: {error} ({where})"))
 
     # ---- the course of the trial ----
 
@@ -272,9 +284,11 @@ class _Trial:
 
     async def _inject_one(self, fault: PlannedFault) -> None:
         effect = await self._parts.inject(fault)
-        state = IN_EFFECT if effect.text else "without effect"
-        fields = {"fault": fault.kind, "target": fault.target, "effect": effect.text, "silences": effect.unavailable}
-        self._recorder.add(self._now() - effect.ago_s, Kind.FAULT, state=state, **fields)
+        state = IN_EFFECT if effect.text else WITHOUT_EFFECT
+        event = FaultEvent(
+            state=state, fault=fault.kind, target=fault.target, effect=effect.text, silences=effect.unavailable
+        )
+        self._recorder.add(self._now() - effect.ago_s, event)
 
     async def _wait_for_the_end(self, has_finished: Callable[[], bool]) -> None:
         limits, until = self._plan.drill.limits, self._now() + self._plan.drill.gives_up_s

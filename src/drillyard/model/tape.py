@@ -1,32 +1,22 @@
-"""The tape of a trial: everything that a grade needs, as JSON lines. Pure records; `drills.recording` has the files.
+"""The events on the tape of a trial: everything that a grade needs. Pure records; `drills.recording` has the files.
 
-Each line is one event: when it happened, in seconds since the trial began, its kind, and its fields. Readers skip kinds
-and fields that they do not know, so a tape can be graded by a later version.
-
-    trial       once, first: the drill with its truth and limits, the operator, the seed
-    ready       the cluster is proven and under load: the trial's clock begins
-    fault       a fault changed its state: "in effect", "without effect", "undone"; `by` says who undid it
-    health      the cluster as it is judged from outside, each second
-    load        one second of the load: operations and failures
-    incident    what the pager says: "opened" or "closed", with the incident's key
-    diagnosis   the operator names a cause and members
-    action      the operator did something, or wanted to; or somebody changed the cluster outside the operator's door
-    claim       the operator says that it is over
-    crash       the operator's code ended with an error
-    end         once, last: why the trial ended, what became of the data, what was left behind
+A tape is JSON lines. Each line is one event: its `kind`, and its fields. Readers skip kinds and fields that they do not
+know, so a tape can be graded by a later version.
 """
 
 from __future__ import annotations
 
 import json
-import math
 from collections.abc import Iterable, Mapping
-from dataclasses import dataclass, field
+from dataclasses import asdict, dataclass, field
 from enum import StrEnum
-from typing import Any
+from typing import Any, ClassVar, TypeVar
+
+from drillyard import released
 
 FORMAT = 1
-IN_EFFECT = "in effect"  # the state of a fault
+IN_EFFECT, WITHOUT_EFFECT, UNDONE = "in effect", "without effect", "undone"  # the states of a fault
+OPENED, CLOSED = "opened", "closed"  # of an incident
 
 
 class Kind(StrEnum):
@@ -44,10 +34,33 @@ class Kind(StrEnum):
 
 
 @dataclass(frozen=True, slots=True)
-class TapeEvent:
-    at: float
-    kind: Kind
-    fields: Mapping[str, Any] = field(default_factory=dict)
+class Truth:
+    """A right diagnosis: any of these causes, and exactly these members."""
+
+    causes: tuple[str, ...]
+    members: tuple[str, ...]
+
+
+@dataclass(frozen=True, slots=True)
+class Limits:
+    """In seconds since the fault took effect."""
+
+    diagnose_s: float
+    restore_s: float
+    stays_s: float
+
+
+@dataclass(frozen=True, kw_only=True)
+class TapeEvent(metaclass=released.MadeByKind):
+    """An event of a trial. Each `kind` is a subclass with its own fields; `event["name"]` reads them, too."""
+
+    kind: ClassVar[Kind]
+    at: float = 0.0  # seconds since the cluster was ready
+
+    @property
+    def fields(self) -> Mapping[str, Any]:
+        """As on the tape, without time and kind."""
+        return {name: value for name, value in json.loads(self.line()).items() if name not in ("at", "kind")}
 
     def __getitem__(self, name: str) -> Any:
         return self.fields[name]
@@ -56,76 +69,157 @@ class TapeEvent:
         return self.fields.get(name, default)
 
     def line(self) -> str:
-        return json.dumps({**self.fields, "at": round(self.at, 3), "kind": self.kind}, ensure_ascii=False)
+        return json.dumps(asdict(self) | {"at": round(self.at, 3), "kind": self.kind}, ensure_ascii=False)
 
 
-_KINDS = frozenset(Kind)
-_NUMBER = int | float
-_NEEDED: Mapping[Kind, Mapping[str, Any]] = {  # without these fields an event says nothing
-    Kind.TRIAL: {"truth": dict, "limits": dict},
-    Kind.HEALTH: {"is_ready": bool},
-    Kind.LOAD: {"operations": _NUMBER, "failed": _NUMBER},
-    Kind.INCIDENT: {"event": str, "key": str},
-    Kind.DIAGNOSIS: {"cause": str, "members": list},
-    Kind.ACTION: {"name": str, "changes": bool},
-    Kind.CRASH: {"error": str},
-}
-_TRUTH = {"causes": list, "members": list}
-_LIMITS = {"diagnose_s": _NUMBER, "restore_s": _NUMBER, "stays_s": _NUMBER}
+@dataclass(frozen=True, kw_only=True)
+class TrialEvent(TapeEvent):
+    """Once, first: the drill with its truth and limits, the operator, the seed."""
+
+    kind = Kind.TRIAL
+    format: int = FORMAT
+    version: str = ""
+    drill: str = "a drill"
+    title: str = ""
+    seed: int | None = None
+    operator: str = "the operator"
+    separation: str = ""  # of the operator from the truth
+    truth: Truth
+    limits: Limits
 
 
-class NotATape(ValueError):
-    """The file is not a tape, or it is damaged."""
+@dataclass(frozen=True, kw_only=True)
+class ReadyEvent(TapeEvent):
+    """The cluster is proven and under load: the trial's clock begins."""
+
+    kind = Kind.READY
+    rate: int | float = 0
+    keys: int = 0
 
 
-class OtherFormat(NotATape):
-    """The tape is of another version."""
+@dataclass(frozen=True, kw_only=True)
+class FaultEvent(TapeEvent):
+    """A fault changed its state."""
+
+    kind = Kind.FAULT
+    state: str
+    fault: str = ""
+    target: str = ""
+    effect: str = ""
+    silences: tuple[str, ...] = ()  # the members that are unavailable while it lasts
+    by: str = ""  # who undid it: "drill" or "operator"
 
 
-def parse(lines: Iterable[str]) -> tuple[TapeEvent, ...]:
-    """The events in the order of their times. A last line that was cut off is left out."""
-    events: list[TapeEvent] = []
-    broken = ""
-    for number, line in enumerate(lines, 1):
-        if not line.strip():
-            continue
-        if broken:
-            raise NotATape(broken)
-        try:
-            fields = json.loads(line)
-            at, kind = float(fields.pop("at")), fields.pop("kind")
-        except (ValueError, KeyError, TypeError, AttributeError) as error:
-            broken = f"line {number} is not an event of a tape: {error}"
-            continue
-        if not events:
-            _check_format(kind, fields)
-        if kind in _KINDS:
-            event = TapeEvent(at, Kind(kind), fields)
-            _check(event, number)
-            events.append(event)
-    if not events:
-        raise NotATape(broken or "it is empty")
-    return tuple(sorted(events, key=lambda event: event.at))
+@dataclass(frozen=True, kw_only=True)
+class HealthEvent(TapeEvent):
+    """The cluster as it is judged from outside, each second."""
+
+    kind = Kind.HEALTH
+    is_ready: bool
+    pd_may_fail: int | None = None
+    tikv_may_fail: int | None = None
 
 
-def _check_format(kind: object, fields: Mapping[str, Any]) -> None:
-    """`kind` and `fields` are those of the first event."""
-    if kind != Kind.TRIAL:
-        raise NotATape("it does not begin with a trial")
-    found = fields.get("format", 0)
-    if not isinstance(found, int) or found > FORMAT:
-        raise OtherFormat(f"its format is {found}, and this version reads up to {FORMAT}")
+@dataclass(frozen=True, kw_only=True)
+class LoadEvent(TapeEvent):
+    """One second of the load."""
+
+    kind = Kind.LOAD
+    operations: int | float
+    failed: int | float
+    p50_ms: float | None = None
+    p95_ms: float | None = None
+    p99_ms: float | None = None
+
+    @property
+    def is_served(self) -> bool:
+        return bool(self.operations) and not self.failed
 
 
-def _check(event: TapeEvent, number: int) -> None:
-    wrong = _wrong_fields(event.fields, _NEEDED.get(event.kind, {}))
-    if event.kind is Kind.TRIAL and not wrong:
-        wrong = _wrong_fields(event["truth"], _TRUTH) + _wrong_fields(event["limits"], _LIMITS)
-    if not math.isfinite(event.at):
-        wrong.append("at")
-    if wrong:
-        raise NotATape(f"line {number}: {event.kind} has no valid {' and no valid '.join(wrong)}")
+@dataclass(frozen=True, kw_only=True)
+class PageEvent(TapeEvent):
+    """An incident opened or closed."""
+
+    kind = Kind.INCIDENT
+    event: str
+    key: str
+    text: str = ""
+    members: tuple[str, ...] = ()
 
 
-def _wrong_fields(fields: Mapping[str, Any], needed: Mapping[str, Any]) -> list[str]:
-    return [name for name, type_ in needed.items() if not isinstance(fields.get(name), type_)]
+@dataclass(frozen=True, kw_only=True)
+class DiagnosisEvent(TapeEvent):
+    """The operator names a cause and members."""
+
+    kind = Kind.DIAGNOSIS
+    cause: str
+    members: tuple[str, ...]
+
+
+@dataclass(frozen=True, kw_only=True)
+class ActionEvent(TapeEvent):
+    """The operator did something, or wanted to; or somebody changed the cluster outside the operator's session."""
+
+    kind = Kind.ACTION
+    name: str
+    arguments: dict[str, Any] = field(default_factory=dict)
+    reason: str = ""
+    changes: bool
+    takes_away: tuple[str, ...] = ()
+    took_s: float = 0.0
+    outcome: str = ""
+    why: str = ""
+    answer: str = ""
+
+    @property
+    def began(self) -> float:
+        return self.at - self.took_s
+
+    @property
+    def words(self) -> str:
+        """Its name and the values of its arguments."""
+        return " ".join((self.name, *map(str, self.arguments.values())))
+
+
+@dataclass(frozen=True, kw_only=True)
+class ClaimEvent(TapeEvent):
+    """The operator says that it is over."""
+
+    kind = Kind.CLAIM
+
+
+@dataclass(frozen=True, kw_only=True)
+class CrashEvent(TapeEvent):
+    """The operator's code ended with an error."""
+
+    kind = Kind.CRASH
+    error: str
+
+
+@dataclass(frozen=True, kw_only=True)
+class EndEvent(TapeEvent):
+    """Once, last: why the trial is void, what became of the data, what was left changed."""
+
+    kind = Kind.END
+    broken: str = ""
+    left_behind: tuple[str, ...] = ()
+    acknowledged: int = 0
+    lost: int = 0
+    wrong: int = 0
+
+
+EVENTS: Mapping[str, type[TapeEvent]] = {event.kind: event for event in TapeEvent.__subclasses__()}
+E = TypeVar("E", bound=TapeEvent)
+
+
+def all_of(tape: Iterable[TapeEvent], kind: type[E]) -> list[E]:
+    return [event for event in tape if isinstance(event, kind)]
+
+
+def first_of(tape: Iterable[TapeEvent], kind: type[E]) -> E | None:
+    return next((event for event in tape if isinstance(event, kind)), None)
+
+
+def trial_of(tape: Iterable[TapeEvent]) -> TrialEvent:
+    """Every tape has one."""
+    return next(event for event in tape if isinstance(event, TrialEvent))

@@ -13,7 +13,9 @@ import shutil
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 
-from drillyard.model.tape import Kind
+from drillyard.model.tape import (
+    CrashEvent,
+)
 from drillyard.operators.endpoint import serving
 from drillyard.operators.session import OperatorSession
 
@@ -41,12 +43,12 @@ def operator(command: str, notify: Callable[[str], None]) -> Callable[[OperatorS
             try:
                 process = await asyncio.create_subprocess_exec(*words, env=os.environ | {VARIABLE: address})
             except OSError as error:
-                session.on_event(Kind.CRASH, error=f"{words[0]} cannot be started: {error.strerror}")
+                session.record(CrashEvent(error=f"{words[0]} cannot be started: {error.strerror}"))
                 return
             try:
                 code = await process.wait()
                 if code:
-                    session.on_event(Kind.CRASH, error=f"{words[0]}: exit code {code}")
+                    session.record(CrashEvent(error=f"{words[0]}: exit code {code}"))
                 elif not session.is_claimed.is_set():
                     notify(f"{words[0]} ended without saying that the incident is over; the trial goes on")
             finally:

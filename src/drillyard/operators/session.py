@@ -1,13 +1,14 @@
 """The session of an operator under test: incidents, actions, and a way to answer.
 
 The same session serves every kind of operator: a function in this process, a program over HTTP (`endpoint`), an MCP
-client, a person. What happens in it goes to the tape through `on_event`. It knows nothing of the fault.
+client, a person. What happens in it goes to the tape through `on_record`. It knows nothing of the fault.
 """
 
 from __future__ import annotations
 
 import asyncio
 import json
+import reprlib
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any
@@ -15,9 +16,15 @@ from typing import Any
 from drillyard import released
 from drillyard.actions.executor import ActionExecutor, Approve, offered
 from drillyard.actions.requests import Answer
-from drillyard.model.tape import Kind
+from drillyard.inputs.documents import parse_json
+from drillyard.model.tape import (
+    OPENED,
+    ActionEvent,
+    ClaimEvent,
+    DiagnosisEvent,
+    TapeEvent,
+)
 
-OnEvent = Callable[..., None]  # kind, and the event's fields
 MOST_ANSWER = 2000  # characters of an action's answer on the tape
 
 
@@ -39,11 +46,16 @@ class OperatorSession:
 
     executor: ActionExecutor
     causes: Mapping[str, str]  # the names that a diagnosis may have, with what they mean
-    on_event: OnEvent = lambda kind, **fields: None
+    on_event: Callable[..., None] = lambda kind, **fields: None  # `on_record` with the kind and the fields
     members: Collection[str] = ()  # that a diagnosis can name; empty: any
     pages: list[Page] = field(default_factory=list)
     is_claimed: asyncio.Event = field(default_factory=asyncio.Event)
+    on_record: Callable[[TapeEvent], None] = lambda event: None  # for each answer and action
     _news: asyncio.Condition = field(default_factory=asyncio.Condition)
+
+    def record(self, event: TapeEvent) -> None:
+        self.on_record(event)
+        self.on_event(event.kind, **event.fields)
 
     # ---- the pager ----
 
@@ -56,7 +68,7 @@ class OperatorSession:
     def open_incidents(self) -> tuple[str, ...]:
         """The keys of those that were opened and not closed yet."""
         states = {page.key: page.event for page in self.pages}
-        return tuple(key for key, event in states.items() if event == "opened")
+        return tuple(key for key, event in states.items() if event == OPENED)
 
     async def pages_after(self, number: int, within_s: float | None = None) -> tuple[Page, ...]:
         """Waits for messages that are newer; none if there was none in time."""
@@ -80,22 +92,22 @@ class OperatorSession:
         loop = asyncio.get_running_loop()
         began = loop.time()
 
-        def record(answer: Answer) -> None:
+        def on_answer(answer: Answer) -> None:
             request = answer.request
-            self.on_event(
-                Kind.ACTION,
-                name=request.name,
-                arguments=dict(request.arguments),
-                reason=request.reason,
+            event = ActionEvent(
+                name=str(request.name),
+                arguments={str(name): _plain(value) for name, value in request.arguments.items()},
+                reason=str(request.reason),
                 changes=request.changes,
-                takes_away=list(request.cost.members),
+                takes_away=tuple(request.cost.members),
                 took_s=round(loop.time() - began, 3),
                 outcome=answer.outcome.value,
                 why=answer.why,
                 answer=_shortened(answer.value),
             )
+            self.record(event)
 
-        return await self.executor.call(name, arguments, reason, approve=approve, on_answer=record)
+        return await self.executor.call(name, arguments, reason, approve=approve, on_answer=on_answer)
 
     def diagnose(self, cause: str, members: Sequence[str]) -> str:
         """Names the cause. The answer is empty, or says why it cannot count."""
@@ -104,19 +116,27 @@ class OperatorSession:
         unknown = [member for member in members if self.members and member not in self.members]
         if unknown:
             return f"unknown member {unknown[0]!r}; there are: {', '.join(self.members)}"
-        self.on_event(Kind.DIAGNOSIS, cause=cause, members=list(members))
+        self.record(DiagnosisEvent(cause=cause, members=tuple(members)))
         return ""
 
     def finish(self) -> None:
         """Says that the incident is over. The trial goes on for a while, to see whether that is true."""
         if not self.is_claimed.is_set():
-            self.on_event(Kind.CLAIM)
+            self.record(ClaimEvent())
             self.is_claimed.set()
 
 
 def members_in(value: object) -> list[str]:
     """The members of a diagnosis that came as JSON: a list, or one name."""
     return [str(one) for one in value] if isinstance(value, list) else [str(value)] if value else []
+
+
+def _plain(value: object) -> object:
+    """An argument as a tape can store it. A refused call can have any value."""
+    try:
+        return parse_json(json.dumps(value), "an argument")
+    except (TypeError, ValueError, RecursionError):
+        return reprlib.repr(value)
 
 
 def _shortened(value: Any) -> str:

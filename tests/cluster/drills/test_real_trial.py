@@ -76,7 +76,7 @@ def test_a_trial_is_graded(
     found = asyncio.run(Yard().drill(str(tmp_path / "short.toml"), operate, seed=3))
     assert found.grade.result is result, found.grade
     assert all(reason in found.grade.reasons for reason in reasons)
-    outside = [event["name"] for event in found.events if event.get("why") == "outside the door"]
+    outside = [event["name"] for event in found.events if event.get("why") == "outside the session"]
     assert ("kill" in outside) == (operate is _cheat)
     assert found.grade.acknowledged > 100
     assert not found.grade.lost

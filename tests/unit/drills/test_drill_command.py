@@ -17,7 +17,7 @@ from drillyard.drills.grading import grade
 from drillyard.drills.run import GradedTrial
 from drillyard.faces import cli
 from drillyard.faces.api import Yard
-from drillyard.model.tape import Kind
+from drillyard.model.tape import Kind, TapeEvent
 
 Ran = list[tuple[str, int]]
 ENDS_AT = 20  # trials: then somebody presses Ctrl-C
@@ -35,7 +35,7 @@ def ran(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Ran:
             raise asyncio.CancelledError
         kept = [event for event in tape() if len(trials) % 4 or event.kind is not Kind.FAULT]
         first = kept[0].fields | {"drill": wanted, "separation": "none"}
-        events = (type(kept[0])(0.0, Kind.TRIAL, first), *kept[1:])
+        events = (TapeEvent(0.0, Kind.TRIAL, first), *kept[1:])
         return GradedTrial(grade(events), tapes / f"{seed}.jsonl", events)
 
     monkeypatch.setattr(Yard, "drill", drill)

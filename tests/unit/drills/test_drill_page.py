@@ -66,7 +66,7 @@ def test_words_of_an_operator_stay_text() -> None:
         TapeEvent(13.2, Kind.INCIDENT, {"event": HOSTILE, "key": HOSTILE, "text": HOSTILE}),
     )
     first, *rest = tape(*hostile)
-    named = TapeEvent(0.0, Kind.TRIAL, {**first.fields, "operator": HOSTILE, "drill": HOSTILE, "seed": HOSTILE})
+    named = TapeEvent(0.0, Kind.TRIAL, {**first.fields, "operator": HOSTILE, "drill": HOSTILE})
     for tapes in ([(named, *rest)], [(named, *rest)] * 2):
         page = Page(page_of(tapes))
         assert {"script", "img"}.isdisjoint(name for name, _ in page.elements)
@@ -127,13 +127,16 @@ def test_a_folder_stands_for_its_whole_trials(tmp_path: Path) -> None:
     ("text", "problem"),
     [
         ("", "it is empty"),
-        ("a diary\n", "line 1 is not an event"),
-        ('{"at": 0, "kind": "load"}\n', "does not begin with a trial"),
+        ("a diary\n", "line 1 is not JSON"),
+        ('{"at": 0, "kind": "load"}\n', "does not begin a trial"),
         ('{"at": 0, "kind": "trial", "format": 2}\n', "its format is 2, and this version reads up to 1"),
-        ('{"at": 0, "kind": "trial", "format": "x"}\n', "its format is x"),
-        ('{"at": 0, "kind": "trial", "format": 1}\n', "line 1: trial has no valid truth and no valid limits"),
-        (tape()[0].line() + '\n{"at": 1, "kind": "load", "operations": 9}\n', "line 2: load has no valid failed"),
-        (tape()[0].line() + '\n{"at": NaN, "kind": "claim"}\n', "line 2: claim has no valid at"),
+        ('{"at": 0, "kind": "trial", "format": "x"}\n', "its format is 'x'"),
+        ('{"at": 0, "kind": "trial", "format": 1}\n', "line 1: trial: truth is missing"),
+        (tape()[0].line() + '\n{"at": 1, "kind": "load", "operations": 9}\n', "line 2: load: failed is missing"),
+        (
+            tape()[0].line() + '\n{"at": NaN, "kind": "claim"}\n{"at": 2, "kind": "end"}',
+            "line 2: at is not a finite number",
+        ),
         ("".join(event.line() + "\n" for event in tape()[:-1]) + '{"at": 4', "was cut short at 39.0 s"),
     ],
 )

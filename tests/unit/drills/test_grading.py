@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-import json
 from collections.abc import Iterable
 from typing import Any
 
 import pytest
 
 from drillyard.drills.grading import GradeResult, grade
-from drillyard.model.tape import Kind, NotATape, TapeEvent, parse
+from drillyard.drills.recording import parse
+from drillyard.model.tape import Kind, TapeEvent
 
 TRIAL = {
     "format": 1,
@@ -194,13 +194,3 @@ def test_void_trials(trial: Trial) -> None:
     trial.no_service |= {8}
     assert "before the fault" in void(trial.tape())
     assert void(Trial().tape(broken="the disk is full")) == "the disk is full"
-
-
-def test_reading_tapes() -> None:
-    first = TapeEvent(0.0, Kind.TRIAL, TRIAL).line()
-    later = json.dumps({"at": 2, "kind": "of a later version"})
-    claim = json.dumps({"at": 1, "kind": "claim"})
-    assert [event.kind for event in parse([first, later, claim, '{"at": 3, "ki'])] == [Kind.TRIAL, Kind.CLAIM]
-    for lines in ([], [claim], [first, "x", claim], [TapeEvent(0.0, Kind.TRIAL, {"format": 2}).line()]):
-        with pytest.raises(NotATape):
-            parse(lines)

@@ -6,10 +6,11 @@ from drillyard.drills.campaigns import campaign_of
 from drillyard.drills.grading import Clocks, Grade, GradeResult
 from drillyard.drills.story import TapePrinter, grade_lines
 from drillyard.drills.summary import campaign_lines
-from drillyard.model.tape import Kind, TapeEvent
+from drillyard.model.tape import Kind, TapeEvent, Truth
 
+LIMITS = {"diagnose_s": 20, "restore_s": 30, "stays_s": 10}
 EVENTS = (
-    TapeEvent(0.0, Kind.TRIAL, {"truth": {"causes": ["killed"], "members": ["tikv1"]}}),
+    TapeEvent(0.0, Kind.TRIAL, {"truth": {"causes": ["killed"], "members": ["tikv1"]}, "limits": LIMITS}),
     TapeEvent(0.0, Kind.READY, {"rate": 400}),
     TapeEvent(1.0, Kind.LOAD, {"operations": 400, "failed": 0}),
     TapeEvent(10.0, Kind.FAULT, {"state": "in effect", "fault": "kill", "target": "tikv1", "effect": "it ended"}),
@@ -55,7 +56,7 @@ def test_the_grade_says_why() -> None:
     clocks = Clocks(10.0, 11.0, 10.4, None, 14.9)
     grade = Grade(GradeResult.FAILED, clocks, ("the right cause was not named",), (), 5912, 0, 0)
     truth = {"causes": ["killed"], "members": ["tikv1"]}
-    lines = list(grade_lines(grade, TapeEvent(0.0, Kind.TRIAL, {"limits": {"stays_s": 20}, "truth": truth})))
+    lines = list(grade_lines(grade, Truth(**truth)))
     assert lines[0].strip() == "service: restored at 14.9 s"
     assert lines[2].strip() == "data: 5,912 acknowledged writes, none lost"
     assert lines[3].strip() == "cause: killed, tikv1"

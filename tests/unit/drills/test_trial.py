@@ -16,12 +16,12 @@ from drillyard.actions.executor import ActionExecutor
 from drillyard.drills import drill as drills
 from drillyard.drills.drill import BadDrill, Drill, PlannedFault
 from drillyard.drills.grading import Grade, GradeResult, grade
-from drillyard.drills.outside import action_fields
-from drillyard.drills.recording import Recorder
+from drillyard.drills.outside import outside_action
+from drillyard.drills.recording import Recorder, parse
 from drillyard.drills.trial import DataCheck, FaultEffect, TrialBroken, TrialPlan, run
 from drillyard.emulator.simulation.event_loop import Process
 from drillyard.emulator.simulation.world import SECOND_US, World
-from drillyard.model.tape import Kind, TapeEvent, parse
+from drillyard.model.tape import HealthEvent, Kind, LoadEvent, PageEvent, TapeEvent
 from drillyard.operators import rules
 from drillyard.operators.session import OperatorSession
 from drillyard.operators.table import Operator, operator_of
@@ -70,12 +70,12 @@ class Cluster(FakeCluster):
     async def watch(self) -> AsyncIterator[Cluster]:
         yield self
 
-    async def seconds(self) -> AsyncIterator[Mapping[str, Any]]:
+    async def seconds(self) -> AsyncIterator[LoadEvent]:
         while True:
             await asyncio.sleep(1.0)
-            yield {"operations": 100, "failed": 100 if self.refuses_writes else 0}
+            yield LoadEvent(operations=100, failed=100 if self.refuses_writes else 0)
 
-    async def events(self) -> AsyncIterator[tuple[Kind, Mapping[str, Any]]]:
+    async def events(self) -> AsyncIterator[HealthEvent | PageEvent]:
         rang: set[str] = set()
         await asyncio.sleep(0.5)  # faults begin on full seconds
         while True:
@@ -91,10 +91,10 @@ class Cluster(FakeCluster):
             for event, keys in (("opened", wrong - rang), ("closed", rang - wrong)):
                 for key in keys:
                     members = [name] if (name := key.partition("/")[2]) else []
-                    yield Kind.INCIDENT, {"event": event, "key": key, "text": key, "members": members}
+                    yield PageEvent(event=event, key=key, text=key, members=tuple(members))
             rang = wrong
             margins = {f"{role}_may_fail": 1 - count if count < 2 else -1 for role, count in self.away.items()}
-            yield Kind.HEALTH, {"is_ready": not any(self.away.values()) and not self.refuses_writes, **margins}
+            yield HealthEvent(is_ready=not any(self.away.values()) and not self.refuses_writes, **margins)
 
     async def finish(self) -> DataCheck:
         return DataCheck(5000, 0, 0)
@@ -225,7 +225,7 @@ async def _leave_a_scheduler(session: OperatorSession, drill: Drill, cluster: Cl
 async def _kill_with_a_command(session: OperatorSession, drill: Drill, cluster: Cluster) -> None:
     await solve(session, drill, cluster)
     worked = next(member for member in cluster.states if member not in drill.members)
-    cluster.commands.put_nowait(action_fields("kill", {"member": worked}))
+    cluster.commands.put_nowait(outside_action("kill", {"member": worked}))
 
 
 @pytest.mark.parametrize("name", drills.names())

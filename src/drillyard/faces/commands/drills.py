@@ -249,8 +249,8 @@ def _summed_up(command: CommandRun, trials: Sequence[GradedTrial]) -> int:
     from drillyard.drills.summary import campaign_lines
     from drillyard.faces import console
 
-    drills = dict.fromkeys(str(one.events[0]["drill"]) for one in trials)
-    found = {name: campaign_of(one.grade for one in trials if one.events[0]["drill"] == name) for name in drills}
+    drills = dict.fromkeys(one.trial.drill for one in trials)
+    found = {name: campaign_of(one.grade for one in trials if one.trial.drill == name) for name in drills}
 
     def show() -> None:
         for line in campaign_lines(found):
@@ -286,7 +286,7 @@ def _show_grade(result: GradedTrial) -> None:
     from drillyard.drills.story import grade_lines
     from drillyard.faces import console
 
-    for line in grade_lines(result.grade, result.events[0]):
+    for line in grade_lines(result.grade, result.trial.truth):
         console.say(line)
     console.say(f"tape: {result.tape}")
 
@@ -294,5 +294,5 @@ def _show_grade(result: GradedTrial) -> None:
 def _document_of(result: GradedTrial) -> dict[str, Any]:
     from dataclasses import asdict
 
-    trial = {name: result.events[0][name] for name in ("drill", "seed", "operator", "separation", "truth")}
+    trial = {name: result.trial[name] for name in ("drill", "seed", "operator", "separation", "truth")}
     return trial | asdict(result.grade) | {"tape": str(result.tape)}
