@@ -9,18 +9,23 @@ from __future__ import annotations
 
 import random
 import re
-import tomllib
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
 from drillyard.actions.table import actions
-from drillyard.drills.fields import problems_in
-from drillyard.errors import Misuse
+from drillyard.drills.fields import DrillFile
+from drillyard.errors import DrillyardError, Misuse
+from drillyard.inputs.documents import parse_toml, storable
+from drillyard.inputs.files import Unreadable, read_text
+from drillyard.inputs.limits import BadInput, quoted
+from drillyard.inputs.quantities import seconds, timeout
+from drillyard.inputs.records import convert
 from drillyard.judge.causes.catalogue import CAUSES
+from drillyard.load.plan import LoadPlan
 from drillyard.model.tape import Limits
-from drillyard.model.topology import Topology
+from drillyard.model.topology import Role, Topology
 
 CATALOGUE = Path(__file__).with_name("catalogue")
 FIX = "compare it with one that works: `drillyard drill show store-lost`"
@@ -77,51 +82,58 @@ def names() -> tuple[str, ...]:
 
 def load(name: str, seed: int) -> Drill:
     """One of the catalogue, or a file. The seed decides what the drill leaves to chance."""
-    return parse(Path(name).stem, text_of(name), seed)
+    return parse(storable(Path(name).stem), text_of(name), seed)
 
 
 def text_of(name: str) -> str:
-    if not name.endswith(".toml") and name not in names():
+    is_file = name.lower().endswith(".toml") or "/" in name
+    if not is_file and name not in names():
         raise BadDrill(f"there is no drill {name!r}", f"there are: {', '.join(names())}; or give a file, as ./my.toml")
-    path = Path(name) if name.endswith(".toml") else CATALOGUE / f"{name}.toml"
     try:
-        return path.read_text(encoding="utf-8")
-    except (OSError, UnicodeDecodeError) as error:
-        why = error.strerror if isinstance(error, OSError) else error
-        raise BadDrill(f"{name} cannot be read: {why}", "give a file, or a name of `drillyard drill list`") from error
+        return read_text(name if is_file else CATALOGUE / f"{name}.toml")
+    except Unreadable as error:
+        raise BadDrill(error.problem, "give a file, or a name of `drillyard drill list`") from error
+    except BadInput as error:
+        raise BadDrill(error.problem, error.fix) from error
 
 
 def parse(name: str, text: str, seed: int) -> Drill:
+    source = f"drill {name}"
     try:
-        tree = tomllib.loads(text)
-    except tomllib.TOMLDecodeError as error:
-        raise BadDrill(f"drill {name}: {error}") from error
-    for problem in problems_in(tree):
-        raise BadDrill(f"drill {name}: {problem}", FIX)
-    cluster, load_ = tree.get("cluster", {}), tree.get("load", {})
-    counts = {"pd": cluster.get("pd", 3), "tikv": cluster.get("tikv", 3)}
-    choice = _Choice(seed, counts)
+        tree = parse_toml(text, source, endless=True)
+        file = convert(tree, DrillFile, source, FIX)
+    except BadInput as error:
+        raise BadDrill(error.problem, error.fix) from error
     try:
-        drill = Drill(
-            name,
-            tree["title"],
-            tuple(tree["truth"]["causes"]),
-            tuple(one for member in tree["truth"]["members"] for one in choice.members(member)),
-            tuple(fault for planned in tree["faults"] for fault in _faults(planned, choice)),
-            Limits(**{key: float(value) for key, value in tree["limits"].items()}),
-            tuple(step for planned in tree["solution"] for step in _steps(planned, choice)),
-            counts["pd"],
-            counts["tikv"],
-            choice.members(cluster.get("leader", ""))[0],
-            tree.get("ticket", ""),
-            load_.get("workload", "a"),
-            load_.get("rate", 200),
-            load_.get("keys", 1000),
-        )
+        drill = _drill_of(name, file, tree, seed)
         _check_names(drill)
+        LoadPlan(drill.workload, rate=drill.rate, keys=drill.keys).core()
+    except DrillyardError as error:
+        raise BadDrill(f"{source}: {error.problem}", error.fix) from error
     except ValueError as error:
-        raise BadDrill(f"drill {name}: {error}", FIX) from error
+        raise BadDrill(f"{source}: {error}", FIX) from error
     return drill
+
+
+def _drill_of(name: str, file: DrillFile, tree: Mapping[str, Any], seed: int) -> Drill:
+    """`tree` has the options of the faults and the arguments of the steps."""
+    choice = _Choice(seed, Topology.of(file.cluster.pd, file.cluster.tikv))
+    return Drill(
+        name,
+        file.title,
+        file.truth.causes,
+        tuple(one for member in file.truth.members for one in choice.members(member)),
+        tuple(fault for planned in tree["faults"] for fault in _faults(planned, choice)),
+        Limits(**{key: timeout(value, f"limits.{key}") for key, value in tree["limits"].items()}),
+        tuple(step for planned in tree["solution"] for step in _steps(planned, choice)),
+        file.cluster.pd,
+        file.cluster.tikv,
+        choice.members(file.cluster.leader)[0],
+        file.ticket,
+        file.load.workload,
+        file.load.rate,
+        file.load.keys,
+    )
 
 
 def _check_names(drill: Drill) -> None:
@@ -136,12 +148,12 @@ def _check_names(drill: Drill) -> None:
     ):
         for one in given:
             if one not in known:
-                raise ValueError(f"there is no {what} {one!r}; there are: {', '.join(known)}")
+                raise ValueError(f"there is no {what} {quoted(one)}; there are: {', '.join(known)}")
 
 
 def _faults(planned: Mapping[str, Any], choice: _Choice) -> Sequence[PlannedFault]:
     options = {key: value for key, value in planned.items() if key not in ("at_s", "kind", "target")}
-    at_s, kind = float(planned["at_s"]), planned["kind"]
+    at_s, kind = seconds(planned["at_s"], "faults.at_s"), planned["kind"]
     return [PlannedFault(at_s, kind, member, options) for member in choice.members(planned["target"])]
 
 
@@ -152,9 +164,9 @@ def _steps(planned: Mapping[str, Any], choice: _Choice) -> Sequence[Step]:
 
 
 class _Choice:
-    def __init__(self, seed: int, counts: Mapping[str, int]) -> None:
+    def __init__(self, seed: int, topology: Topology) -> None:
         self._random = random.Random(seed)  # noqa: S311  # repeatable on purpose
-        self._counts = counts
+        self._topology = topology
         self._made: dict[str, tuple[str, ...]] = {}
 
     def members(self, text: str) -> tuple[str, ...]:
@@ -163,7 +175,9 @@ class _Choice:
             return (text,)
         if text not in self._made:
             role, count = found[2], int(found[1] or 1)
-            everybody = [f"{role}{number}" for number in range(self._counts[role])]
+            everybody = [member.name for member in self._topology.of_role(Role(role))]
+            if count == 0:
+                raise ValueError(f"{text!r} names no member")
             if count > len(everybody):
                 raise ValueError(f"{text!r} is more than there are: {', '.join(everybody)}")
             self._made[text] = tuple(sorted(self._random.sample(everybody, count)))

@@ -294,24 +294,28 @@ def test_chance_chooses_members_by_the_seed() -> None:
 @pytest.mark.parametrize(
     ("before", "after", "message"),
     [
-        ("title = ", "", "Expected"),
-        ("title", "titel", "title is missing"),
-        ('["killed"]', '"killed"', "truth.causes must be a list of texts"),
+        ("title = ", "", " is not TOML: Expected"),
+        ("title", "titel", "there is no field titel; did you mean title"),
+        ('["killed"]', '"killed"', "truth.causes must be a list"),
         ('["killed"]', '["kiled"]', "there is no cause 'kiled'; there are: .*killed"),
         ('members = ["any tikv"]', 'members = ["tikv9"]', "there is no member 'tikv9'; there are: pd0"),
         ('target = "any tikv"', 'target = "tikv9"', "there is no member 'tikv9'"),
         ("any tikv", "any 5 tikv", "'any 5 tikv' is more than there are: tikv0, tikv1, tikv2"),
         ('"start"', '"strat"', "there is no action 'strat'; there are: .*start"),
-        ("at_s = 10", 'at_s = "10"', "faults.at_s must be a number"),
-        ("stays_s", "stay_s", "limits.stays_s is missing"),
-        ("[limits]", "[cluster]\ntikvs = 5\n[limits]", "there is no field cluster.tikvs; there are: pd, tikv, leader"),
+        ("any tikv", "any 0 tikv", "'any 0 tikv' names no member"),
+        ("at_s = 10", "at_s = true", r"faults\[0\].at_s must be a number or a text"),
+        ("at_s = 10", 'at_s = "soon"', "faults.at_s: 'soon' is not a duration"),
+        ("stays_s", "# stays_s", "limits.stays_s is missing"),
+        ("[limits]", "[cluster]\ntikv = 100_000_000_000\n[limits]", "tikv: 100000000000 TiKV members"),
+        ("[limits]", '[load]\nworkload = "z"\n[limits]', "workload: there is no workload 'z'"),
+        ("[limits]", "[cluster]\ntikvs = 5\n[limits]", "there is no field cluster.tikvs; did you mean tikv"),
         ("[limits]", '[cluster]\nleader = "tikv7"\n[limits]', "there is no member 'tikv7'"),
     ],
 )
 def test_a_drill_that_nobody_could_pass_is_refused(before: str, after: str, message: str) -> None:
     text = drills.text_of("store-lost")
     assert before in text
-    with pytest.raises(BadDrill, match=f"drill mine: {message}"):
+    with pytest.raises(BadDrill, match=f"drill mine(: )?{message}"):
         drills.parse("mine", text.replace(before, after), 1)
 
 
