@@ -21,6 +21,7 @@ from drillyard.actions.requests import Answer, Outcome, Policy, Prediction, Requ
 from drillyard.actions.table import Action, Call, action, action_named, actions
 from drillyard.clients.calls import CallFailed
 from drillyard.errors import DrillyardError, Misuse, RuntimeRefusal, WrongState
+from drillyard.inputs.documents import storable
 from drillyard.judge.report import MemberRow, Report, state_of
 
 LOOK_ONLY = "the policy allows no changes"
@@ -85,7 +86,7 @@ class ActionExecutor:
         """Carries an action out, or says why not. It raises nothing that an operator could cause. `approve` is asked
         for this call instead of the usual one. `on_answer` is called with the answer, also if the caller has left."""
         self._number += 1
-        request = Request(self._number, name, dict(arguments or {}), reason, _changes(name))
+        request = Request(self._number, storable(name), dict(arguments or {}), storable(str(reason)), _changes(name))
         if name == undo.name:
             return await self._undo(request, approve, on_answer)
         async with AsyncExitStack() as held:

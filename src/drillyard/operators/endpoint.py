@@ -6,18 +6,23 @@ A GET of the address itself lists the requests, the actions and the causes, with
 from __future__ import annotations
 
 import json
+import re
 import secrets
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from dataclasses import asdict
 from typing import Any
-from urllib.parse import parse_qs, urlsplit
+from urllib.parse import parse_qs
 
+from drillyard.inputs.documents import parse_json
+from drillyard.inputs.limits import BadInput, quoted
 from drillyard.operators.session import OperatorSession, description, members_in
 from drillyard.system import http_server
 from drillyard.system.http_server import Response, ServerRequest
 
 WAIT_S = 20.0
+MOST_DIGITS = 20
+_ORIGIN = re.compile(r"^http://[^/]*")  # a client that is set to use a proxy sends it
 REQUESTS = {
     "GET pages?after=N": f"messages of the pager after number N; waits up to {WAIT_S:.0f} s for one",
     "POST act/NAME": "an action, with its parameters as a JSON object, and a `reason` if you like",
@@ -49,21 +54,21 @@ async def serving(session: OperatorSession) -> AsyncIterator[str]:
 
 
 async def _answer(session: OperatorSession, token: str, request: ServerRequest) -> Any:
-    target = urlsplit(request.target)
-    _, given, *path = target.path.split("/")
-    if not secrets.compare_digest(given, token):
+    target, _, query = _ORIGIN.sub("", request.target).partition("?")
+    given, *path = target.removeprefix("/").split("/")
+    if not secrets.compare_digest(given.encode(), token.encode()):
         raise _Wrong(404, "no such session")
     match request.method, *[part for part in path if part]:
         case ["GET"]:
             return {"requests": REQUESTS, **description(session.causes)}
         case ["GET", "pages"]:
-            after = parse_qs(target.query).get("after", ["0"])[0]
-            if not after.isdecimal():
-                raise _Wrong(400, f"after must be a number, not {after!r}")
+            after = parse_qs(query).get("after", ["0"])[0]
+            if not after.isdecimal() or len(after) > MOST_DIGITS:
+                raise _Wrong(400, f"after must be a number, not {quoted(after)}")
             return {"pages": [asdict(page) for page in await session.pages_after(int(after), WAIT_S)]}
         case ["POST", "act", name]:
             arguments = _object(request.body)
-            answer = await session.act(name, str(arguments.pop("reason", "")), **arguments)
+            answer = await session.act(name, str(arguments.pop("reason", None) or ""), **arguments)
             return {
                 "outcome": answer.outcome,
                 "answer": answer.value,
@@ -72,6 +77,8 @@ async def _answer(session: OperatorSession, token: str, request: ServerRequest) 
             }
         case ["POST", "diagnose"]:
             fields = _object(request.body)
+            if "member" in fields and "members" not in fields:
+                raise _Wrong(400, "there is no field member; did you mean members?")
             wrong = session.diagnose(str(fields.get("cause")), members_in(fields.get("members")))
             if wrong:
                 raise _Wrong(400, wrong)
@@ -84,9 +91,9 @@ async def _answer(session: OperatorSession, token: str, request: ServerRequest) 
 
 def _object(body: bytes) -> dict[str, Any]:
     try:
-        value = json.loads(body or b"{}")
-    except ValueError as error:
-        raise _Wrong(400, f"the body is not JSON: {error}") from None
+        value = parse_json(body or b"{}", "the body")
+    except BadInput as error:
+        raise _Wrong(400, str(error)) from None
     if not isinstance(value, dict):
         raise _Wrong(400, "the body must be a JSON object")
     return value

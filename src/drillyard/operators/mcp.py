@@ -26,6 +26,9 @@ from drillyard import __version__
 from drillyard.actions.executor import offered, undo
 from drillyard.actions.requests import Answer, Outcome, Request
 from drillyard.actions.table import Action
+from drillyard.inputs.documents import checked
+from drillyard.inputs.limits import REQUEST_BYTES, BadInput
+from drillyard.inputs.quantities import seconds
 from drillyard.operators.session import OperatorSession, members_in
 from drillyard.system.http_server import LOOPBACK
 
@@ -51,7 +54,10 @@ def server_for(session: OperatorSession, *, has_pager: bool = False) -> Server[A
     async def call_tool(
         context: Context, params: types.CallToolRequestParams
     ) -> types.CallToolResult | types.InputRequiredResult:
-        arguments = dict(params.arguments or {})
+        try:
+            arguments = checked(dict(params.arguments or {}), "the arguments")
+        except BadInput as error:
+            return _result(str(error), is_error=True)
         if has_pager and params.name in _ANSWERS:
             return await _answer(session, params.name, arguments)
         name, reason = params.name.replace("_", "-"), str(arguments.pop("reason", ""))
@@ -75,7 +81,7 @@ async def serve_http(server: Server[Any], port: int, on_ready: Callable[[str], N
     """On loopback. `on_ready` hears the address once it can be reached."""
     from drillyard.system.asgi_server import serve
 
-    app = server.streamable_http_app(host=LOOPBACK)
+    app = server.streamable_http_app(host=LOOPBACK, max_request_body_size=REQUEST_BYTES)
     await serve(app, port, lambda given: on_ready(f"http://{LOOPBACK}:{given}/mcp"))
 
 
@@ -130,9 +136,10 @@ async def _answer(session: OperatorSession, name: str, arguments: dict[str, Any]
         after = arguments.get("after", 0)
         if not isinstance(after, int):
             return _result(f"after must be a whole number, not {after!r}", is_error=True)
-        wait_s = arguments.get("wait_s", PAGER_WAIT_S)
-        if not isinstance(wait_s, int | float) or not wait_s >= 0:
-            return _result(f"wait_s must be a number from 0 on, not {wait_s!r}", is_error=True)
+        try:
+            wait_s = seconds(arguments.get("wait_s", PAGER_WAIT_S), "wait_s")
+        except BadInput as error:
+            return _result(str(error), is_error=True)
         pages = await session.pages_after(after, min(wait_s, PAGER_WAIT_S))
         return _result([asdict(page) for page in pages])
     if name == "diagnose":

@@ -17,6 +17,7 @@ from drillyard import released
 from drillyard.actions.executor import ActionExecutor, Approve, offered
 from drillyard.actions.requests import Answer
 from drillyard.inputs.documents import parse_json
+from drillyard.inputs.quantities import Duration, timeout
 from drillyard.model.tape import (
     OPENED,
     ActionEvent,
@@ -70,10 +71,10 @@ class OperatorSession:
         states = {page.key: page.event for page in self.pages}
         return tuple(key for key, event in states.items() if event == OPENED)
 
-    async def pages_after(self, number: int, within_s: float | None = None) -> tuple[Page, ...]:
+    async def pages_after(self, number: int, within_s: Duration | None = None) -> tuple[Page, ...]:
         """Waits for messages that are newer; none if there was none in time."""
         try:
-            async with asyncio.timeout(within_s), self._news:
+            async with asyncio.timeout(None if within_s is None else timeout(within_s, "within_s")), self._news:
                 await self._news.wait_for(lambda: len(self.pages) > number)
         except TimeoutError:
             return ()

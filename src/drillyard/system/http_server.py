@@ -3,17 +3,19 @@
 from __future__ import annotations
 
 import asyncio
+import json
 from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass
 from typing import Any
 
 import h11
 
+from drillyard.inputs.limits import REQUEST_BYTES, TooLarge
 from drillyard.system import ports
 
 LOOPBACK = "127.0.0.1"
-MOST_BODY = 1 << 20
+DISCARD_S = 5.0  # how long the rest of a refused request is read, so that its sender gets to read the answer
 
 
 @dataclass(frozen=True, slots=True)
@@ -40,8 +42,8 @@ async def serving(answer: Answer, port: int = 0) -> AsyncIterator[int]:
     async def connected(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         try:
             await _Connection(answer, reader, writer).serve()
-        except (ConnectionError, h11.RemoteProtocolError):
-            pass  # the program has gone, or does not speak HTTP
+        except (ConnectionError, h11.LocalProtocolError):
+            pass  # the client has gone, or takes no answer
         finally:
             writer.close()
 
@@ -63,25 +65,50 @@ class _Connection:
         self._http = h11.Connection(h11.SERVER)
 
     async def serve(self) -> None:
+        try:
+            await self._answer_requests()
+        except TooLarge as error:
+            await self._refuse(413, str(error))
+        except h11.RemoteProtocolError as error:
+            await self._refuse(error.error_status_hint, f"this is not an HTTP request: {error!s:.200}")
+
+    async def _answer_requests(self) -> None:
         while isinstance(head := await self._event(), h11.Request):
-            body = b""
-            while isinstance(part := await self._event(), h11.Data):
-                body += part.data
-                if len(body) > MOST_BODY:
-                    return
+            body = await self._body(head)
             request = ServerRequest(head.method.decode(), head.target.decode("ascii", "replace"), body)
             await self._send(await self._answer(request), has_body=request.method != "HEAD")
             if self._http.our_state is not h11.DONE or self._http.their_state is not h11.DONE:
                 return
             self._http.start_next_cycle()
 
+    async def _body(self, head: h11.Request) -> bytes:
+        """Raises TooLarge."""
+        size, body = int(dict(head.headers).get(b"content-length", 0)), bytearray()
+        if size <= REQUEST_BYTES and self._http.they_are_waiting_for_100_continue:
+            self._writer.write(self._http.send(h11.InformationalResponse(status_code=100, headers=[])) or b"")
+        while max(size, len(body)) <= REQUEST_BYTES:
+            if not isinstance(part := await self._event(), h11.Data):
+                return bytes(body)
+            body += part.data
+        raise TooLarge("the body", REQUEST_BYTES)
+
+    async def _refuse(self, status: int, why: str) -> None:
+        response = Response(status, json.dumps({"error": why}).encode() + b"\n", "application/json")
+        await self._send(response, has_body=True, is_last=True)
+        with suppress(OSError):  # also the timeout
+            self._writer.write_eof()
+            async with asyncio.timeout(DISCARD_S):
+                while await self._reader.read(1 << 16):
+                    pass
+
     async def _event(self) -> Any:
         while (event := self._http.next_event()) is h11.NEED_DATA:
             self._http.receive_data(await self._reader.read(1 << 16))
         return event
 
-    async def _send(self, response: Response, *, has_body: bool) -> None:
+    async def _send(self, response: Response, *, has_body: bool, is_last: bool = False) -> None:
         headers = [("Content-Type", response.content_type), ("Content-Length", str(len(response.body)))]
+        headers += [("Connection", "close")] if is_last else []
         head = h11.Response(status_code=response.status, headers=headers)
         body = [h11.Data(data=response.body)] if has_body else []
         self._writer.write(b"".join(self._http.send(part) or b"" for part in (head, *body, h11.EndOfMessage())))

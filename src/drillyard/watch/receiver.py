@@ -43,6 +43,10 @@ class Receiver:
             raise Misuse("the URL must not have a user name", example)
         if not url.isascii() or not url.isprintable() or " " in url:
             raise Misuse("the URL has characters that must be percent-encoded", example)
+        if not all(0 < len(label) < 64 for label in host.removesuffix(".").split(".")):
+            raise Misuse("the host of the URL is not a valid name", example)
+        if port == 0:
+            raise Misuse("the port of the URL must be from 1 to 65535", example)
         path = f"{parts.path or '/'}{'?' if parts.query else ''}{parts.query}"
         host = f"[{host}]" if ":" in host else host
         return cls(f"{host}:{port or PORTS[parts.scheme]}", path, parts.scheme == "https")

@@ -13,17 +13,19 @@ this server.
 
 from __future__ import annotations
 
+import asyncio
 import json
+import re
 import secrets
 from collections.abc import AsyncIterator, Awaitable, Callable
-from dataclasses import dataclass
+from contextlib import suppress
+from dataclasses import dataclass, field
 from typing import Any
-from urllib.parse import urlsplit
 
 from starlette.applications import Starlette
 from starlette.exceptions import HTTPException
 from starlette.middleware import Middleware
-from starlette.requests import Request
+from starlette.requests import ClientDisconnect, Request
 from starlette.responses import HTMLResponse, JSONResponse, Response, StreamingResponse
 from starlette.routing import Mount, Route
 from starlette.types import ASGIApp, Receive, Scope, Send
@@ -33,8 +35,12 @@ from drillyard.actions.executor import ActionExecutor
 from drillyard.errors import NoSuchMember
 from drillyard.evidence.pages.log_marks import mark_of
 from drillyard.faces.web.state import State
+from drillyard.inputs.documents import parse_json
+from drillyard.inputs.limits import REQUEST_BYTES, BadInput, TooLarge
+from drillyard.inputs.records import convert
+from drillyard.system.http_server import DISCARD_S
 
-NAMES = ("127.0.0.1", "localhost")
+_OWN_HOST = re.compile(r"(127\.0\.0\.1|localhost)(:\d*)?", re.IGNORECASE)
 HEADERS = {
     "Cache-Control": "no-store",
     "Content-Security-Policy": "frame-ancestors 'none'",
@@ -90,7 +96,7 @@ class _OwnPagesOnly:
 
 def _is_own(request: Request) -> bool:
     host, origin = request.headers.get("host", ""), request.headers.get("origin")
-    return urlsplit(f"//{host}").hostname in NAMES and origin in (None, f"http://{host}")
+    return bool(_OWN_HOST.fullmatch(host)) and origin in (None, f"http://{host}")
 
 
 async def _refused(request: Request, error: Exception) -> Response:
@@ -135,27 +141,42 @@ class _Pages:
         wanted = await _wanted(request)
 
         async def approve(asked: requests.Request) -> bool:
-            return wanted.has_consent
+            return wanted.consent is True
 
-        answer = await self._source.executor.call(wanted.name, wanted.arguments, wanted.reason, approve=approve)
+        reason = str(wanted.reason or "")
+        answer = await self._source.executor.call(wanted.name, wanted.arguments, reason, approve=approve)
         told = {"outcome": answer.outcome, "why": answer.why, "answer": answer.value, "number": answer.request.number}
         return JSONResponse(json.loads(json.dumps(told, default=str)), headers=HEADERS)
 
 
 @dataclass(frozen=True, slots=True)
 class _Wanted:
-    name: str
-    arguments: dict[str, Any]
-    reason: str
-    has_consent: bool
+    name: str = ""
+    arguments: dict[str, Any] = field(default_factory=dict)
+    reason: Any = ""
+    consent: Any = False  # only `true` gives it
 
 
 async def _wanted(request: Request) -> _Wanted:
+    example = 'send a JSON object such as {"name": "members", "arguments": {}}'
     try:
-        fields = json.loads(await request.body())
-    except ValueError as error:
-        raise HTTPException(400, f"the body is not JSON: {error}") from error
-    if not isinstance(fields, dict) or not isinstance(fields.get("arguments", {}), dict):
-        raise HTTPException(400, 'the body must be a JSON object such as {"name": "members", "arguments": {}}')
-    name, reason = str(fields.get("name", "")), str(fields.get("reason", ""))
-    return _Wanted(name, fields.get("arguments", {}), reason, fields.get("consent") is True)
+        return convert(parse_json(await _body(request), "the body"), _Wanted, "the body", example)
+    except BadInput as error:
+        raise HTTPException(413 if isinstance(error, TooLarge) else 400, str(error)) from error
+
+
+async def _body(request: Request) -> bytes:
+    """Raises TooLarge."""
+    body, parts = bytearray(), request.stream()
+    try:
+        async for part in parts:
+            body += part
+            if len(body) > REQUEST_BYTES:
+                with suppress(TimeoutError):
+                    async with asyncio.timeout(DISCARD_S):
+                        async for _ in parts:
+                            pass
+                raise TooLarge("the body", REQUEST_BYTES)
+    except ClientDisconnect:
+        raise BadInput("the body is cut off") from None
+    return bytes(body)
