@@ -6,9 +6,12 @@ import os
 import re
 import shutil
 import subprocess
+import sys
+import tomllib
 from pathlib import Path
 
 import pytest
+from packaging.specifiers import SpecifierSet
 
 ROOT = Path(__file__).parents[3]
 PYTHON = """#!/bin/sh
@@ -49,6 +52,46 @@ def test_commands_get_the_packages_that_they_need(tmp_path: Path, command: str, 
 def test_packages_are_installed_through_a_proxy_with_a_certificate_of_its_own(tmp_path: Path) -> None:
     done = run_yard(tmp_path, PYTHON, UV, "version")
     assert done.stderr.count("trying again with the system's certificate store") == 2
+
+
+def python_of(path, minor):
+    """Reports this version. It cannot make a virtual environment, so ./yard ends after it has chosen."""
+    path.parent.mkdir(parents=True, exist_ok=True)
+    path.write_text(f"""#!/bin/sh
+case $1 in
+    -c) exec {sys.executable} -S -c "import sys; sys.version_info = (3, {minor}, 1); $2" ;;
+    --version) echo Python 3.{minor} ;;
+    *) exit 1 ;;
+esac
+""")
+    path.chmod(0o755)
+
+
+def choice(checkout, pythons, **environment):
+    for name, minor in pythons.items():
+        python_of(checkout / "bin" / name, minor)
+    for name in ("dirname", "rm"):
+        (checkout / "bin" / name).symlink_to(shutil.which(name))
+    shutil.copy(ROOT / "yard", checkout)
+    environment["PATH"] = str(checkout / "bin")
+    return subprocess.run([checkout / "yard", "version"], env=environment, capture_output=True, text=True).stderr
+
+
+@pytest.mark.parametrize("minor", range(10, 17))
+def test_it_takes_the_pythons_that_the_project_installs_on(tmp_path, minor):
+    supported = SpecifierSet(tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["requires-python"])
+    expected = f"making .venv with Python 3.{minor}" if f"3.{minor}" in supported else "no Python 3.11 to 3.14 found"
+    assert expected in choice(tmp_path, {"python3": minor})
+
+
+def test_a_python_that_is_too_new_is_passed_over_also_in_an_existing_venv(tmp_path):
+    python_of(tmp_path / ".venv" / "bin" / "python", 15)
+    assert "making .venv with Python 3.14" in choice(tmp_path, {"python3": 15, "python3.14": 14})
+
+
+@pytest.mark.parametrize(("minor", "expected"), [(13, "with Python 3.13"), (15, "is not Python 3.11 to 3.14")])
+def test_a_named_python_is_taken_or_refused(tmp_path, minor, expected):
+    assert expected in choice(tmp_path, {"python3": 11, "my python": minor}, YARD_PYTHON="my python")
 
 
 def test_the_tests_that_it_names_are_there() -> None:
