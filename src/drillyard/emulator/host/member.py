@@ -18,7 +18,6 @@ import asyncio
 import contextlib
 import gc
 import os
-import resource
 import signal
 import ssl
 import sys
@@ -27,6 +26,7 @@ from typing import Any, NoReturn, cast
 
 from msgspec import Struct
 
+from drillyard.emulator.host import open_files
 from drillyard.emulator.host.http import HttpProtocol, Router
 from drillyard.emulator.host.links import Links
 from drillyard.emulator.host.logs import Logger
@@ -332,7 +332,7 @@ class _Connection(asyncio.Protocol):
 
 def run(main: Callable[[ServerProcess], Awaitable[None]], log: Logger, signals: SignalRules = TIKV_SIGNALS) -> int:
     """Runs a member to its end and gives the exit code."""
-    _raise_file_limit()
+    open_files.raise_limit()  # every client connection is an open file
 
     async def live() -> int:
         member = ServerProcess(log, signals)
@@ -391,13 +391,6 @@ def _loop_factory() -> Callable[[], asyncio.AbstractEventLoop]:
     except ImportError:
         return asyncio.new_event_loop
     return cast(Callable[[], asyncio.AbstractEventLoop], uvloop.new_event_loop)
-
-
-def _raise_file_limit() -> None:
-    """Every client connection is an open file, and the usual limit is low."""
-    _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    with contextlib.suppress(OSError, ValueError):  # macOS calls its limit infinite and then refuses it
-        resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
 
 
 def _write_to_stderr(line: str) -> None:

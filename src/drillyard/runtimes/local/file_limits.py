@@ -24,11 +24,18 @@ def check(plan: Plan, members: Iterable[Member], keeper_pid: int | None = None) 
         except (OSError, ValueError):
             continue  # the store says what is wrong with its file
         limit = _hard_limit(keeper_pid)
-        if limit != resource.RLIM_INFINITY and limit < needed and not _may_raise(limit, needed):
-            fix = f"raise the hard limit (`ulimit -Hn`) to {needed}, or lower {KV_FILES} and {RAFT_FILES}"
-            option = name_option(plan.name)
-            again = f"; then `drillyard down{option}` and `drillyard up{option}`" if keeper_pid else ""
-            raise StartRefused(f"{member.name} needs {needed} open files, and the limit is {limit}", fix + again)
+        if limit == resource.RLIM_INFINITY:  # macOS reports this, and has a finite limit in the kernel
+            if _may_raise(needed, needed):
+                continue
+            problem, fix = "the system allows fewer", f"raise kern.maxfilesperproc (`sysctl`) to {needed}"
+        elif limit >= needed or _may_raise(limit, needed):
+            continue
+        else:
+            problem, fix = f"the limit is {limit}", f"raise the hard limit (`ulimit -Hn`) to {needed}"
+        option = name_option(plan.name)
+        again = f"; then `drillyard down{option}` and `drillyard up{option}`" if keeper_pid else ""
+        fix += f", or lower {KV_FILES} and {RAFT_FILES}{again}"
+        raise StartRefused(f"{member.name} needs {needed} open files, and {problem}", fix)
 
 
 def _hard_limit(pid: int | None) -> int:

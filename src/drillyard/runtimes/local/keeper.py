@@ -276,6 +276,12 @@ class Keeper:
                 self.clients.remove(client)
                 self.selector.unregister(client.socket)
                 client.socket.close()
+            for client in self.clients:
+                events = selectors.EVENT_READ | (selectors.EVENT_WRITE if client.unsent else 0)
+                self.selector.modify(client.socket, events, self.selector.get_key(client.socket).data)
+        for client in self.clients:
+            if client.unsent:
+                client.finish()
 
     def hold(self, lifeline: int) -> None:
         self.selector.register(lifeline, selectors.EVENT_READ, self._owner_gone)
@@ -292,9 +298,10 @@ class Keeper:
         except OSError:  # it gave up, or there are too many: not worth the members' lives
             return
         self.clients.append(client)
-        self.selector.register(client.socket, selectors.EVENT_READ, lambda _: self._read(client))
+        self.selector.register(client.socket, selectors.EVENT_READ, lambda _: self._exchange(client))
 
-    def _read(self, client: Client) -> None:
+    def _exchange(self, client: Client) -> None:
+        client.flush()
         for line in client.lines():
             self.handle(client, line)
 
