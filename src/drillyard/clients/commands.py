@@ -12,6 +12,7 @@ Not here: which store to ask, and what an answer means.
 from __future__ import annotations
 
 import asyncio
+from collections import deque
 from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Any
@@ -24,6 +25,7 @@ from drillyard.wire.rpc import Channel, ClientStream, RpcError
 from drillyard.wire.services import TIKV
 
 CONNECT_S = 1.0
+MESSAGE_BYTES = 4 << 20  # a message takes no more requests once it is this large
 SWEEP_S = 0.05  # between two looks for requests whose time has passed
 
 
@@ -69,7 +71,7 @@ class CommandStream:
         self._channel = channel
         self._loop = asyncio.get_running_loop()
         self._waiting: dict[int, _Waiting] = {}
-        self._unsent: list[tuple[int, str, Any]] = []
+        self._unsent: deque[tuple[int, str, Any]] = deque()
         self._has_unsent = asyncio.Event()
         self._last_id = 0
         self._last_received = self._loop.time()
@@ -134,15 +136,16 @@ class CommandStream:
     async def _send(self, stream: ClientStream[Any, Any]) -> None:
         while True:
             await self._has_unsent.wait()
-            self._has_unsent.clear()
-            unsent, self._unsent = self._unsent, []
-            message = tikvpb.BatchCommandsRequest()
-            for number, arm, request in unsent:
+            message, size = tikvpb.BatchCommandsRequest(), 0
+            while self._unsent and size < MESSAGE_BYTES:
+                number, arm, request = self._unsent.popleft()
                 waiting = self._waiting.get(number)
                 if waiting is not None:
                     waiting.is_sent = True
-                    getattr(message.requests.add(), arm).CopyFrom(request)
+                    size += getattr(message.requests.add(), arm).MergeFromString(request.SerializeToString())
                     message.request_ids.append(number)
+            if not self._unsent:
+                self._has_unsent.clear()
             try:
                 await stream.send(message)
             except RpcError:  # whoever reads the answers sees why

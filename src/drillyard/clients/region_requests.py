@@ -22,13 +22,15 @@ from drillyard.clients.commands import CommandStreams
 from drillyard.clients.pd_group import PdGroup
 from drillyard.clients.regions import Regions, plain
 from drillyard.clients.tikv import Route
-from drillyard.wire import errorpb
+from drillyard.wire import errorpb, kvrpcpb
+from drillyard.wire import keys as codec
 
 _AFTER_PROPOSAL = frozenset({"stale_command", "region_not_found", "undetermined_result"})
 _SAME_LEADER = frozenset(  # errors that say nothing against the route
     {"server_is_busy", "max_timestamp_not_synced", "read_index_not_ready", "disk_full", "proposal_in_merging_mode"}
 )
-_FINAL = frozenset({"raft_entry_too_large", "flashback_in_progress"})
+ENTRY_TOO_LARGE = "raft_entry_too_large"
+_FINAL = frozenset({ENTRY_TOO_LARGE, "flashback_in_progress"})
 PATIENCE_S = 1.0  # a store that is silent for so long may no longer lead the region: what can be repeated is
 FIRST_PAUSE_S, LONGEST_PAUSE_S = 0.005, 0.1
 
@@ -66,7 +68,7 @@ class Pauses:
 
 
 class RegionRequests:
-    """`encode` is the form in which PD orders the keys of this client."""
+    """`encode` is the form in which PD orders the keys of this client. `patience_s`: see `PATIENCE_S`."""
 
     def __init__(
         self,
@@ -75,10 +77,18 @@ class RegionRequests:
         dial: Dial = directly,
         encode: Callable[[bytes], bytes] = plain,
         cluster_id: int = 0,
+        patience_s: float = PATIENCE_S,
     ) -> None:
         self.pd = PdGroup(pd_addresses, dial=dial, cluster_id=cluster_id)
         self.regions = Regions(self.pd, encode)
         self._streams = CommandStreams(dial)
+        self._patience_s = patience_s
+        self._api_version = kvrpcpb.APIVersion.V1
+
+    def use_api_v2(self) -> None:
+        """From now on send requests of API version 2. The caller puts the keyspace before each key."""
+        self._api_version = kvrpcpb.APIVersion.V2
+        self.regions = Regions(self.pd, codec.encode)
 
     def close(self) -> None:
         self._streams.close()
@@ -154,8 +164,9 @@ class RegionRequests:
         passed = tuple(request.context.resolved_locks)
         request.context.CopyFrom(route.context())
         request.context.resolved_locks.extend(passed)
+        request.context.api_version = self._api_version
         if effect is not RequestEffect.WRITE:
-            until = min(until, asyncio.get_running_loop().time() + PATIENCE_S)
+            until = min(until, asyncio.get_running_loop().time() + self._patience_s)
         try:
             answer = await self._streams.ask(route.address, command, request, until)
         except CallFailed as failure:

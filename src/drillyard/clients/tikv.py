@@ -35,14 +35,20 @@ ERROR = "error"  # a text of the store's alone
 DISK_FULL = "disk_full"
 NO_SUCH_FAMILY = "no_such_family"
 OTHER_API = "other_api_version"  # the store takes requests of API version 2 alone
-# What a store tells in a text alone, and the kind that it stands for.
+NEEDS_KEYSPACE = "needs_keyspace"  # a store of API version 2 refuses a transaction on a key without a keyspace
+NO_TRANSACTIONS = "no_transactions"  # API version 1 with TTL
+KEY_TOO_LARGE = "key_too_large"
+# Errors that a store reports as text alone, and their kinds.
 _KINDS_BY_TEXT = (
     (re.compile(r"invalid cf name|InvalidCf|cf is deprecated|CfDeprecated"), NO_SUCH_FAMILY),
     (re.compile(r"Api version in request does not match.*storage: V2|storage_api_version: V2, req_api"), OTHER_API),
+    (re.compile(r"Key mode mismatched|InvalidKeyMode"), NEEDS_KEYSPACE),
+    (re.compile(r"storage(?:_api_version)?: V1ttl", re.IGNORECASE), NO_TRANSACTIONS),
+    (re.compile(r"max key size exceeded|Key size exceeds|KeyTooLarge", re.IGNORECASE), KEY_TOO_LARGE),
     (re.compile(r"no space left on device|disk ?(?:is )?full", re.IGNORECASE), DISK_FULL),
 )
 # Failures that do not contradict what was believed about the region.
-_PROVES_NOTHING = {ERROR, DISK_FULL, NO_SUCH_FAMILY, OTHER_API, "server_is_busy", "raft_entry_too_large"}
+_PROVES_NOTHING = {ERROR, *(kind for _, kind in _KINDS_BY_TEXT), "server_is_busy", "raft_entry_too_large"}
 
 
 @dataclass(frozen=True, slots=True)
@@ -112,7 +118,7 @@ class Stores:
             result = lost if any(map(error.HasField, _AFTER_PROPOSAL)) else AttemptResult.FAILED
             return replace(result_so_far, result=result, kind=_kind_of(error), reason=_words_of(error)), None
         if getattr(answer, "error", ""):
-            return replace(result_so_far, result=lost, kind=_kind_of_text(answer.error), reason=answer.error), None
+            return replace(result_so_far, result=lost, kind=kind_of_text(answer.error), reason=answer.error), None
         return result_so_far, answer
 
     async def _call(self, method: Method[Any, Any], request: Any, address: str) -> Any:
@@ -212,7 +218,7 @@ class RawClient:
             refused = next((pair.error for pair in answer.kvs if pair.HasField("error")), None)
             if refused is not None:
                 text = refused.abort or refused.retryable or "the store refuses to scan"
-                kind = _kind_of_text(text)
+                kind = kind_of_text(text)
                 return replace(outcome, result=AttemptResult.FAILED, kind=kind, reason=text, pairs=tuple(found))
             found.extend((pair.key, pair.value) for pair in answer.kvs)
             key = self._after(outcome, key, end)
@@ -326,7 +332,7 @@ def _kind_of(error: errorpb.Error) -> str:
     return next((field.name for field, _ in error.ListFields() if field.name != "message"), "region-error")
 
 
-def _kind_of_text(text: str) -> str:
+def kind_of_text(text: str) -> str:
     return next((kind for pattern, kind in _KINDS_BY_TEXT if pattern.search(text)), ERROR)
 
 

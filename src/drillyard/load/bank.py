@@ -23,7 +23,7 @@ _NEVER = 1 << 64
 
 
 def account_key(table: str, account: int) -> bytes:
-    return f"{table}:account{account:05d}".encode()
+    return f"{table}:account{account:05d}".encode(errors="backslashreplace")
 
 
 def pack(balance: int, write: int) -> int:

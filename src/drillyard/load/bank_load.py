@@ -11,9 +11,10 @@ import asyncio
 from collections.abc import Iterable, Mapping
 from pathlib import Path
 
+from drillyard.clients.api_versions import negotiate_transactions
 from drillyard.clients.calls import CallFailed
 from drillyard.clients.region_requests import Pauses
-from drillyard.clients.tikv import AttemptResult
+from drillyard.clients.tikv import NO_TRANSACTIONS, AttemptResult
 from drillyard.clients.txn import CommitOutcome, Transaction, TxnClient
 from drillyard.load import bank, history
 from drillyard.load.bank import OPENING, account_key, balance_of, from_bytes, pack, to_bytes
@@ -21,8 +22,9 @@ from drillyard.load.distributions import Chance
 from drillyard.load.history import History
 from drillyard.load.operations import LoadOperationKind, Operations
 from drillyard.load.pacing import OperationResult
-from drillyard.load.properties import Core
+from drillyard.load.properties import BadPlan, Core
 from drillyard.load.verdict import LoadVerdict
+from drillyard.model.topology import Problem
 from drillyard.system.waiting import CLOCK, Clock
 
 AT_ONCE = 200  # accounts opened in one transaction
@@ -35,16 +37,16 @@ class BankLoad:
         self.acknowledged = 0
         self.unknown = 0
         self.undecided = 0
+        self.not_found = 0
         self._client = client
+        self._core = core
         self._chance = chance
         self._operations = Operations(core, chance)
         self._log = log
         self._clock = clock
         self._timeout_s = timeout_s
-        self._keys = {
-            account: account_key(core.table, account) for account in range(core.first, core.first + core.count)
-        }
-        self._accounts = {key: account for account, key in self._keys.items()}
+        self._keys: dict[int, bytes] = {}  # known after `connect`
+        self._accounts: dict[bytes, int] = {}
         self._writes = 0
 
     def close(self) -> None:
@@ -52,6 +54,18 @@ class BankLoad:
 
     def reconnect(self, address: str) -> None:
         self._client.requests.reconnect(address)
+
+    async def connect(self, until: float) -> None:
+        try:
+            prefix = await negotiate_transactions(self._client.requests, account_key(self._core.table, 0), until)
+        except CallFailed as failure:
+            if failure.kind != NO_TRANSACTIONS:
+                raise
+            fix = "use a workload from a to f, or a cluster without TTL or of API version 2"
+            raise BadPlan([Problem("workload", failure.text, fix)]) from None
+        accounts = range(self._core.first, self._core.first + self._core.count)
+        self._keys = {account: prefix + account_key(self._core.table, account) for account in accounts}
+        self._accounts = {key: account for account, key in self._keys.items()}
 
     async def fill(self, patience_s: float) -> None:
         """Open all accounts. Raises `CallFailed` when some cannot be opened for so long."""
@@ -97,7 +111,7 @@ class BankLoad:
     async def one(self) -> OperationResult:
         try:
             if self._operations.next().act is LoadOperationKind.READ:
-                await self._add_up(history.COMMITTED)
+                self.not_found += await self._add_up(history.COMMITTED)
                 return OperationResult(AttemptResult.OK)
             outcome, key = await self._transfer()
         except CallFailed as failure:
@@ -113,7 +127,7 @@ class BankLoad:
         while True:
             outcome = await self._try(giver, taker, is_pessimistic)
             if outcome.result is not AttemptResult.FAILED or not await pauses.rest():
-                return outcome, self._keys[giver]
+                return outcome, account_key(self._core.table, giver)
 
     async def _try(self, giver: int, taker: int, is_pessimistic: bool) -> CommitOutcome:
         """One transaction. What it has read counts only if it is committed."""
@@ -124,6 +138,7 @@ class BankLoad:
             transaction = await self._client.begin(is_pessimistic=is_pessimistic)
             found = await (transaction.lock(*keys) if is_pessimistic else transaction.batch_get(keys))
             read = self._values(found, keys)
+            self.not_found += len(found) < len(keys)
         except CallFailed as failure:
             if transaction is not None:
                 await transaction.rollback()
@@ -146,10 +161,12 @@ class BankLoad:
                 self.unknown += not is_known
         return outcome
 
-    async def _add_up(self, kind: bytes) -> None:
+    async def _add_up(self, kind: bytes) -> bool:
+        """Read all accounts. True if some are not there."""
         called = self._clock.monotonic()
-        snapshot = await self._client.snapshot()
-        self._add(kind, called, self._values(await snapshot.batch_get(self._accounts), self._accounts), {})
+        found = await (await self._client.snapshot()).batch_get(self._accounts)
+        self._add(kind, called, self._values(found, self._accounts), {})
+        return len(found) < len(self._accounts)
 
     def _values(self, found: Mapping[bytes, bytes], wanted: Iterable[bytes]) -> dict[int, int]:
         """Accounts that are not there, or hold something else, have the value 0, which no write leaves."""

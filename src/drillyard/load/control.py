@@ -44,7 +44,8 @@ class LoadFailed(DrillyardError):
 @dataclass(frozen=True, slots=True)
 class LoadEnd:
     """The result of a load. Writes: `acknowledged`, `unknown` (they may have been applied), `lost` (acknowledged, and
-    gone). Records: `wrong` (what was read fits no order), `undecided` (could not be read at the end)."""
+    gone). Records: `wrong` (what was read fits no order), `undecided` (could not be read at the end). Reads:
+    `not_found` (they succeeded, and the record was not there)."""
 
     operations: int
     failed: int
@@ -59,6 +60,7 @@ class LoadEnd:
     undecided: int
     explanations: Sequence[str]
     history: str
+    not_found: int = 0
 
     @property
     def is_good(self) -> bool:

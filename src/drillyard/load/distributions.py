@@ -13,7 +13,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable
-from typing import Protocol
+from typing import Literal, Protocol
 
 THETA = 0.99
 SCRAMBLED_RANKS = 10_000_000_001  # YCSB draws ranks from 0 to ten billion, both included
@@ -46,10 +46,10 @@ def zeta(count: int) -> float:
     return math.fsum((_HEAD_SUM, integral, ends, slopes))
 
 
-def fnv64(number: int) -> int:
-    """YCSB's hash of a number: FNV-1a over its eight bytes, the lowest first, without its sign."""
+def fnv64(number: int, order: Literal["little", "big"] = "little") -> int:
+    """YCSB's hash of a number: FNV-1a over its eight bytes, without its sign. go-ycsb's order is `big`."""
     hashed = _FNV_OFFSET
-    for octet in number.to_bytes(8, "little"):
+    for octet in number.to_bytes(8, order):
         hashed = (hashed ^ octet) * _FNV_PRIME & _MASK
     return hashed if hashed < 1 << 63 else (1 << 64) - hashed
 

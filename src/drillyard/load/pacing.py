@@ -79,12 +79,14 @@ def times(latencies: Latencies) -> dict[str, float | None]:
 
 @dataclass(frozen=True, slots=True)
 class Pace:
-    """`rate` 0: as many as the clients can do; `clients` 0: as many as are needed; `operations` 0: without end."""
+    """`rate` 0: as many as the clients can do; `clients` 0: as many as are needed; `operations` 0: without end.
+    `most_at_once` limits the operations under way unless `clients` is given."""
 
     rate: float
     clients: int
     operations: int
     timeout_s: float
+    most_at_once: int = MOST_AT_ONCE
 
     async def run(
         self, one: Callable[[], Awaitable[OperationResult]], tally: Tally, is_over: Callable[[], bool]
@@ -105,13 +107,13 @@ class Pace:
                 tally.add(await one(), tally.clock.monotonic() - began)
 
         async with asyncio.TaskGroup() as group:
-            for _ in range(self.clients or USUAL_CLIENTS):
+            for _ in range(self.clients or min(USUAL_CLIENTS, self.most_at_once)):
                 group.create_task(client())
 
     async def _at_a_rate(
         self, one: Callable[[], Awaitable[OperationResult]], tally: Tally, is_over: Callable[[], bool]
     ) -> None:
-        most = self.clients or min(MOST_AT_ONCE, math.ceil(self.rate * self.timeout_s) + 1)
+        most = self.clients or min(self.most_at_once, math.ceil(self.rate * self.timeout_s) + 1)
         room = asyncio.Semaphore(most)
         began, number = tally.clock.monotonic(), 0
 

@@ -9,7 +9,8 @@ The lines, each with its `kind` and with `at` in seconds since the epoch:
     second   `operations` that succeeded and that `failed` in the last second; `p50_ms`, `p95_ms`, `p99_ms` of the first
     failure  the first failure after a success: `key`, `why`
     end      totals and the verdict: of writes `acknowledged`, `unknown` (may have been applied) and `lost`; of records
-             `wrong` and `undecided` (could not be read at the end); `explanations`, and the path of the `history`
+             `wrong` and `undecided` (could not be read at the end); of reads `not_found`; `explanations`, and the
+             path of the `history`
     refused  the job cannot be done: `problems`, or `why`
 
 SIGINT and SIGTERM end the load, and with it the process, with its verdict; a second one gives up what could not be
@@ -25,22 +26,25 @@ import os
 import random
 import sys
 import tempfile
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import asdict
 from pathlib import Path
 from typing import Any, Protocol
 
 from drillyard.clients.calls import CallFailed
 from drillyard.load.history import History, HistoryLost
-from drillyard.load.pacing import OperationResult, Pace, Tally
+from drillyard.load.pacing import MOST_AT_ONCE, OperationResult, Pace, Tally
 from drillyard.load.plan import LoadPlan
 from drillyard.load.properties import BANK, BadPlan, Core
 from drillyard.load.verdict import LoadVerdict
+from drillyard.model.topology import Problem
 from drillyard.system.processes import STOP_SIGNALS
 from drillyard.system.waiting import CLOCK
 from drillyard.wire import tls
 
 SETTLE_S = 60.0  # for a cluster that still recovers when the load begins or ends
+BYTES_AT_ONCE = 32 << 20  # of the records of all operations under way, unless the plan names its clients
+SLOW_BYTES_PER_S = 100_000  # a read is repeated only after the time that its record takes at this speed
 NOTHING_LOST, LOST, REFUSED = 0, 1, 2
 
 
@@ -51,8 +55,7 @@ def main(arguments: list[str]) -> int:
         plan = LoadPlan.from_json(json.dumps(job.get("plan", {})))
         core, ignored = plan.core()
     except BadPlan as bad:
-        report({"kind": "refused", "at": CLOCK.now(), "problems": [asdict(problem) for problem in bad.problems]})
-        return REFUSED
+        return _refused(str(bad), bad.problems)
     load = Load(plan, core, job, parent)
     return _runner()(load.run(ignored))
 
@@ -75,7 +78,9 @@ class Work(Protocol):
     acknowledged: int
     unknown: int
     undecided: int
+    not_found: int
 
+    async def connect(self, until: float) -> None: ...
     async def fill(self, patience_s: float) -> None: ...
     async def begin(self, until: float) -> None: ...
     async def one(self) -> OperationResult: ...
@@ -139,6 +144,8 @@ class Load:
             await self._read_all(work)
         except CallFailed as failure:
             return _refused(failure.text)
+        except BadPlan as bad:
+            return _refused(str(bad), bad.problems)
         finally:
             seconds.cancel()
             if redialling is not None:
@@ -150,7 +157,7 @@ class Load:
             {"kind": "end", "at": CLOCK.now(), "seconds": round(took_s, 3)}
             | self._tally.total()
             | {"acknowledged": work.acknowledged, "unknown": work.unknown, "lost": verdict.lost}
-            | {"wrong": verdict.wrong, "undecided": work.undecided}
+            | {"wrong": verdict.wrong, "undecided": work.undecided, "not_found": work.not_found}
             | {"explanations": verdict.explanations, "history": str(log.path)}
         )
         return NOTHING_LOST if verdict.is_good else LOST
@@ -165,21 +172,24 @@ class Load:
             timeout_s = self._plan.timeout_s
             client = TxnClient(self._pd, timeout_s=timeout_s, dial=self._dial, cluster_id=self._cluster_id)
             return BankLoad(client, self._core, chance, log, timeout_s)
-        from drillyard.clients.region_requests import RegionRequests
+        from drillyard.clients.region_requests import PATIENCE_S, RegionRequests
         from drillyard.load.record_load import RecordLoad
 
         run = int.from_bytes(os.urandom(2), "little")
-        requests = RegionRequests(self._pd, dial=self._dial, cluster_id=self._cluster_id)
+        patience_s = max(PATIENCE_S, self._core.record_bytes / SLOW_BYTES_PER_S)
+        requests = RegionRequests(self._pd, dial=self._dial, cluster_id=self._cluster_id, patience_s=patience_s)
         return RecordLoad(requests, self._core, chance, run, log, self._plan.timeout_s)
 
     async def _prepare(self, work: Work) -> None:
+        await work.connect(asyncio.get_running_loop().time() + SETTLE_S)
         if self._plan.fill:
             await work.fill(SETTLE_S)
         await work.begin(asyncio.get_running_loop().time() + SETTLE_S)
 
     async def _operate(self, work: Work) -> None:
         ends_at = CLOCK.monotonic() + (self._core.maxexecutiontime or float("inf"))
-        pace = Pace(self._core.target, self._core.threadcount, self._core.operationcount, self._plan.timeout_s)
+        core, at_once = self._core, self._core.fitting(BYTES_AT_ONCE, MOST_AT_ONCE)
+        pace = Pace(core.target, core.threadcount, core.operationcount, self._plan.timeout_s, at_once)
         self._is_counting = True
         await pace.run(work.one, self._tally, lambda: self._stops > 0 or CLOCK.monotonic() >= ends_at)
         self._is_counting = False
@@ -233,8 +243,8 @@ class Load:
         return Path(name)
 
 
-def _refused(why: str) -> int:
-    report({"kind": "refused", "at": CLOCK.now(), "problems": [], "why": why})
+def _refused(why: str, problems: Iterable[Problem] = ()) -> int:
+    report({"kind": "refused", "at": CLOCK.now(), "problems": [asdict(each) for each in problems], "why": why})
     return REFUSED
 
 

@@ -17,7 +17,8 @@ from typing import Any
 from drillyard.errors import Misuse
 from drillyard.model.topology import Problem
 
-LEAST_VALUE_BYTES = 12  # room for the mark that tells each write apart
+LEAST_VALUE_BYTES = 12  # room for the mark that makes each write unique
+MOST_RECORD_BYTES = 128 << 20  # fits into one gRPC message
 
 
 class BadPlan(Misuse, ValueError):
@@ -41,6 +42,7 @@ class Core:
     insertstart: int = 0
     insertcount: int = 0  # 0: from insertstart to recordcount
     table: str = "usertable"  # the first part of each key, before a colon
+    keyprefix: str = "user"  # the second part, before the record's number
     insertorder: str = "hashed"
     zeropadding: int = 1
     fieldcount: int = 10
@@ -74,6 +76,15 @@ class Core:
     def count(self) -> int:
         """The records that are written first, and asked for."""
         return self.insertcount or self.recordcount - self.insertstart
+
+    @property
+    def record_bytes(self) -> int:
+        """The size of the largest value, with the newlines between its fields."""
+        return self.fieldcount * (max(self.fieldlength, LEAST_VALUE_BYTES) + 1) - 1
+
+    def fitting(self, room_bytes: int, most: int) -> int:
+        """How many records fit into this room: from 1 to `most`."""
+        return max(1, min(most, room_bytes // self.record_bytes))
 
 
 BANK = "bank"
@@ -124,7 +135,12 @@ _YCSB = (  # the other names of YCSB
 )
 _GO_YCSB = "batch.size command debug.pprof dropdata outputstyle silence verbose warmuptime"
 _WITHOUT_EFFECT = frozenset(f"{_YCSB} {_GO_YCSB}".split())
-_FAMILIES = ("basicdb.", "hdrhistogram.", "histogram.", "htrace.", "measurement.", "tikv.", "timeseries.")
+_OUTPUTS = "hdrhistogram histogram htrace measurement timeseries"
+_DATABASES = (  # go-ycsb's drivers: one file can have the settings of several
+    "aerospike badger basicdb bolt cassandra dynamodb es etcd fdb minio mongodb mysql pg redis rocksdb spanner sqlite "
+    "tidb tikv"
+)
+_FAMILIES = tuple(f"{name}." for name in f"{_OUTPUTS} {_DATABASES}".split())
 
 _PAIR = re.compile(r"((?:\\.|[^\\=:\s])*)\s*[=:]?\s*(.*)", re.DOTALL)
 _ESCAPE = re.compile(r"\\(u[0-9a-fA-F]{4}|.)", re.DOTALL)
@@ -200,9 +216,9 @@ def _value(name: str, kind: str, text: str) -> Any:
         return text.lower() == "true"
     if kind == "str":
         choices = _CHOICES.get(name)
-        if choices and text not in choices:
+        if choices and text.lower() not in choices:
             raise ValueError(f"use {', '.join(choices[:-1])} or {choices[-1]}")
-        return text
+        return text.lower() if choices else text
     least, most = int(name in _AT_LEAST_ONE), 1.0 if name in _SHARES else _MOST
     value = _number(int if kind == "int" else float, text)
     if value is None or not least <= value <= most:
@@ -233,6 +249,9 @@ def _contradictions(core: Core) -> list[Problem]:
         problems.append(
             Problem("recordcount", "it is smaller than insertstart and insertcount together", "give a larger one")
         )
+    if core.record_bytes + core.zeropadding > MOST_RECORD_BYTES:
+        wrong = f"a record would have more than {MOST_RECORD_BYTES >> 20} MiB"
+        problems.append(Problem("fieldlength", wrong, "lower --value-bytes, fieldlength, fieldcount or zeropadding"))
     if core.minscanlength > core.maxscanlength:
         problems.append(Problem("maxscanlength", "it is smaller than minscanlength", "give a larger one"))
     if not 0 < core.exponential_percentile < 100 or not core.exponential_frac > 0:

@@ -9,24 +9,31 @@ other, as in YCSB's other bindings for key-value stores. A scan is one read of e
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Iterable, Iterator
+from collections.abc import Awaitable, Callable, Iterable
+from itertools import islice
 from pathlib import Path
 
-from drillyard.clients.region_requests import MaybeDone, NotDone, Pauses, RegionRequests, RequestEffect
-from drillyard.clients.tikv import AttemptResult
+from drillyard.clients.api_versions import negotiate_raw
+from drillyard.clients.calls import CallFailed
+from drillyard.clients.raw_keys import RawKeys
+from drillyard.clients.region_requests import ENTRY_TOO_LARGE, MaybeDone, NotDone, Pauses, RegionRequests, RequestEffect
+from drillyard.clients.tikv import KEY_TOO_LARGE, AttemptResult, kind_of_text
 from drillyard.load import history, verdict
-from drillyard.load.distributions import Chance
+from drillyard.load.distributions import Chance, fnv64
 from drillyard.load.history import History
 from drillyard.load.operations import LoadOperationKind, Operations
 from drillyard.load.pacing import OperationResult
-from drillyard.load.properties import Core
+from drillyard.load.properties import BadPlan, Core
 from drillyard.load.records import Records, digest
 from drillyard.load.verdict import LoadVerdict
+from drillyard.model.topology import Problem
 from drillyard.system.waiting import CLOCK, Clock
 from drillyard.wire import kvrpcpb
 
 AT_ONCE = 64  # records in one request, when all are written or read
 CLIENTS = 8  # which do that
+REQUEST_BYTES = 1 << 20  # of the records in one request or response; a larger record goes alone
+SHARED_BYTES = 4 << 20  # with larger records, fewer clients write or read them all
 
 
 class RecordLoad:
@@ -43,10 +50,12 @@ class RecordLoad:
         self.acknowledged = 0
         self.unknown = 0
         self.undecided = 0
+        self.not_found = 0
         self._requests = requests
         self._core = core
         self._operations = Operations(core, chance)
         self._records = Records(core, chance, run)
+        self._keys = RawKeys()
         self._log = log
         self._clock = clock
         self._timeout_s = timeout_s
@@ -58,53 +67,93 @@ class RecordLoad:
     def reconnect(self, address: str) -> None:
         self._requests.reconnect(address)
 
+    async def connect(self, until: float) -> None:
+        self._keys = await negotiate_raw(self._requests, self._records.range[0], until)
+
+    def _key(self, name: int) -> bytes:
+        return self._keys.sent(self._records.key(name))
+
     # --- all records -------------------------------------------------------------------------------------------------
 
     async def fill(self, patience_s: float) -> None:
-        """Write every record once. Raises `CallFailed` when some cannot be written for so long."""
+        """Write every record once. Raises `CallFailed` when some cannot be written for so long, and `BadPlan` when the
+        cluster takes no such record."""
         numbers = range(self._core.first, self._core.first + self._core.count)
-        await _shared(_chunks(map(self._records.name, numbers)), lambda some: self._fill_some(some, patience_s))
+        await self._in_parts(map(self._records.name, numbers), lambda some: self._fill_some(some, patience_s))
 
     async def _fill_some(self, names: list[int], patience_s: float) -> None:
         pauses = Pauses(asyncio.get_running_loop().time() + patience_s)
-        while names:
-            written = {self._records.key(name): (name, self._records.new()) for name in names}
-            called = self._clock.monotonic()
-
-            def request_for(some: list[bytes], written: dict[bytes, tuple[int, bytes]] = written) -> object:
-                pairs = [kvrpcpb.KvPair(key=key, value=written[key][1]) for key in some]
-                return kvrpcpb.RawBatchPutRequest(pairs=pairs)
-
-            try:
-                answers = await self._requests.ask_all(
-                    written, "raw_batch_put", request_for, self._until(), RequestEffect.WRITE
-                )
-                result = history.UNKNOWN if any(answer.error for answer in answers) else history.WRITTEN
-                failure = MaybeDone("error", next((answer.error for answer in answers if answer.error), ""))
-            except (NotDone, MaybeDone) as failed:  # some regions may have written theirs
-                result, failure = history.UNKNOWN, MaybeDone(failed.kind, failed.text)
-            for name, value in written.values():
-                self._add_write(result, called, name, digest(value))
-            if result == history.WRITTEN:
-                return
-            if not await pauses.rest():
+        while (failure := await self._write_some(names)) is not None:
+            if failure.kind == ENTRY_TOO_LARGE and len(names) > 1:
+                await self._fill_some(names[::2], patience_s)
+                names = names[1::2]
+            elif failure.kind == ENTRY_TOO_LARGE:
+                fix = "lower --value-bytes or fieldlength, or raise raftstore.raft-entry-max-size"
+                raise BadPlan([Problem("fieldlength", f"the cluster takes no record this large: {failure.text}", fix)])
+            elif failure.kind == KEY_TOO_LARGE:
+                fix = "shorten table, keyprefix or zeropadding, or raise storage.max-key-size"
+                raise BadPlan([Problem("table", f"the cluster takes no key this long: {failure.text}", fix)])
+            elif not await pauses.rest():
                 raise failure
 
+    async def _write_some(self, names: list[int]) -> CallFailed | None:
+        written = {self._key(name): (name, self._records.new()) for name in names}
+        called = self._clock.monotonic()
+
+        def request_for(some: list[bytes]) -> object:
+            return kvrpcpb.RawBatchPutRequest(pairs=[kvrpcpb.KvPair(key=key, value=written[key][1]) for key in some])
+
+        failure: CallFailed | None
+        try:
+            answers = await self._requests.ask_all(
+                written, "raw_batch_put", request_for, self._until(), RequestEffect.WRITE
+            )
+            failure = next((MaybeDone(kind_of_text(each.error), each.error) for each in answers if each.error), None)
+        except (NotDone, MaybeDone) as failed:  # some regions may have written theirs
+            failure = failed
+        for name, value in written.values():
+            self._add_write(history.UNKNOWN if failure else history.WRITTEN, called, name, digest(value))
+        return failure
+
     async def begin(self, until: float) -> None:
-        """Nothing to do: a record that was there before may have any one value."""
+        """Without a fill, find out whether the records are go-ycsb's, which hashes their numbers differently."""
+        if self._names or self._core.insertorder != "hashed":
+            return
+        record = max(1, self._core.first)  # both hashes of 0 are equal
+        ours, theirs = self._key(fnv64(record)), self._key(fnv64(record, "big"))
+        answers = await self._requests.ask_all(
+            (ours, theirs), "raw_batch_get", lambda some: kvrpcpb.RawBatchGetRequest(keys=some), until
+        )
+        if [pair.key for answer in answers for pair in answer.pairs] == [theirs]:
+            self._records.hash_order = "big"
 
     async def read_all(self, until: float) -> None:
-        """Read every record that was written, for the history's last word. `undecided` is left of them."""
+        """Read every record that was written, for the end of the history. `undecided` counts those not read."""
         self.undecided = len(self._names)
 
         async def read(names: list[int]) -> None:
             if await self._read_some(names, until):
                 self.undecided -= len(names)
 
-        await _shared(_chunks(self._names), read)
+        await self._in_parts(self._names, read)
+
+    async def _in_parts(self, names: Iterable[int], work: Callable[[list[int]], Awaitable[None]]) -> None:
+        """Have a few clients work through the records. The first failure ends them all."""
+        left, at_once = iter(names), self._core.fitting(REQUEST_BYTES, AT_ONCE)
+
+        async def client() -> None:
+            while part := list(islice(left, at_once)):
+                await work(part)
+
+        try:
+            async with asyncio.TaskGroup() as group:
+                for _ in range(self._core.fitting(SHARED_BYTES, CLIENTS)):
+                    group.create_task(client())
+        except ExceptionGroup as failures:
+            raise failures.exceptions[0] from None
 
     async def _read_some(self, names: list[int], until: float) -> bool:
-        keys = {self._records.key(name): name for name in names}
+        keys = {self._key(name): name for name in names}
         called = self._clock.monotonic()
         try:
             answers = await self._requests.ask_all(
@@ -148,17 +197,18 @@ class RecordLoad:
         return OperationResult(AttemptResult.OK)
 
     async def _get(self, name: int) -> bytes | None:
-        key = self._records.key(name)
+        key = self._key(name)
         called = self._clock.monotonic()
         answer = await self._requests.ask(key, "raw_get", kvrpcpb.RawGetRequest(key=key), self._until())
         if answer.error:
             raise NotDone("error", answer.error)
         value = None if answer.not_found else answer.value
+        self.not_found += value is None
         self._log.add(history.READ, called, self._clock.monotonic(), name, digest(value))
         return value
 
     async def _put(self, name: int, value: bytes) -> None:
-        key = self._records.key(name)
+        key = self._key(name)
         called, result = self._clock.monotonic(), history.UNKNOWN
         try:
             request = kvrpcpb.RawPutRequest(key=key, value=value)
@@ -173,14 +223,15 @@ class RecordLoad:
             self._add_write(result, called, name, digest(value))
 
     async def _scan(self, name: int, length: int) -> None:
-        start, end = self._records.key(name), self._records.range[1]
+        start, end = self._key(name), self._keys.sent(self._records.range[1])
         until, called = self._until(), self._clock.monotonic()
         pauses, left = Pauses(until), length
-        while left > 0 and (not end or start < end):
+        while left > 0 and start < end:
             try:
                 route = await self._requests.find(start)
-                stop = min(route.end, end) if route.end else end
-                request = kvrpcpb.RawScanRequest(start_key=start, end_key=stop, limit=left)
+                stop = self._keys.at(route.end) if route.end and route.end < self._keys.place(end) else end
+                limit = self._core.fitting(REQUEST_BYTES, left)
+                request = kvrpcpb.RawScanRequest(start_key=start, end_key=stop, limit=limit)
                 answer = await self._requests.attempt(route, "raw_scan", request, until)
             except NotDone as failure:
                 if failure.is_final or not await pauses.rest():
@@ -190,9 +241,11 @@ class RecordLoad:
             for pair in answer.kvs:
                 if pair.HasField("error"):
                     raise NotDone("error", str(pair.error))
-                self._log.add(history.READ, called, returned, self._records.name_in(pair.key), digest(pair.value))
+                if (found := self._records.name_in(self._keys.received(pair.key))) is not None:
+                    self._log.add(history.READ, called, returned, found, digest(pair.value))
             left -= len(answer.kvs)
-            start = stop
+            start = answer.kvs[-1].key + b"\0" if len(answer.kvs) == limit else stop
+        self.not_found += left == length
 
     def _until(self) -> float:
         return asyncio.get_running_loop().time() + self._timeout_s
@@ -207,29 +260,3 @@ class RecordLoad:
     @staticmethod
     def judge(path: Path) -> LoadVerdict:
         return verdict.judge(path)
-
-
-def _chunks(names: Iterable[int]) -> Iterator[list[int]]:
-    some: list[int] = []
-    for name in names:
-        some.append(name)
-        if len(some) == AT_ONCE:
-            yield some
-            some = []
-    if some:
-        yield some
-
-
-async def _shared(parts: Iterator[list[int]], work: Callable[[list[int]], Awaitable[None]]) -> None:
-    """Have a few clients work through the parts. The first failure ends them all."""
-
-    async def client() -> None:
-        for part in parts:
-            await work(part)
-
-    try:
-        async with asyncio.TaskGroup() as group:
-            for _ in range(CLIENTS):
-                group.create_task(client())
-    except ExceptionGroup as failures:
-        raise failures.exceptions[0] from None

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from hashlib import blake2b
+from typing import Literal
 
 from drillyard.load.distributions import Chance, Zipfian, fnv64
 from drillyard.load.properties import LEAST_VALUE_BYTES, Core
@@ -28,7 +29,8 @@ class Records:
     """Keys and values of one load. `run` keeps its values apart from those of other runs."""
 
     def __init__(self, core: Core, chance: Chance, run: int) -> None:
-        self._prefix = f"{core.table}:user".encode()
+        self._prefix = f"{core.table}:{core.keyprefix}".encode(errors="backslashreplace")
+        self.hash_order: Literal["little", "big"] = "little"
         self._is_hashed = core.insertorder == "hashed"
         self._padding = core.zeropadding
         self._fields = core.fieldcount
@@ -51,13 +53,15 @@ class Records:
 
     def name(self, record: int) -> int:
         """The number in the record's key, which identifies it in a history."""
-        return fnv64(record) if self._is_hashed else record
+        return fnv64(record, self.hash_order) if self._is_hashed else record
 
     def key(self, name: int) -> bytes:
         return self._prefix + str(name).zfill(self._padding).encode()
 
-    def name_in(self, key: bytes) -> int:
-        return int(key[len(self._prefix) :])
+    def name_in(self, key: bytes) -> int | None:
+        """None for another program's key."""
+        digits = key[len(self._prefix) :][-20:]
+        return int(digits) if digits.isdigit() and int(digits) < 1 << 64 and self.key(int(digits)) == key else None
 
     def new(self) -> bytes:
         """A whole record."""
@@ -80,9 +84,8 @@ class Records:
     def _filler(self, size: int) -> bytes:
         start = self._chance.randrange(_POOL_BYTES)
         text = self._pool[start : start + size]
-        while len(text) < size:
-            text += self._pool[: size - len(text)]
-        return text
+        whole, rest = divmod(size - len(text), _POOL_BYTES)
+        return text + self._pool * whole + self._pool[:rest]
 
 
 def _length_of(core: Core) -> Callable[[Chance], int]:

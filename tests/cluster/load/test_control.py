@@ -21,8 +21,11 @@ class Process:
         for kind in kinds:
             self.stdout.feed_data(json.dumps({"kind": kind}).encode() + b"\n")
 
-    def send_signal(self, number: int) -> None:
-        self.signals.append(number)
+    def terminate(self) -> None:
+        self.signals.append(signal.SIGTERM)
+
+    def kill(self) -> None:
+        self.signals.append(signal.SIGKILL)
 
     async def wait(self) -> int:
         return 0

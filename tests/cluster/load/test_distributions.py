@@ -34,6 +34,7 @@ def test_zeta_of_ten_billion_is_the_constant_that_ycsb_has() -> None:
 def test_hashes_are_those_of_ycsb() -> None:
     """The first records of every YCSB table are user6284781860667377211 and user8517097267634966620."""
     assert (fnv64(0), fnv64(1)) == (6284781860667377211, 8517097267634966620)
+    assert fnv64(1, "big") == 6284782960179005422  # go-ycsb's
 
 
 def test_zipfian_ranks() -> None:

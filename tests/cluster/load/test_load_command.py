@@ -28,6 +28,14 @@ def test_a_property_file_and_one_document(cluster: ClientCluster, tmp_path: Path
     assert Path(document["load"]["history"]).parent.name == "loads"
 
 
+def test_later_files_win_and_reads_of_nothing_are_shown(cluster: ClientCluster, tmp_path: Path) -> None:
+    (tmp_path / "one").write_text("table=absent\noperationcount=80\nupdateproportion=0\n")
+    (tmp_path / "two").write_text("operationcount=7\n")
+    done = called(cluster, "-P", str(tmp_path / "one"), "-P", str(tmp_path / "two"), "--no-fill")
+    assert done.returncode == 0, done
+    assert "\n7 reads found nothing\n" in done.stdout
+
+
 def test_lines_for_people(cluster: ClientCluster) -> None:
     done = called(cluster, "bank", "--keys", "10", "--threads", "2", "--duration", "2.5")
     assert done.returncode == 0, done

@@ -124,3 +124,22 @@ def test_records_are_ycsb_s_and_no_two_writes_are_the_same() -> None:
     assert ordered.key(ordered.name(42)) == b"usertable:user00000042"
     short = Records(Core(fieldcount=1, fieldlength=1), random.Random(1), run=5)
     assert len({short.new() for _ in range(1000)}) == 1000
+
+
+@pytest.mark.parametrize("size", [12, 13, 65_535, 65_536, 65_548, 3_000_001])
+def test_a_value_has_the_wanted_size(size: int) -> None:
+    workload, _ = LoadPlan(value_bytes=size).core()
+    assert len(Records(workload, random.Random(1), run=5).new()) == workload.record_bytes == size
+
+
+@pytest.mark.parametrize("name", ["fieldlength", "fieldcount", "zeropadding"])
+def test_a_record_that_fits_no_message_is_refused(name: str) -> None:
+    with pytest.raises(BadPlan, match="more than 128 MiB"):
+        core({name: "1000000000"})
+
+
+def test_properties_of_go_ycsb() -> None:
+    text = "keyprefix=k\nwriteallfields=TRUE\nfieldlengthdistribution=Uniform\ntikv.apiversion=V2\nmysql.host=h"
+    found, idle = core(parse(text))
+    assert (found.keyprefix, found.writeallfields, found.fieldlengthdistribution) == ("k", True, "uniform")
+    assert idle == ("tikv.apiversion", "mysql.host")

@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 
 
 @click.command()
-@click.argument("workload", metavar="[WORKLOAD]", default="a")
+@click.argument("workload", metavar="[WORKLOAD]", required=False)
 @name_option
 @option("--rate", help="Start this many operations a second.", metavar="N", type=click.FloatRange(0))
 @option("--threads", help="Number of clients at once.", metavar="N", type=click.IntRange(1))
@@ -41,11 +41,14 @@ if TYPE_CHECKING:
     type=TIMEOUT,
     default=5.0,
 )
+@click.option("-P", "files", help="A property file of YCSB or go-ycsb.", metavar="FILE", multiple=True)
 @click.option("-p", "properties", help="A property of YCSB.", metavar="NAME=VALUE", multiple=True)
 @click.option("--fill/--no-fill", help="Write all records first.", default=True)
 @option("--history", help="Keep the history in this file.", metavar="FILE")
 @json_option
-def load(workload: str, name: str, properties: Sequence[str], as_json: bool, **wanted: Any) -> int:
+def load(
+    workload: str | None, name: str, files: Sequence[str], properties: Sequence[str], as_json: bool, **wanted: Any
+) -> int:
     """Put load on a cluster, and check its data at the end.
 
     WORKLOAD is one of YCSB's (a to f), bank (transactions), or a property file of
@@ -57,7 +60,7 @@ def load(workload: str, name: str, properties: Sequence[str], as_json: bool, **w
     command, yard = begin("load", as_json)
 
     async def work() -> int:
-        plan = _plan(workload, properties, wanted)
+        plan = _plan(workload or ("core" if files else "a"), files, properties, wanted)
         async with yard.cluster(name).load(plan) as running:
             _end_on_signals(running)
             async for line in running.follow():
@@ -68,21 +71,19 @@ def load(workload: str, name: str, properties: Sequence[str], as_json: bool, **w
     return finish(command, work)
 
 
-def _plan(workload: str, properties: Sequence[str], wanted: dict[str, Any]) -> LoadPlan:
+def _plan(workload: str, files: Sequence[str], properties: Sequence[str], wanted: dict[str, Any]) -> LoadPlan:
     from pathlib import Path
 
     from drillyard.errors import Misuse
+    from drillyard.inputs.files import read_text
     from drillyard.load import LoadPlan
     from drillyard.load.properties import WORKLOADS, parse
 
-    given: dict[str, str] = {}
     if workload not in WORKLOADS and (workload.count("/") or Path(workload).is_file()):
-        try:
-            given = parse(Path(workload).read_text(encoding="utf-8"))
-        except (OSError, UnicodeDecodeError) as error:
-            why = getattr(error, "strerror", None) or str(error)
-            raise Misuse(f"{workload} cannot be read: {why}", "name a property file of YCSB") from error
-        workload = "core"
+        workload, files = "core", [workload, *files]
+    given: dict[str, str] = {}
+    for file in files:
+        given |= parse(read_text(file, or_latin_1=True))
     for pair in properties:
         key, is_pair, value = pair.partition("=")
         if not is_pair:
@@ -133,6 +134,8 @@ def _ended(command: Any, end: LoadEnd) -> int:
     def show() -> None:
         rate = end.operations / end.seconds if end.seconds else 0.0
         console.say(f"{end.operations:,} operations in {end.seconds:.0f} s ({rate:,.0f}/s), {end.failed:,} failed")
+        if end.not_found:
+            console.say(f"{end.not_found:,} reads found nothing")
         console.say(f"data: {data_words(end)}")
         for text in end.explanations:
             console.say(text)
