@@ -1,0 +1,206 @@
+"""Every action and every undo, on a cluster with many regions that end at raw and at transactional keys."""
+
+import asyncio
+from contextlib import closing, suppress
+from functools import partial
+
+import drillyard
+from drillyard.actions.executor import offered
+from drillyard.actions.requests import Outcome
+from drillyard.clients.commands import CommandStreams
+from drillyard.clients.timestamps import LOGICAL_BITS
+from drillyard.errors import DrillyardError
+from drillyard.inputs.topology_file import parse_topology
+from drillyard.wire import keys, kvrpcpb
+
+PARTS = 12  # regions with raw keys, and as many with transactional ones
+WAIT_S = 120.0
+LIMIT, SHUFFLE = "schedule.leader-schedule-limit", "shuffle-leader-scheduler"
+EVICTION = "evict-leader-scheduler"
+
+
+async def eventually(read, what):
+    try:
+        async with asyncio.timeout(WAIT_S):
+            while not (found := await read()):  # noqa: ASYNC110
+                await asyncio.sleep(0.1)
+    except TimeoutError:
+        raise AssertionError(f"not within {WAIT_S:g} s: {what}") from None
+    return found
+
+
+class Tour:
+    def __init__(self, cluster, executor, api_version):
+        self.cluster, self.executor, self.pd = cluster, executor, executor.cluster.pd
+        self.is_v2 = api_version == 2
+        self.txn_keys = [(b"x\0\0\0" if self.is_v2 else b"") + b"t%02d" % at for at in range(PARTS)]
+        self.done, self.undone = set(), set()
+
+    async def do(self, name, **arguments):
+        answer = await self.executor.call(name, arguments)
+        assert answer.outcome is Outcome.DONE, f"{name}: {answer.why}"
+        self.done.add(name)
+        return answer
+
+    async def read(self, name, **arguments):
+        return (await self.do(name, **arguments)).value
+
+    async def undo(self, answer):
+        await self.do("undo", number=answer.request.number)
+        self.undone.add(answer.request.name)
+
+    async def state(self):
+        """All that an undo may not change but for its own part."""
+        config, members = await self.read("config"), await self.read("members")
+        settings = {name: value for name, value in config["schedule"].items() if isinstance(value, str | int | float)}
+        schedulers = {one["name"]: one["members"] for one in await self.read("schedulers")}
+        return settings, schedulers, {one["name"]: one["state"] for one in members["members"]}
+
+    async def do_and_undo(self, name, **arguments):
+        before = await self.state()
+        answer = await self.do(name, **arguments)
+        assert await self.state() != before, name
+        await self.undo(answer)
+        assert await self.state() == before, name
+
+    async def regions(self):
+        return (await self.read("regions", limit=1000))["regions"]
+
+    async def ready(self):
+        report = await self.cluster.verify(WAIT_S)
+        assert report.is_ready, report.trouble
+
+    async def split_and_fill(self):
+        await self.do("set", setting="schedule.merge-schedule-limit", value=0)
+        raw = [b"r%02d" % at for at in range(PARTS)]
+        ends = [keys.encode(b"r\0\0\0" + key) if self.is_v2 else key for key in raw]
+        ends += map(keys.encode, self.txn_keys)
+
+        async def is_split():
+            regions = await self.regions()
+            missing = sorted(set(ends) - {bytes.fromhex(one["start_key"]) for one in regions})
+            for region in regions:
+                start, end = bytes.fromhex(region["start_key"]), bytes.fromhex(region["end_key"])
+                if inside := [key.hex() for key in missing if start < key and (not end or key < end)]:
+                    body = {"name": "split-region", "region_id": region["id"], "policy": "usekey", "keys": inside}
+                    with suppress(DrillyardError):  # the operator of the last round is still there
+                        await self.pd.request("POST", "/operators", body)
+            return not missing
+
+        await eventually(is_split, "the regions are split")
+        await self.ready()
+        for key in raw:
+            await self.cluster.put(key, key)
+        return tuple((key, key) for key in raw)
+
+    async def lock(self, client, key, start):
+        """As a client of this API version does."""
+        with closing(CommandStreams(self.executor.cluster.dial)) as streams:
+            route = await client.requests.find(key)
+            request = kvrpcpb.PrewriteRequest(
+                context=route.context(),
+                mutations=[kvrpcpb.Mutation(op=kvrpcpb.Op.Put, key=key, value=b"v")],
+                primary_lock=self.txn_keys[0],
+                start_version=start,
+                lock_ttl=3_600_000,
+            )
+            request.context.api_version = kvrpcpb.APIVersion.V2 if self.is_v2 else kvrpcpb.APIVersion.V1
+            answer = await streams.ask(route.address, "prewrite", request, client.until())
+        assert not answer.errors, answer
+        client.requests.regions.forget(route)
+        return not answer.HasField("region_error")
+
+    async def transactions(self):
+        async with self.executor.cluster.transactions() as client:
+            start = await client.timestamps.get(client.until()) - (60_000 << LOGICAL_BITS)
+            for key in self.txn_keys:
+                await eventually(partial(self.lock, client, key, start), f"{key} is locked")
+        expected = [{"transaction": start, "keys": PARTS, "first": self.txn_keys[0].decode()}]
+        assert await self.read("locks") == expected
+        assert await self.read("end-transactions") == expected
+        assert await self.read("locks") == []
+
+    async def schedulers_and_settings(self):
+        await self.do_and_undo("set", setting=LIMIT, value=7)
+        await self.do_and_undo("set", setting="schedule.max-store-down-time", value="45m")
+        await self.do_and_undo("add-scheduler", scheduler=SHUFFLE)
+        await self.do_and_undo("remove-scheduler", scheduler="balance-region-scheduler")
+        await self.do_and_undo("evict-leaders", member="tikv0")
+        first = await self.do("evict-leaders", member="tikv0")  # it stays through the undo of others
+        await self.do_and_undo("evict-leaders", member="tikv1")
+        await self.do_and_undo("add-scheduler", scheduler=EVICTION, member="tikv1")
+        await self.do_and_undo("remove-scheduler", scheduler=EVICTION)
+        await self.undo(await self.do("evict-leaders", member="tikv0"))
+        assert (await self.state())[1][EVICTION] == ["tikv0"]
+        store = await self.store_id("tikv0")
+
+        async def leads_none():
+            return all(one["leader"].get("store_id") != store for one in await self.regions())
+
+        await eventually(leads_none, "tikv0 leads no region")
+        await self.undo(first)
+        assert EVICTION not in (await self.state())[1]
+
+    async def store_id(self, member):
+        return next(one["store_id"] for one in (await self.read("members"))["members"] if one["name"] == member)
+
+    async def leaders(self):
+        off = await self.do("set", setting=LIMIT, value=0)
+        store, region = await self.store_id("tikv2"), (await self.regions())[PARTS // 2]["id"]
+
+        async def is_moved():
+            await self.executor.call("move-leader", {"region": region, "member": "tikv2"})
+            return any(one["id"] == region and one["leader"].get("store_id") == store for one in await self.regions())
+
+        await eventually(is_moved, "the leader is moved")
+        self.done.add("move-leader")
+        await self.undo(off)
+        other = "pd1" if (await self.pd.request("GET", "/leader"))["name"] == "pd0" else "pd0"
+        await self.do("transfer-pd-leader", member=other)
+
+        async def leads():
+            return (await self.pd.request("GET", "/leader")).get("name") == other
+
+        await eventually(leads, f"{other} leads")
+
+    async def members(self):
+        assert (await self.read("stores"))["count"] == 3
+        assert await self.read("logs", member="tikv0")
+        assert await self.read("metrics", member="tikv0", match="tikv_raftstore_region_count")
+        for name in ("pause", "stop", "kill"):
+            await self.ready()
+            answer = await self.do(name, member="tikv1")
+            await self.undo(answer)
+            assert (await self.state())[2]["tikv1"] == "running"
+        self.done |= {"start", "resume"}  # as undos
+        await self.ready()
+        await self.do("restart", member="tikv1")
+        await self.ready()
+        await self.do("rolling-restart")
+        await self.do("replace", member="tikv1")
+        await self.do("scale", tikv=4)
+        store = await self.store_id("tikv0")
+        await self.do("remove-store", member="tikv0")
+
+        async def is_empty():
+            return all(peer["store_id"] != store for one in await self.regions() for peer in one["peers"])
+
+        await eventually(is_empty, "tikv0 has no replica")
+
+
+async def try_every_action(home, api_version, **binaries):
+    storage = "{ api-version = 2, enable-ttl = true }" if api_version == 2 else "{}"
+    topology = parse_topology(f"pd = 3\ntikv = 3\ntikv-config.storage = {storage}")
+    async with (
+        drillyard.cluster(home=home, topology=topology, timeout_s=WAIT_S, **binaries) as cluster,
+        cluster.executor("all") as executor,
+    ):
+        tour = Tour(cluster, executor, api_version)
+        rows = await tour.split_and_fill()
+        await tour.transactions()
+        await tour.schedulers_and_settings()
+        await tour.leaders()
+        await tour.members()
+        assert await cluster.scan(b"r", b"s") == rows
+    assert tour.done == {action.name for action in offered()}
+    assert tour.undone == {action.name for action in offered() if action.undo}
