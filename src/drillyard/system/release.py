@@ -18,7 +18,7 @@ ROOT = Path(__file__).parents[1]
 
 def of_members() -> str:
     """Of emulated members and their keeper."""
-    return _checksum("emulator", "wire", "runtimes", "system")
+    return _checksum("emulator", "wire", "inputs", "runtimes", "system")
 
 
 def of_guard() -> str:

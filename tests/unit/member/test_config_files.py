@@ -99,7 +99,7 @@ def test_files_that_cannot_be_read(tmp_path: Path, text: bytes, message: str) ->
 
 
 def test_a_file_that_is_missing(tmp_path: Path) -> None:
-    with pytest.raises(BadFlag, match=r"missing\.toml: No such file or directory; give the path"):
+    with pytest.raises(BadFlag, match=r"missing\.toml cannot be read: No such file or directory; name a file"):
         load_config(tmp_path / "missing.toml", KEYS)
 
 

@@ -2,14 +2,13 @@
 
 Three kinds of keys: those that this server acts on (`Key`), those that the real server knows and that have no effect
 here (a table beside each server, `known_keys.txt`), and unknown ones. The second kind is accepted, if the value has the
-right type; the caller says once which they were. Everything else is refused: all problems at once, each with its line.
+right type; the caller says once which they were. Everything else is refused: ten problems at once, each with its line.
 """
 
 from __future__ import annotations
 
 import difflib
 import re
-import tomllib
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import Any
@@ -18,6 +17,9 @@ from msgspec import Struct
 
 from drillyard.emulator.host import flags
 from drillyard.emulator.host.flags import BadFlag, Key
+from drillyard.inputs.documents import parse_toml
+from drillyard.inputs.files import read_bytes
+from drillyard.inputs.limits import PROBLEMS, BadInput, quoted
 
 _TABLE = re.compile(r"\s*\[\s*([^\[\]]+?)\s*\]")
 _ENTRY = re.compile(r"""\s*((?:[\w-]+|"[^"]*"|'[^']*')(?:\s*\.\s*(?:[\w-]+|"[^"]*"|'[^']*'))*)\s*=""")
@@ -33,9 +35,9 @@ def load_config(path: str | Path, keys: Sequence[Key], known: Path | None = None
     """Reads the file; keys that it leaves out have their default. `known`: the table of keys without effect."""
     text = _text_of(path)
     try:
-        tree = tomllib.loads(text)
-    except tomllib.TOMLDecodeError as error:
-        flags.refuse(f"invalid configuration: {path}: {error}", "the file must be TOML")
+        tree = parse_toml(text, str(path))
+    except BadInput as error:
+        flags.refuse(f"invalid configuration: {error.problem}", error.fix or "the file must be TOML")
     by_name = {key.name: key for key in keys}
     others = known_keys(known)
     values = {key.name: key.default for key in keys}
@@ -45,12 +47,13 @@ def load_config(path: str | Path, keys: Sequence[Key], known: Path | None = None
         key = by_name.get(name)
         parse = key.parse if key is not None else KINDS.get(_kind_of(name, others))
         if parse is None:
-            problems.append((name, f"unknown key {name}{_nearest(name, [*by_name, *others])}"))
+            near = _nearest(name, [*by_name, *others]) if len(problems) < PROBLEMS else ""
+            problems.append((name, f"unknown key {name}{near}"))
             continue
         try:
             parsed = parse(value)
-        except ValueError as error:
-            problems.append((name, f"{name}: {value!r} is not usable, {error}"))
+        except (OverflowError, ValueError) as error:
+            problems.append((name, f"{name}: {quoted(value)} is not usable, {error}"))
             continue
         if key is not None:
             values[name] = parsed
@@ -58,16 +61,17 @@ def load_config(path: str | Path, keys: Sequence[Key], known: Path | None = None
             ignored[name] = value
     if problems:
         lines = _lines(text)
-        joined = "; ".join(f"{_place(name, lines)}{problem}" for name, problem in problems)
+        joined = "; ".join(f"{_place(name, lines)}{problem}" for name, problem in problems[:PROBLEMS])
+        joined += f"; and {len(problems) - PROBLEMS} more" if len(problems) > PROBLEMS else ""
         raise BadFlag(f"invalid configuration: {path}: {joined}")
     return Configured(values, tuple(ignored), ignored)
 
 
 def _text_of(path: str | Path) -> str:
     try:
-        data = Path(path).read_bytes()
-    except OSError as error:
-        flags.refuse(f"--config {path}: {error.strerror}", "give the path of a readable file")
+        data = read_bytes(path)  # the encodings are those of the real servers
+    except BadInput as error:
+        flags.refuse(f"--config {error.problem}", error.fix)
     if data.startswith((b"\xff\xfe", b"\xfe\xff")):
         flags.refuse(f"invalid configuration: {path} is in UTF-16", "save it as UTF-8")
     try:

@@ -13,7 +13,6 @@ Only connections that others made to this member are here; a rig sets the same r
 from __future__ import annotations
 
 import asyncio
-import json
 import math
 import random
 import time
@@ -24,6 +23,7 @@ from typing import Any, Protocol, cast
 from msgspec import Struct, ValidationError, convert, to_builtins
 
 from drillyard.emulator.host.http import HttpRequest, HttpResponse, Router, error_response, json_response
+from drillyard.inputs.documents import parse_json
 
 PATH = "/drillyard/links"
 HELD_BYTES = 4 << 20  # of a connection, before its sender has to wait
@@ -341,7 +341,7 @@ class Links:
 
     async def _take(self, request: HttpRequest) -> HttpResponse:
         try:
-            orders = convert(json.loads(request.body), LinkRules)
+            orders = convert(parse_json(request.body, "the body", endless=True), LinkRules)
         except (ValueError, ValidationError) as error:
             return error_response(str(error), 400)
         if orders.rules and not 0 < orders.ttl_s <= MAX_TTL_S:

@@ -9,7 +9,6 @@ Rules: the limit ends by itself after its time to live, so that nothing stays be
 from __future__ import annotations
 
 import asyncio
-import json
 import math
 import time
 
@@ -17,6 +16,7 @@ from msgspec import Struct, ValidationError, convert
 
 from drillyard.emulator.host.http import HttpRequest, HttpResponse, error_response, json_response
 from drillyard.emulator.host.storage import Storage
+from drillyard.inputs.documents import parse_json
 
 MAX_TTL_S = 3600.0
 
@@ -55,7 +55,7 @@ class Space:
         """A PUT sets the limit; what is answered is how things are then."""
         if request.method == "PUT":
             try:
-                limit = convert(json.loads(request.body), Limit)
+                limit = convert(parse_json(request.body, "the body", endless=True), Limit)
             except (ValueError, ValidationError) as error:
                 return error_response(str(error), 400)
             if time.time() > limit.not_after:

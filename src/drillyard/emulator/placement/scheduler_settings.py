@@ -199,8 +199,9 @@ def _granted(args: Json, wanted: Mapping[str, Json]) -> Json:
 
 
 def _id(text: str) -> int:
-    if not (text.isascii() and text.isdigit()):
-        cause = f'strconv.ParseUint: parsing "{text}": invalid syntax'
+    is_number = text.isascii() and text.isdigit()
+    if not is_number or len(text) > 100 or int(text) >= 1 << 64:
+        cause = f'strconv.ParseUint: parsing "{text}": {"value out of range" if is_number else "invalid syntax"}'
         raise SettingRefused(f"[PD:strconv:ErrStrconvParseUint]parse uint error: {cause}", "500")
     return int(text)
 

@@ -17,6 +17,7 @@ from drillyard.emulator.host.config_files import KINDS, known_keys
 from drillyard.emulator.tikv.config_limits import check_limits
 from drillyard.emulator.tikv.configuration import KEYS, KNOWN_KEYS, TikvConfig
 from drillyard.emulator.tikv.shown_config import all_values, config_document, shown_keys
+from drillyard.inputs.documents import checked
 
 _PARSERS = {key.name: key.parse for key in KEYS}  # of the keys that have an effect
 
@@ -91,8 +92,8 @@ def _parsed(name: str, text: str) -> Any:
 def decode(body: bytes) -> dict[str, str]:
     """The names and values of a request's body; raises ConfigRefused for what is none."""
     try:
-        document = json.loads(body)
-    except ValueError as error:  # broken UTF-8 is one too
+        document = checked(json.loads(body), "the body")
+    except (RecursionError, ValueError) as error:  # broken UTF-8 is one too
         raise ConfigRefused(f'Error("{error}")') from error
     if not isinstance(document, dict):
         raise ConfigRefused(_shown("wrong format"))

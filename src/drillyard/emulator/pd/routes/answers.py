@@ -88,7 +88,7 @@ def read_json(request: HttpRequest) -> Json:
     try:
         return json_of(request.body)
     except NoJson as error:
-        raise HttpRefused(bad_input(error.mistake.message, {"Offset": error.mistake.offset})) from error
+        raise HttpRefused(bad_input(error.mistake.message, error.mistake.data)) from error
 
 
 def read_object(request: HttpRequest, wanted: str = "map[string]interface {}") -> dict[str, Json]:
@@ -198,13 +198,17 @@ def store_id_of(request: HttpRequest) -> int:
 
 
 def number(text: str) -> int | None:
-    return int(text) if text.isascii() and text.isdigit() and int(text) < 1 << 64 else None
+    digits = text.lstrip("0") or text[:1]  # Python refuses to read thousands of digits
+    return (
+        int(digits) if digits.isascii() and digits.isdigit() and len(digits) <= 20 and int(digits) < 1 << 64 else None
+    )
 
 
 def signed_number(text: str) -> int | None:
     """As Go's Atoi reads it."""
     digits = text[1:] if text[:1] in ("+", "-") else text
-    return int(text) if number(digits) is not None and abs(int(text)) < 1 << 63 else None
+    found = number(digits)
+    return None if found is None or found >= 1 << 63 else -found if text[0] == "-" else found
 
 
 def not_a_number(text: str) -> str:
