@@ -11,7 +11,7 @@ from drillyard.emulator.host.logs import Logger
 from drillyard.emulator.host.metrics import Registry
 from drillyard.emulator.host.storage import Storage, StorageOptions
 from drillyard.emulator.store.region import Epoch, Peer, Region
-from drillyard.emulator.store.replica import StoreSettings
+from drillyard.emulator.store.settings import StoreSettings
 from drillyard.emulator.tikv.access import Access
 from drillyard.emulator.tikv.api_version import ApiVersion
 from drillyard.emulator.tikv.concurrency import ConcurrencyManager

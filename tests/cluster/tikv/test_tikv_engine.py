@@ -13,8 +13,9 @@ from drillyard.emulator.host import raft_codec
 from drillyard.emulator.host.logs import Logger
 from drillyard.emulator.host.storage import Batch, Storage, StorageOptions
 from drillyard.emulator.raft.types import Message, MessageKind, SnapshotMeta
+from drillyard.emulator.store.messages import Envelope
 from drillyard.emulator.store.region import Epoch, Peer, Region, configuration_of
-from drillyard.emulator.store.replica import Envelope, StoreSettings
+from drillyard.emulator.store.settings import StoreSettings
 from drillyard.emulator.store.state import ColumnFamily
 from drillyard.emulator.tikv import engine as engine_module
 from drillyard.emulator.tikv.engine import KEPT_REFUSALS, RECORDS_AT_ONCE, Engine, StoreIds

@@ -30,8 +30,9 @@ from drillyard.emulator.raft.types import (
     SnapshotMeta,
 )
 from drillyard.emulator.store.commands import Put, Write, encode_write
+from drillyard.emulator.store.messages import Envelope
 from drillyard.emulator.store.region import Epoch, Peer, Region, configuration_of
-from drillyard.emulator.store.replica import Envelope, StoreSettings
+from drillyard.emulator.store.settings import StoreSettings
 from drillyard.emulator.store.state import MemoryState
 from drillyard.emulator.store.store import RestoredReplica, Store
 from drillyard.emulator.tikv.engine import Engine, StoreIds

@@ -24,13 +24,16 @@ from drillyard.emulator.simulation.clusters import Scale
 from drillyard.emulator.simulation.pds import SimulatedPd
 from drillyard.emulator.simulation.stores import SimulatedStore
 from drillyard.emulator.simulation.world import FaultRates
-from drillyard.emulator.store import commands, merging
+from drillyard.emulator.store import applying, commands, envelopes, merging, shared_heartbeats
 from drillyard.emulator.store.commands import Written
 from drillyard.emulator.store.execution import Execution
 from drillyard.emulator.store.lease import LeaderLease
+from drillyard.emulator.store.messages import Context, Readable
 from drillyard.emulator.store.region import Epoch, Region
-from drillyard.emulator.store.replica import Context, Readable, Replica
-from drillyard.emulator.store.store import RegionStep, Store
+from drillyard.emulator.store.replica import Replica
+from drillyard.emulator.store.requests import Requests
+from drillyard.emulator.store.steps import RegionStep
+from drillyard.emulator.store.store import Store
 from drillyard.emulator.store.write_queue import WriteQueue
 from drillyard.wire import drillpb, metapb
 
@@ -152,22 +155,24 @@ def _tombstone_forgotten(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def _stale_peer_answers_reads(monkeypatch: pytest.MonkeyPatch) -> None:
-    rightly = Store.read
+    rightly = Requests.read
 
-    def read(store: Store, ticket: Any, context: Context) -> Any:
-        replica = store.replicas.get(context.region_id)
+    def read(requests: Requests, ticket: Any, context: Context) -> Any:
+        replica = requests._replicas.get(context.region_id)
         if replica is None or replica.is_destroyed or replica.is_installing or not replica.raft.leader:
-            return rightly(store, ticket, context)
+            return rightly(requests, ticket, context)
         assert callable(ticket)
         ticket(Readable(replica.region))
         return None
 
-    monkeypatch.setattr(Store, "read", read)
+    monkeypatch.setattr(Requests, "read", read)
 
 
 def _follower_does_not_catch_up(monkeypatch: pytest.MonkeyPatch) -> None:
-    rightly = Store.read_at
-    monkeypatch.setattr(Store, "read_at", lambda store, ticket, context, index: rightly(store, ticket, context, 0))
+    rightly = Requests.read_at
+    monkeypatch.setattr(
+        Requests, "read_at", lambda requests, ticket, context, index: rightly(requests, ticket, context, 0)
+    )
 
 
 def _acknowledged_when_proposed(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -199,7 +204,7 @@ def _write_at_a_wrong_version(monkeypatch: pytest.MonkeyPatch) -> None:
         record.version = region.epoch.version
         return rightly(record, region, *arguments)
 
-    monkeypatch.setattr("drillyard.emulator.store.replica.apply_write", apply)
+    monkeypatch.setattr("drillyard.emulator.store.applying.apply_write", apply)
 
 
 def _applied_before_data(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -251,7 +256,7 @@ def _last_region_decides_on_the_sync(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def _no_snapshot_for_who_needs_it(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(Replica, "_snapshots", lambda replica, ready: ())
+    monkeypatch.setattr(envelopes, "_snapshots", lambda replica, ready: ())
 
 
 def _snapshot_of_a_later_state(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -271,17 +276,17 @@ def _merge_without_catching_up(monkeypatch: pytest.MonkeyPatch) -> None:
         source = here.get(record.commit_merge.source.id)
         return source is None or not (source.is_installing or source.is_destroyed)
 
-    monkeypatch.setattr(Replica, "_has_source", has_source)
+    monkeypatch.setattr(applying, "_has_source", has_source)
 
 
 def _merge_into_a_changed_target(monkeypatch: pytest.MonkeyPatch) -> None:
     """The commit of a merge does not ask whether the target is still what the source was ended for."""
-    rightly = Replica._is_late
+    rightly = applying._is_late
 
     def is_late(replica: Replica, record: drillpb.Command, *arguments: Any) -> bool:
         return False if record.HasField("commit_merge") else rightly(replica, record, *arguments)
 
-    monkeypatch.setattr(Replica, "_is_late", is_late)
+    monkeypatch.setattr(applying, "_is_late", is_late)
 
 
 def _source_takes_late_writes(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -313,14 +318,14 @@ def _lease_outlasts_the_promise(monkeypatch: pytest.MonkeyPatch) -> None:
 
 def _lease_renewed_by_sending(monkeypatch: pytest.MonkeyPatch) -> None:
     """Shared heartbeats count before anybody has answered them."""
-    rightly = Replica.take_heartbeats
+    rightly = envelopes.take_heartbeats
 
     def take(replica: Replica) -> Any:
         if replica.has_lease:
             replica._lease.renew(replica.raft.term, replica._lease.now(), replica.settings.lease_s)
         return rightly(replica)
 
-    monkeypatch.setattr(Replica, "take_heartbeats", take)
+    monkeypatch.setattr(shared_heartbeats, "take_heartbeats", take)
 
 
 def _lease_counted_from_the_reply(monkeypatch: pytest.MonkeyPatch) -> None:

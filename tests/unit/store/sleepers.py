@@ -11,11 +11,14 @@ from msgspec.structs import replace
 from drillyard.emulator.raft.types import MessageKind, RaftOptions, Restored
 from drillyard.emulator.store.commands import Put, Write
 from drillyard.emulator.store.lease import no_clock
+from drillyard.emulator.store.messages import Context, Envelope, Outcome, Readable
 from drillyard.emulator.store.neighbours import Pulse
+from drillyard.emulator.store.new_regions import beginning
 from drillyard.emulator.store.region import Epoch, Peer, Region, configuration_of
-from drillyard.emulator.store.replica import Context, Envelope, Outcome, Readable, Replica, StoreSettings
+from drillyard.emulator.store.replica import Replica
+from drillyard.emulator.store.settings import StoreSettings
 from drillyard.emulator.store.state import ColumnFamily, Pair, Span
-from drillyard.emulator.store.store import RestoredReplica, Store, StoreMessage, beginning
+from drillyard.emulator.store.store import RestoredReplica, Store, StoreMessage
 
 ELECTION = 10
 HEARTBEAT = 2
@@ -219,7 +222,7 @@ class Night:
         store = self.leader(region_id)
         if store is not None:
             put = Write((Put(b"%d" % region_id, value),))
-            error = store.write(answers.append, self.context(store, region_id), put)
+            error = store.requests.write(answers.append, self.context(store, region_id), put)
             assert error is None
             self.settle()
         return answers
@@ -229,6 +232,6 @@ class Night:
         if store is None:
             return False
         answers: list[Outcome] = []
-        outcome = store.read(answers.append, self.context(store, region_id))
+        outcome = store.requests.read(answers.append, self.context(store, region_id))
         self.settle()
         return any(isinstance(answer, Readable) for answer in (outcome, *answers))

@@ -18,9 +18,9 @@ from drillyard.emulator.store.commands import (
     apply_write,
     encode_write,
 )
+from drillyard.emulator.store.new_regions import first_region
 from drillyard.emulator.store.region import Peer
 from drillyard.emulator.store.state import ColumnFamily, MemoryState
-from drillyard.emulator.store.store import first_region
 from drillyard.wire import drillpb
 
 REGION = first_region(1, Peer(2, 1))

@@ -29,7 +29,9 @@ def read_for(night, ticks):
     for _ in range(ticks):
         night.tick()
         leaders = {region: night.leader(region) for region in night.ids}
-        served.append(None not in [store.readable(night.context(store, region)) for region, store in leaders.items()])
+        served.append(
+            None not in [store.requests.readable(night.context(store, region)) for region, store in leaders.items()]
+        )
     return served
 
 
@@ -109,7 +111,7 @@ def test_a_deposed_leader_learns_it_from_the_answer_to_its_heartbeats():
     night.until(night.leader)
     night.down.clear()
     night.cut.add((night.leader().id, old.id))
-    assert old.readable(night.context(old)) is None
+    assert old.requests.readable(night.context(old)) is None
     night.tick(HEARTBEAT)
     assert not old.leads(100)
 

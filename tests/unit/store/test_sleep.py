@@ -16,10 +16,10 @@ from drillyard.emulator.store import neighbours as neighbours_module
 from drillyard.emulator.store.campaigns import CAMPAIGNS_A_TICK
 from drillyard.emulator.store.commands import Written
 from drillyard.emulator.store.hibernation import MAX_WAKING_LEADERS, Hibernation
+from drillyard.emulator.store.messages import Envelope
 from drillyard.emulator.store.neighbours import Neighbours, Pulse, StoreAlarm, StoreFailure, mark_of
 from drillyard.emulator.store.region import PeerChange
-from drillyard.emulator.store.replica import Envelope
-from drillyard.emulator.store.store import ChangePeers, RegionStep, TransferLeader
+from drillyard.emulator.store.steps import ChangePeers, RegionStep, TransferLeader
 
 
 @pytest.fixture

@@ -8,13 +8,17 @@ from test_store import GOOD, REGION, SETTINGS, Bench, acknowledge_all, alone, fr
 
 from drillyard.emulator.raft import Raft
 from drillyard.emulator.raft.types import HardState, LogEntry, Message, MessageKind, Restored
+from drillyard.emulator.store.applying import first_state
 from drillyard.emulator.store.commands import Put, Write, Written, encode_split
 from drillyard.emulator.store.errors import EpochNotMatch, ProposalInMergingMode, ReadIndexNotReady
 from drillyard.emulator.store.merging import MergeStatus, ended, fate_of, joined, resumed, why_not
+from drillyard.emulator.store.messages import Context, Envelope, Merging
+from drillyard.emulator.store.new_regions import FIRST_STATE
 from drillyard.emulator.store.pending_votes import KEPT_REGIONS, KEPT_TIMEOUTS, PendingVotes
 from drillyard.emulator.store.region import Epoch, Peer, Region, RegionPeerRole, SplitIds, configuration_of
-from drillyard.emulator.store.replica import FIRST_STATE, Context, Envelope, Merging, Replica, begins_with
-from drillyard.emulator.store.store import Merge, PeerValidity, RegionStep, Split, Store
+from drillyard.emulator.store.replica import Replica
+from drillyard.emulator.store.steps import Merge, PeerValidity, RegionStep, Split
+from drillyard.emulator.store.store import Store
 
 THREE = (Peer(3, 1), Peer(4, 2), Peer(5, 3))
 PART = SplitIds(20, (21, 22, 23))
@@ -111,7 +115,7 @@ def replica_of(peer_id: int, state: HardState, peers: tuple[Peer, ...] = ()) -> 
     ],
 )
 def test_what_a_new_peer_begins_with(known: Replica | None, begins: HardState | None) -> None:
-    assert begins_with(known, 21) == begins
+    assert first_state(known, 21) == begins
 
 
 def test_what_became_durable_of_the_replica_before_is_not_the_new_ones() -> None:
@@ -159,7 +163,9 @@ def test_a_region_becomes_a_part_of_its_neighbour() -> None:
     step = RegionStep(20, source_of(bench).epoch, 21, Merge(bench.region))
     assert bench.store.apply_step(step) == ""
     late = Context(20, 2, 21, 1)
-    assert bench.store.write("late", late, Write((Put(b"b", b""),))) is None, "it is behind the end of the region"
+    assert bench.store.requests.write("late", late, Write((Put(b"b", b""),))) is None, (
+        "it is behind the end of the region"
+    )
     bench.turn()
     assert bench.region == Region(REGION, b"", b"", Epoch(4, 1), (Peer(3, 1),), (20,))
     assert bench.store.tombstones == {20: 21}
@@ -176,9 +182,9 @@ def test_an_ended_region_serves_nothing_and_is_not_changed() -> None:
     source = bench.store.replicas[20]
     source.merging = Merging(replace(bench.region, epoch=Epoch(9, 9)), 6, 7)
     context = Context(20, 2, 21, 1)
-    assert bench.store.write("write", context, Write((Put(b"b", b""),))) == ProposalInMergingMode(20)
-    assert isinstance(bench.store.read("read", context), ReadIndexNotReady)
-    assert bench.store.check(context, 1) == ProposalInMergingMode(20)
+    assert bench.store.requests.write("write", context, Write((Put(b"b", b""),))) == ProposalInMergingMode(20)
+    assert isinstance(bench.store.requests.read("read", context), ReadIndexNotReady)
+    assert bench.store.requests.check(context, 1) == ProposalInMergingMode(20)
     for action in (Split((b"b",)), Merge(bench.region)):
         assert "merged" in bench.store.apply_step(RegionStep(20, source.region.epoch, 21, action))
 

@@ -33,6 +33,8 @@ from drillyard.emulator.store.errors import (
     StaleCommand,
     StoreNotMatch,
 )
+from drillyard.emulator.store.messages import Context, Envelope, Outcome, Readable, RegionReady
+from drillyard.emulator.store.new_regions import beginning, first_region
 from drillyard.emulator.store.region import (
     Epoch,
     Peer,
@@ -43,27 +45,11 @@ from drillyard.emulator.store.region import (
     configuration_of,
     raft_change,
 )
-from drillyard.emulator.store.replica import (
-    FORGET_AT_ONCE,
-    Context,
-    Envelope,
-    Outcome,
-    Readable,
-    RegionReady,
-    StoreSettings,
-)
+from drillyard.emulator.store.settings import StoreSettings
 from drillyard.emulator.store.state import ColumnFamily, MemoryState
-from drillyard.emulator.store.store import (
-    ChangePeers,
-    RegionStep,
-    RestoredReplica,
-    Split,
-    Store,
-    TransferLeader,
-    Unsupported,
-    beginning,
-    first_region,
-)
+from drillyard.emulator.store.steps import ChangePeers, RegionStep, Split, TransferLeader, Unsupported
+from drillyard.emulator.store.store import RestoredReplica, Store
+from drillyard.emulator.store.upkeep import FORGET_AT_ONCE
 from drillyard.wire import drillpb
 
 REGION = 7
@@ -118,7 +104,7 @@ class Bench:
         return answers
 
     def write(self, command: Write | CompareAndSwap, context: Context = GOOD) -> RegionError | Outcome:
-        error = self.store.write("ticket", context, command)
+        error = self.store.requests.write("ticket", context, command)
         self.turn()
         return error if error is not None else self.outcomes[-1][1]
 
@@ -163,7 +149,7 @@ def acknowledge_all(bench: Bench, peer_id: int = 4) -> None:
 def test_the_only_voter_leads_and_serves_at_once() -> None:
     bench = alone()
     assert bench.write(Write((Put(b"a", b"1"),))) == Written()
-    assert bench.store.read("read", GOOD) is None
+    assert bench.store.requests.read("read", GOOD) is None
     bench.turn()
     assert bench.outcomes[-1] == ("read", Readable(bench.region, 7))
     assert bench.state == {b"a": b"1"}
@@ -181,7 +167,7 @@ def test_the_only_voter_leads_and_serves_at_once() -> None:
 def test_requests_for_somebody_else(context: Context, error: RegionError) -> None:
     bench = alone()
     assert bench.write(Write((Put(b"a", b"1"),)), context) == error
-    assert bench.store.read("read", context) == error
+    assert bench.store.requests.read("read", context) == error
     assert bench.state == {}
 
 
@@ -197,7 +183,7 @@ def test_writes_of_one_turn_share_an_entry_and_keep_their_order() -> None:
         Write((Delete(b"b"),)),
     ]
     for ticket, command in enumerate(commands):
-        assert bench.store.write(ticket, GOOD, command) is None
+        assert bench.store.requests.write(ticket, GOOD, command) is None
     bench.turn()
     assert raft.last_index == before + 3
     assert bench.outcomes == list(enumerate([Written(), Written(), Swapped(True, b"2"), Written(), Written()]))
@@ -209,10 +195,10 @@ def test_only_writes_that_were_never_proposed_are_refused_as_certainly_failed() 
     lead(bench)
     raft = bench.store.replicas[REGION].raft
     for ticket in ("proposed", "with it"):
-        bench.store.write(ticket, GOOD, Write((Put(b"a", b"1"),)))
+        bench.store.requests.write(ticket, GOOD, Write((Put(b"a", b"1"),)))
     bench.turn()
     last = raft.last_index
-    bench.store.write("gathered", GOOD, Write((Put(b"b", b"1"),)))
+    bench.store.requests.write("gathered", GOOD, Write((Put(b"b", b"1"),)))
     bench.step(from_peer(4, Message(MessageKind.HEARTBEAT, 4, 3, raft.term + 1)))
     assert dict(bench.outcomes) == {
         "proposed": StaleCommand(),
@@ -226,7 +212,7 @@ def test_another_range_than_the_client_believes() -> None:
     bench = alone()
     stale = replace(GOOD, version=0)
     assert bench.write(Write((Put(b"a", b"1"),)), stale) == EpochNotMatch((bench.region,))
-    assert bench.store.read("read", stale) == EpochNotMatch((bench.region,))
+    assert bench.store.requests.read("read", stale) == EpochNotMatch((bench.region,))
 
 
 def test_another_membership_does_not_matter_to_requests() -> None:
@@ -265,14 +251,14 @@ def test_a_command_larger_than_an_entry_may_be() -> None:
 def test_writes_that_pile_up_make_the_store_busy() -> None:
     bench = of_three()
     lead(bench)
-    answers = [bench.store.write(number, GOOD, Write((Put(b"a", b"x" * 900),))) for number in range(3)]
+    answers = [bench.store.requests.write(number, GOOD, Write((Put(b"a", b"x" * 900),))) for number in range(3)]
     assert answers[:2] == [None, None]
     assert isinstance(answers[2], ServerIsBusy)
 
 
 def test_a_follower_names_the_leader() -> None:
     bench = of_three()
-    assert bench.store.read("read", GOOD) == NotLeader(REGION, None)
+    assert bench.store.requests.read("read", GOOD) == NotLeader(REGION, None)
     bench.step(from_peer(4, Message(MessageKind.HEARTBEAT, 4, 3, 6)))
     assert bench.write(Write((Put(b"a", b""),))) == NotLeader(REGION, Peer(4, 2))
 
@@ -280,16 +266,16 @@ def test_a_follower_names_the_leader() -> None:
 def test_a_term_long_past_is_stale() -> None:
     bench = alone()
     term = bench.store.replicas[REGION].raft.term
-    assert bench.store.read("read", replace(GOOD, term=term - 2)) == StaleCommand()
-    assert bench.store.read("read", replace(GOOD, term=term - 1)) is None
+    assert bench.store.requests.read("read", replace(GOOD, term=term - 2)) == StaleCommand()
+    assert bench.store.requests.read("read", replace(GOOD, term=term - 1)) is None
 
 
 def test_after_proposing_the_loss_of_leadership_is_a_stale_command_and_a_read_may_go_elsewhere() -> None:
     bench = of_three()
     lead(bench)
     acknowledge_all(bench)
-    assert bench.store.write("write", GOOD, Write((Put(b"a", b"1"),))) is None
-    assert bench.store.read("read", GOOD) is None
+    assert bench.store.requests.write("write", GOOD, Write((Put(b"a", b"1"),))) is None
+    assert bench.store.requests.read("read", GOOD) is None
     bench.turn()
     assert bench.outcomes == []
     bench.step(from_peer(5, Message(MessageKind.HEARTBEAT, 5, 3, 20)))
@@ -301,7 +287,7 @@ def test_a_read_is_answered_even_if_a_snapshot_comes_with_the_loss_of_leadership
     bench = of_three()
     lead(bench)
     acknowledge_all(bench)
-    assert bench.store.read("read", GOOD) is None
+    assert bench.store.requests.read("read", GOOD) is None
     bench.turn()
     meta = SnapshotMeta(50, 20, configuration_of(bench.region))
     message = Message(MessageKind.SNAPSHOT, 5, 3, 20, snapshot=meta)
@@ -314,7 +300,7 @@ def test_a_deposed_leader_reads_nothing_before_others_confirm_it() -> None:
     bench = of_three()
     lead(bench)
     acknowledge_all(bench)
-    bench.store.read("read", GOOD)
+    bench.store.requests.read("read", GOOD)
     bench.turn()
     assert bench.outcomes == []
     asked = next(e.message for e in reversed(bench.sent) if e.message and e.message.kind is MessageKind.HEARTBEAT)
@@ -330,7 +316,7 @@ def with_lease() -> Bench:
     bench = of_three()
     lead(bench)
     acknowledge_all(bench)
-    assert bench.store.read("first", GOOD) is None
+    assert bench.store.requests.read("first", GOOD) is None
     bench.turn()
     bench.now = SETTINGS.lease_s / 2  # the answer takes its time, and the lease does not wait for it
     confirm_reads(bench)
@@ -347,11 +333,11 @@ def test_a_confirmed_leader_answers_at_once_until_its_lease_ends() -> None:
     bench = with_lease()
     sent = len(bench.sent)
     bench.now = SETTINGS.lease_s - 0.001
-    assert bench.store.read("second", GOOD) == Readable(bench.region, 6)
+    assert bench.store.requests.read("second", GOOD) == Readable(bench.region, 6)
     bench.turn()
     assert len(bench.sent) == sent
     bench.now = SETTINGS.lease_s
-    assert bench.store.read("third", GOOD) is None
+    assert bench.store.requests.read("third", GOOD) is None
     bench.turn()
     assert len(bench.sent) > sent
     confirm_reads(bench)
@@ -360,12 +346,12 @@ def test_a_confirmed_leader_answers_at_once_until_its_lease_ends() -> None:
 
 def test_under_a_lease_a_read_still_waits_for_what_is_committed() -> None:
     bench = with_lease()
-    assert bench.store.write("write", GOOD, Write((Put(b"a", b"1"),))) is None
+    assert bench.store.requests.write("write", GOOD, Write((Put(b"a", b"1"),))) is None
     bench.turn()
     raft = bench.store.replicas[REGION].raft
     bench.store.step(from_peer(4, Message(MessageKind.APPEND_REPLY, 4, 3, raft.term, raft.last_index)))
     assert raft.applied < raft.commit
-    assert bench.store.read("read", GOOD) is None
+    assert bench.store.requests.read("read", GOOD) is None
     bench.turn()
     assert bench.outcomes[-2:] == [("write", Written()), ("read", Readable(bench.region, 7))]
 
@@ -379,23 +365,23 @@ def test_a_handover_ends_the_lease_for_good() -> None:
         bench.turn()
     assert bench.store.replicas[REGION].raft.transferee == 0, "the handover was given up"
     bench.now = 10.0
-    assert bench.store.read("after", GOOD) is None
+    assert bench.store.requests.read("after", GOOD) is None
     bench.turn()
     confirm_reads(bench)
     assert bench.outcomes[-1] == ("after", Readable(bench.region, 6))
-    assert bench.store.read("again", GOOD) is None, "peer 4 may still ask for votes"
+    assert bench.store.requests.read("again", GOOD) is None, "peer 4 may still ask for votes"
 
 
 def test_the_lease_of_another_term_does_not_count() -> None:
     bench = with_lease()
     bench.step(from_peer(5, Message(MessageKind.HEARTBEAT, 5, 3, 20)))
-    assert bench.store.read("read", GOOD) == NotLeader(REGION, Peer(5, 3))
+    assert bench.store.requests.read("read", GOOD) == NotLeader(REGION, Peer(5, 3))
     for _ in range(2 * SETTINGS.raft.election_ticks):
         bench.store.tick()
     bench.turn()
     lead(bench)
     acknowledge_all(bench)
-    assert bench.store.read("read", GOOD) is None
+    assert bench.store.requests.read("read", GOOD) is None
 
 
 def answers_a_candidate(bench: Bench, *, forced: bool = False) -> bool:
@@ -471,9 +457,9 @@ def test_compare_and_swap(before: bytes | None, expected: bytes | None, outcome:
 
 def test_a_swap_sees_what_the_entry_before_it_wrote() -> None:
     bench = alone()
-    bench.store.write("put", GOOD, Write((Put(b"k", b"1"),)))
-    bench.store.write("swap", GOOD, CompareAndSwap(b"k", b"1", b"2"))
-    bench.store.write("again", GOOD, CompareAndSwap(b"k", b"1", b"3"))
+    bench.store.requests.write("put", GOOD, Write((Put(b"k", b"1"),)))
+    bench.store.requests.write("swap", GOOD, CompareAndSwap(b"k", b"1", b"2"))
+    bench.store.requests.write("again", GOOD, CompareAndSwap(b"k", b"1", b"3"))
     bench.turn()
     assert bench.outcomes == [("put", Written()), ("swap", Swapped(True, b"1")), ("again", Swapped(False, b"2"))]
     assert bench.state == {b"k": b"2"}
@@ -574,7 +560,7 @@ def test_a_write_proposed_before_a_split_has_no_effect_after_it() -> None:
     bench = alone()
     split = Split((b"m",), (SplitIds(20, (21,)),))
     assert bench.store.apply_step(RegionStep(REGION, bench.region.epoch, 3, split)) == ""
-    assert bench.store.write("late", GOOD, Write((Put(b"a", b"1"),))) is None
+    assert bench.store.requests.write("late", GOOD, Write((Put(b"a", b"1"),))) is None
     bench.turn()
     assert bench.outcomes == [("late", EpochNotMatch((bench.region, bench.store.replicas[20].region)))]
     assert bench.state == {}
@@ -738,8 +724,8 @@ def test_a_write_on_a_destroyed_replica_may_yet_be_applied_elsewhere() -> None:
     bench = of_three()
     lead(bench)
     acknowledge_all(bench)
-    bench.store.write("write", GOOD, Write((Put(b"a", b""),)))
-    bench.store.read("read", GOOD)
+    bench.store.requests.write("write", GOOD, Write((Put(b"a", b""),)))
+    bench.store.requests.read("read", GOOD)
     bench.step(from_peer(4, None, Epoch(1, 4)))
     assert dict(bench.outcomes) == {"write": RegionNotFound(REGION), "read": RegionNotFound(REGION)}
 
@@ -806,7 +792,7 @@ def test_a_long_log_does_not_wait_for_the_silent() -> None:
 
     def write_and_tick(count: int) -> None:
         for _ in range(count):
-            assert bench.store.write("write", GOOD, Write((Put(b"k", b""),))) is None
+            assert bench.store.requests.write("write", GOOD, Write((Put(b"k", b""),))) is None
             bench.turn()
             acknowledge_all(bench)
         for _ in range(2 * small.raft.election_ticks):

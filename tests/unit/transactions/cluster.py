@@ -14,7 +14,7 @@ from drillyard.emulator.simulation.network import SimulatedNetwork
 from drillyard.emulator.simulation.world import MILLISECOND_US, World
 from drillyard.emulator.store.region import Epoch, Peer, Region, SplitIds
 from drillyard.emulator.store.state import WritableState
-from drillyard.emulator.store.store import RegionStep, Split
+from drillyard.emulator.store.steps import RegionStep, Split
 from drillyard.emulator.tikv.access import Access
 from drillyard.emulator.tikv.concurrency import ConcurrencyManager
 from drillyard.emulator.tikv.deadlocks import Deadlocks

@@ -15,12 +15,13 @@ from typing import Any
 
 from msgspec.structs import replace
 
+from drillyard.emulator.raft.progress import Progress
 from drillyard.emulator.raft.types import LogEntry, ProposalDropped, RaftNotLeader, RaftRole, ReadState, Ready
 from drillyard.emulator.simulation.event_loop import Process
 from drillyard.emulator.simulation.memory_storage import MemoryStorage
 from drillyard.emulator.simulation.world import MILLISECOND_US, World
 from drillyard.emulator.store.region import Peer, Region
-from drillyard.emulator.store.replica import Outbox, Replica
+from drillyard.emulator.store.replica import Replica
 from drillyard.emulator.store.settings import StoreSettings
 from drillyard.emulator.store.state import WritableState
 from drillyard.emulator.store.store import RestoredReplica, Store
@@ -87,6 +88,12 @@ class Node:
 
     def applied_to(self, index: int) -> None:
         self.applied = index
+
+    first_index = 1
+
+    def progress(self) -> dict[int, Progress]:
+        """Only for the store's reports, which are dropped: the group reports to PD."""
+        return dict.fromkeys(self.group.nodes, Progress(0, 1, 1))
 
 
 class Group:
@@ -210,11 +217,6 @@ class Group:
             node.leader, node.term = leader.node, self.term
 
 
-class RegionReplica(Replica):
-    def check_report(self, box: Outbox) -> None:
-        """PD hears of changes from the group."""
-
-
 class RegionStore(Store):
     """A real store, but for the Raft nodes of its replicas."""
 
@@ -236,7 +238,7 @@ class RegionStore(Store):
         node.wake = partial(self._wake, group.region.id)
         node.leader = group.lead.node if group.lead is not None else 0
         group.nodes[peer.id] = node
-        replica = RegionReplica(group.region, peer, node, self.settings)  # type: ignore[arg-type]
+        replica = Replica(group.region, peer, node, self.settings)  # type: ignore[arg-type]
         self.replicas[group.region.id] = replica
         return replica
 
@@ -332,17 +334,17 @@ class RegionEngine:
                 self.store.join(group)
 
     def write(self, ticket: Any, context: Any, command: Any) -> Any:
-        error = self.store.write(ticket, context, command)
+        error = self.store.requests.write(ticket, context, command)
         self.wake()
         return error
 
     def read(self, ticket: Any, context: Any) -> Any:
-        error = self.store.read(ticket, context)
+        error = self.store.requests.read(ticket, context)
         self.wake()
         return error
 
     def read_at(self, ticket: Any, context: Any, index: int) -> Any:
-        error = self.store.read_at(ticket, context, index)
+        error = self.store.requests.read_at(ticket, context, index)
         self.wake()
         return error
 

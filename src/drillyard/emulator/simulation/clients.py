@@ -29,8 +29,8 @@ from drillyard.emulator.store.commands import (
     unpack_peer,
 )
 from drillyard.emulator.store.errors import EpochNotMatch, NotLeader, RegionNotFound, StaleCommand
+from drillyard.emulator.store.messages import Context
 from drillyard.emulator.store.region import Peer, Region
-from drillyard.emulator.store.replica import Context
 from drillyard.emulator.store.state import Pair, Span
 from drillyard.emulator.tikv.records import unpack_region
 

@@ -27,7 +27,7 @@ from drillyard.emulator.simulation.shared_state import TICK_US, SharedState
 from drillyard.emulator.simulation.stores import SimulatedStore
 from drillyard.emulator.simulation.world import FAULT_FREE, MILLISECOND_US, SECOND_US, FaultRates, Violation, World
 from drillyard.emulator.store.region import Region, RegionPeerRole
-from drillyard.emulator.store.replica import StoreSettings
+from drillyard.emulator.store.settings import StoreSettings
 from drillyard.emulator.store.split_keys import SplitLimits
 from drillyard.emulator.tikv.records import unpack_region
 

@@ -21,7 +21,7 @@ from drillyard.emulator.simulation.stores import SimulatedStore
 from drillyard.emulator.simulation.world import MILLISECOND_US, SECOND_US, SimulatedMember
 from drillyard.emulator.store.commands import unpack_peer
 from drillyard.emulator.store.region import Peer, PeerChange, Region, RegionPeerRole
-from drillyard.emulator.store.store import ChangePeers, Merge, RegionStep, Split, TransferLeader
+from drillyard.emulator.store.steps import ChangePeers, Merge, RegionStep, Split, TransferLeader
 from drillyard.emulator.tikv.records import unpack_region
 
 Server = SimulatedPd | SimulatedStore

@@ -11,7 +11,7 @@ from drillyard.emulator.raft.types import RaftOptions
 from drillyard.emulator.simulation.invariants import Witness
 from drillyard.emulator.simulation.network import SimulatedNetwork
 from drillyard.emulator.simulation.world import World
-from drillyard.emulator.store.replica import StoreSettings
+from drillyard.emulator.store.settings import StoreSettings
 
 if TYPE_CHECKING:
     from drillyard.emulator.simulation.pds import SimulatedPd

@@ -19,11 +19,10 @@ from drillyard.emulator.simulation.disks import INSTALLING, TOMBSTONE, Simulated
 from drillyard.emulator.simulation.pds import PdReply, SimulatedPd
 from drillyard.emulator.simulation.shared_state import REGION_PERIOD_US, STORE_PERIOD_US, TICK_US, SharedState
 from drillyard.emulator.simulation.world import MILLISECOND_US, SimulatedMember, Violation
+from drillyard.emulator.store import region_sizes
 from drillyard.emulator.store.commands import CompareAndSwap, Write, pack_peer
 from drillyard.emulator.store.execution import Execution, begin_region
-from drillyard.emulator.store.region import Peer, Region, SplitIds, configuration_of, spans_of
-from drillyard.emulator.store.replica import (
-    FIRST_STATE,
+from drillyard.emulator.store.messages import (
     Context,
     Envelope,
     Merging,
@@ -33,18 +32,13 @@ from drillyard.emulator.store.replica import (
     RegionReady,
     RegionReport,
 )
+from drillyard.emulator.store.new_regions import FIRST_STATE, first_region
+from drillyard.emulator.store.region import Peer, Region, SplitIds, configuration_of, spans_of
 from drillyard.emulator.store.shared_heartbeats import HeartbeatReplies
 from drillyard.emulator.store.split_keys import Survey
 from drillyard.emulator.store.state import ColumnFamily, Pair, Span
-from drillyard.emulator.store.store import (
-    RegionStep,
-    RestoredReplica,
-    Split,
-    Store,
-    StoreMessage,
-    StoreReady,
-    first_region,
-)
+from drillyard.emulator.store.steps import RegionStep, Split
+from drillyard.emulator.store.store import RestoredReplica, Store, StoreMessage, StoreReady
 from drillyard.emulator.tikv.records import pack_region, unpack_region
 from drillyard.emulator.tikv.steps import step_of
 from drillyard.wire import drillpb, metapb, pdpb
@@ -237,9 +231,9 @@ class SimulatedStore(SimulatedMember):
         self.later(MEASURE_US, self._measure)
         assert self.store is not None
         limits = self._shared.store_settings.split
-        for region in self.store.unmeasured():
+        for region in region_sizes.unmeasured(self.store.replicas):
             found = self._survey(region)
-            self.store.measured(region.id, found.size, found.count)
+            region_sizes.measured(self.store.replicas, region.id, found.size, found.count)
             cuts = found.oversize_keys(region) if limits.is_exceeded(found.size, found.count) else ()
             mine = region.peer_on(self.store_id)
             if cuts and mine is not None:
@@ -387,7 +381,7 @@ class SimulatedStore(SimulatedMember):
     def write(self, context: Context, command: Write | CompareAndSwap, reply: Callable[[object], None]) -> None:
         if self.store is None:
             return  # nobody listens yet: the client is told nothing
-        error = self.store.write(reply, context, command)
+        error = self.store.requests.write(reply, context, command)
         if error is not None:
             reply(error)
         self.wake()
@@ -407,7 +401,7 @@ class SimulatedStore(SimulatedMember):
             else:
                 reply(outcome)
 
-        answer = self.store.read(ticket, context)
+        answer = self.store.requests.read(ticket, context)
         if answer is not None:
             ticket(answer)
         self.wake()
@@ -421,7 +415,7 @@ class SimulatedStore(SimulatedMember):
         """From this store's replica, which need not lead: its leader names the entry that must have been applied."""
         if self.store is None:
             return
-        leader = self.store.leader_for(context)
+        leader = self.store.requests.leader_for(context)
         if not isinstance(leader, Peer):
             reply(leader)
             return
@@ -433,7 +427,7 @@ class SimulatedStore(SimulatedMember):
             if not isinstance(outcome, Readable) or self.store is None:
                 reply(outcome)
                 return
-            error = self.store.read_at(ticket, context, outcome.index)
+            error = self.store.requests.read_at(ticket, context, outcome.index)
             if error is not None:
                 reply(error)
             self.wake()
@@ -452,7 +446,7 @@ class SimulatedStore(SimulatedMember):
                 self.store.announce(context.region_id, outcome.index)
             reply(outcome)
 
-        answer = self.store.read(ticket, context)
+        answer = self.store.requests.read(ticket, context)
         if answer is not None:
             ticket(answer)
         self.wake()

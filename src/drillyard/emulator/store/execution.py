@@ -17,9 +17,10 @@ from typing import Protocol, cast
 
 from drillyard.emulator.raft.types import Ready, SnapshotMeta
 from drillyard.emulator.store.messages import Envelope, Merging, NewReplica, Outcome, RegionReady
+from drillyard.emulator.store.new_regions import beginning
 from drillyard.emulator.store.region import Region, spans_of
 from drillyard.emulator.store.state import WritableState
-from drillyard.emulator.store.store import Store, StoreReady, beginning
+from drillyard.emulator.store.store import Store, StoreReady
 
 
 class RegionBatch(WritableState, Protocol):

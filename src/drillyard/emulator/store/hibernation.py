@@ -26,9 +26,12 @@ from itertools import islice
 from drillyard.emulator.raft.configuration import electors, has_quorum
 from drillyard.emulator.raft.progress import ProgressState
 from drillyard.emulator.raft.types import MessageKind
+from drillyard.emulator.store.messages import Envelope, Outbox
 from drillyard.emulator.store.neighbours import Neighbours, Pulse, StoreAlarm, StoreFailure
 from drillyard.emulator.store.region import scattered
-from drillyard.emulator.store.replica import Envelope, Outbox, Replica, StoreSettings
+from drillyard.emulator.store.replica import Replica
+from drillyard.emulator.store.reports import check_report
+from drillyard.emulator.store.settings import StoreSettings
 
 MAX_WAKING_LEADERS = 50
 _VOTE_REQUESTS = (MessageKind.PRE_VOTE, MessageKind.VOTE)
@@ -86,7 +89,7 @@ class Hibernation:
         if alarm.trouble is StoreFailure.DOWN:
             for region_id in alarm.led_here:
                 self.pass_time(self._replicas[region_id])
-                self._replicas[region_id].check_report(box)
+                check_report(self._replicas[region_id], box)
             return
         for region_id in alarm.led_there:
             replica = self._replicas[region_id]

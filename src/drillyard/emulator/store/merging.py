@@ -13,7 +13,7 @@ it is CommitMerge, the source is merged; if it is anything else, no CommitMerge 
 source may be rolled back. A replica of the target that got there by a snapshot has not seen the entry; therefore a
 region remembers which ones it has absorbed.
 
-Nothing here changes a replica; `Replica` and `Store` carry it out.
+Nothing here changes a replica; `proposals`, `applying` and `merge_progress` carry it out.
 """
 
 from __future__ import annotations

@@ -8,6 +8,7 @@ more proposals than PD asks for: the target's, which completes one, and the sour
 from __future__ import annotations
 
 import contextlib
+from collections.abc import Mapping
 
 from drillyard.emulator.raft.types import Configuration, ProposalDropped
 from drillyard.emulator.store import merging as merges
@@ -24,10 +25,24 @@ from drillyard.emulator.store.region import (
     raft_change,
     split_region,
 )
-from drillyard.emulator.store.replica import Replica
+from drillyard.emulator.store.replica import Replica, live
+from drillyard.emulator.store.steps import ChangePeers, Merge, RegionStep, Split, TransferLeader
 
 
-def change(replica: Replica, changes: tuple[PeerChange, ...]) -> str:
+def carry_out(step: RegionStep, replica: Replica, here: Mapping[int, Replica]) -> str:
+    """`here`: all replicas of the store, by region. The answer is empty, or why the step is declined."""
+    if isinstance(step.action, ChangePeers):
+        return _change(replica, step.action.changes)
+    if isinstance(step.action, TransferLeader):
+        return transfer(replica, step.action.to)
+    if isinstance(step.action, Split):
+        return _split(replica, step.action.keys, step.action.parts)
+    if isinstance(step.action, Merge):
+        return _merge(replica, step.action.target, here)
+    return f"{step.action.name} is not supported"
+
+
+def _change(replica: Replica, changes: tuple[PeerChange, ...]) -> str:
     """Proposes a change of peers. The answer is empty, or why it is declined."""
     if replica.merging is not None:
         return "the region is being merged"
@@ -71,7 +86,7 @@ def _would_work(replica: Replica, configuration: Configuration) -> bool:
     return all(len(half & recent) * 2 > len(half) for half in halves if half)
 
 
-def split(replica: Replica, keys: tuple[bytes, ...], parts: tuple[SplitIds, ...]) -> str:
+def _split(replica: Replica, keys: tuple[bytes, ...], parts: tuple[SplitIds, ...]) -> str:
     """Proposes to cut the region at the keys. Without parts it only tells whether it would."""
     if replica.merging is not None:
         return "the region is being merged"
@@ -86,8 +101,13 @@ def split(replica: Replica, keys: tuple[bytes, ...], parts: tuple[SplitIds, ...]
     return ""
 
 
-def merge(source: Replica, target: Replica, wanted: Region) -> str:
+def _merge(source: Replica, wanted: Region, here: Mapping[int, Replica]) -> str:
     """Proposes to end this region for the sake of the target."""
+    target = here.get(wanted.id)
+    if target is None or not target.region.is_initialized or target.is_destroyed or target.is_installing:
+        return f"the target region {wanted.id} is not here"
+    if any(other.merging is not None and other.merging.target.id == source.region.id for other in live(here)):
+        return "another region is being merged into this one"
     if source.merging is not None or target.merging is not None:
         return "one of the regions is being merged already"
     reason = merges.why_not(source.region, target.region, wanted)

@@ -21,6 +21,7 @@ from collections.abc import Iterable
 from msgspec import Struct
 
 from drillyard.emulator.raft.types import Uint
+from drillyard.emulator.store.envelopes import take_heartbeats
 from drillyard.emulator.store.messages import Envelope
 from drillyard.emulator.store.replica import Replica
 
@@ -47,7 +48,7 @@ def gather_heartbeats(store_id: int, replicas: Iterable[Replica], now: float) ->
     for replica in replicas:
         if replica.raft.is_leader and not (replica.rest.is_asking or replica.is_destroyed):
             asked_at = now if replica.was_read_lately else None
-            for envelope in replica.take_heartbeats():
+            for envelope in take_heartbeats(replica):
                 gathered[envelope.to.store_id, asked_at].append(envelope)
     return [
         SharedHeartbeats(store_id, to, asked_at, tuple(envelopes[first : first + MAX_HEARTBEATS]))

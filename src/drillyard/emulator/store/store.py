@@ -1,6 +1,6 @@
 """A store: every replica that lives on one member, and the rules between them. Pure: tick, step, ready.
 
-The shell brings time (`tick`), Raft messages (`step`), clients' requests (`write`, `read`) and PD's steps
+The shell brings time (`tick`), Raft messages (`step`), clients' requests (`requests`) and PD's steps
 (`apply_step`), then takes `ready` until there is none, and reports what became durable. It also carries what stores
 send each other for many regions at once (`take_messages`, `on_message`).
 
@@ -11,97 +11,54 @@ Rules:
   a peer with a newer epoch says that it is out.
 - PD's steps are taken only by the leader and only under exactly the epoch that they name: PD repeats them, and a
   repeated step must have no effect. A step that is declined says why, and changes nothing.
-- A snapshot that overlaps another region here is refused; the sender tries again when the ranges have settled.
 - A split is an entry of the region's log: each store that applies it has the new regions' replicas from then on, all
-  at the same place of their logs. Who is spoken to for a region that a split here has still to cut off does not make
-  the replica; a candidate's question is kept, and answered when the split has been applied.
-- A merge is decided by two logs (see `merging`); every store pursues those whose source it holds.
+  at the same place of their logs.
+- A merge is decided by two logs (see `merging` and `merge_progress`).
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping, Set
 from functools import partial
-from typing import TypeVar
 
 from msgspec import Struct
 from msgspec.structs import replace
 
 from drillyard.emulator.raft import Raft
 from drillyard.emulator.raft.events import ElectionEvent
-from drillyard.emulator.raft.types import HardState, MessageKind, Restored
-from drillyard.emulator.store import proposals
+from drillyard.emulator.raft.types import MessageKind, Restored
+from drillyard.emulator.store import proposals, reports
+from drillyard.emulator.store.admission import CREATING_KINDS, has_room_for, is_removed, must_wait_for_split
 from drillyard.emulator.store.campaigns import Campaigns
-from drillyard.emulator.store.commands import Growth, Proposal
-from drillyard.emulator.store.errors import (
-    EpochNotMatch,
-    MismatchPeerId,
-    NotLeader,
-    ProposalInMergingMode,
-    ReadIndexNotReady,
-    RegionError,
-    RegionNotFound,
-    StaleCommand,
-    StoreNotMatch,
-)
 from drillyard.emulator.store.hibernation import Hibernation
 from drillyard.emulator.store.lease import no_clock
-from drillyard.emulator.store.merging import MergeStatus, fate_of
-from drillyard.emulator.store.neighbours import Pulse
-from drillyard.emulator.store.pending_votes import PendingVotes
-from drillyard.emulator.store.region import Epoch, Peer, Region, configuration_of
-from drillyard.emulator.store.replica import (
-    FIRST_INDEX,
-    FIRST_STATE,
-    FIRST_TERM,
+from drillyard.emulator.store.merge_progress import MergeProgress
+from drillyard.emulator.store.messages import (
     Answer,
-    Context,
     Envelope,
     Merging,
     NewReplica,
     Outbox,
-    Readable,
     RegionReady,
     RegionReport,
-    Replica,
-    StoreSettings,
 )
+from drillyard.emulator.store.neighbours import Pulse
+from drillyard.emulator.store.new_regions import beginning
+from drillyard.emulator.store.pending_votes import PendingVotes
+from drillyard.emulator.store.ready import take_ready
+from drillyard.emulator.store.region import Epoch, Peer, Region, configuration_of
+from drillyard.emulator.store.replica import Replica, live
+from drillyard.emulator.store.requests import Requests
+from drillyard.emulator.store.settings import StoreSettings
 from drillyard.emulator.store.shared_heartbeats import HeartbeatReplies, SharedHeartbeats, gather_heartbeats
+from drillyard.emulator.store.stale_peers import validity
 from drillyard.emulator.store.state import WritableState
 from drillyard.emulator.store.steps import (
-    ChangePeers,
-    Merge,
     PeerValidity,
     RegionStep,
-    Split,
-    TransferLeader,
-    Unsupported,
 )
-
-CREATING_KINDS = frozenset(
-    {MessageKind.APPEND, MessageKind.HEARTBEAT, MessageKind.SNAPSHOT, MessageKind.VOTE, MessageKind.PRE_VOTE}
-)
-
-
-__all__ = [
-    "ChangePeers",
-    "Merge",
-    "PeerValidity",
-    "RegionStep",
-    "RestoredReplica",
-    "Split",
-    "Store",
-    "StoreMessage",
-    "StoreReady",
-    "TransferLeader",
-    "Unsupported",
-    "beginning",
-    "first_region",
-]
 
 StoreMessage = Pulse | SharedHeartbeats | HeartbeatReplies
-Result = TypeVar("Result")
-CANDIDATES = frozenset({MessageKind.VOTE, MessageKind.PRE_VOTE})
 
 
 class RestoredReplica(Struct, frozen=True):
@@ -119,15 +76,6 @@ class StoreReady(Struct, frozen=True):
     work: RegionReady
     answers: tuple[Answer, ...]
     notes: tuple[str, ...]
-
-
-def first_region(region_id: int, peer: Peer) -> Region:
-    return Region(region_id, b"", b"", Epoch(version=1, conf_ver=1), (peer,))
-
-
-def beginning(region: Region, state: HardState = FIRST_STATE) -> Restored:
-    """The first state of a new region's log."""
-    return Restored(configuration_of(region), state, FIRST_INDEX, FIRST_TERM, applied=FIRST_INDEX)
 
 
 class Store:
@@ -152,6 +100,8 @@ class Store:
         self._hibernation = Hibernation((store_id, settings), self.replicas, self._touch)
         self._campaigns = Campaigns(store_id, self._hibernation.hears_quorum)
         self._pending_votes = PendingVotes()
+        self._merges = MergeProgress(self.replicas, self._hibernation, self._touched, random_below)
+        self.requests = Requests(store_id, self.replicas, self._hibernation, self._touched, self._mark_if_due)
         self._ticks = 0
         self._messages: list[StoreMessage] = []
 
@@ -212,13 +162,13 @@ class Store:
         replica.tick()
         self._hibernation.consider(replica)
         if raft.is_leader:
-            replica.check_down_peers(self._box)
+            reports.check_down_peers(replica, self._box)
         elif raft.leader and raft.applied == raft.commit and replica.merging is None:
             return  # most replicas: a follower that has nothing to do
         replica.resume()
         self._mark_if_due(replica)
         if replica.merging is not None and replica.watch.ticks % self.settings.merge_check_ticks == 0:
-            self._advance_merge(replica)
+            self._merges.advance(replica)
 
     def _touch(self, region_id: int) -> None:
         self._touched[region_id] = None
@@ -285,27 +235,22 @@ class Store:
                 self._destroy(replica)
             return ()  # the sender will say it again when the old replica is gone
         if replica is None:
-            if envelope.message.kind not in CREATING_KINDS or self._must_wait_for_split(envelope):
+            if envelope.message.kind not in CREATING_KINDS or must_wait_for_split(
+                envelope, self.replicas, self._pending_votes
+            ):
                 return ()
             replica = self._create_replica(envelope)
         elif envelope.to.id < replica.me.id or replica.is_destroyed:
             return ()
-        elif self._is_out(envelope, replica):
+        elif is_removed(envelope, replica):
             return (Envelope(replica.region.id, replica.region.epoch, replica.me, envelope.sender, None),)
-        if envelope.message.kind is MessageKind.SNAPSHOT and not self._has_room_for(envelope):
+        if envelope.message.kind is MessageKind.SNAPSHOT and not has_room_for(envelope, self.replicas, self._box):
             return ()
         self._hibernation.before_step(replica, envelope)
         replica.step(envelope)
         self._hibernation.after_step(replica, envelope)
         self._mark_if_due(replica)
         return ()
-
-    @staticmethod
-    def _is_out(envelope: Envelope, replica: Replica) -> bool:
-        """Whether the sender was removed from the region and does not know it. Equal epochs mean equal peers."""
-        region = replica.region
-        stale = envelope.epoch.conf_ver <= region.epoch.conf_ver
-        return stale and region.peer(envelope.sender.id) is None and region.is_initialized
 
     def _create_replica(self, envelope: Envelope) -> Replica:
         """A replica that holds nothing yet; the leader will send it a snapshot.
@@ -318,42 +263,12 @@ class Store:
         unknown = Region(envelope.region_id, start, end, envelope.epoch)
         return self.restore(RestoredReplica(unknown, envelope.to.id, Restored(configuration_of(unknown))))
 
-    def _must_wait_for_split(self, envelope: Envelope) -> bool:
-        """Whether the range that the sender speaks of is another region's here, or has been merged into one."""
-        here = [replica.region for replica in self.replicas.values() if replica.region.is_initialized]
-        if any(envelope.region_id in region.absorbed for region in here):
-            return True
-        if envelope.range is None:
-            return False
-        spoken_of = Region(envelope.region_id, *envelope.range)
-        if not any(region.overlaps(spoken_of) for region in here):
-            return False
-        assert envelope.message is not None
-        if envelope.message.kind in CANDIDATES:
-            self._pending_votes.keep(envelope)
-        return True
-
     def _leave(self, envelope: Envelope) -> None:
         replica = self.replicas.get(envelope.region_id)
         if replica is None or replica.me.id != envelope.to.id or replica.is_installing:
             return
         if envelope.epoch.conf_ver >= replica.region.epoch.conf_ver:
             self._destroy(replica)
-
-    def _has_room_for(self, envelope: Envelope) -> bool:
-        wanted = envelope.region
-        if wanted is None:
-            return False
-        for region_id, other in self.replicas.items():
-            if region_id == wanted.id:
-                continue
-            is_absorbed = region_id in wanted.absorbed
-            if is_absorbed and not other.is_installing and not other.awaits_install:
-                continue
-            if is_absorbed or (other.region.is_initialized and other.region.overlaps(wanted)):
-                self._box.notes.append(f"region {wanted.id}: a snapshot overlaps region {region_id} and is refused")
-                return False
-        return True
 
     def _destroy(self, replica: Replica) -> None:
         self._hibernation.forget(replica)
@@ -377,64 +292,9 @@ class Store:
             replica.raft.report_snapshot(peer_id, ok)
             self._touched[region_id] = None
 
-    # ---- requests ----
-
-    def write(self, ticket: object, context: Context, command: Proposal) -> RegionError | None:
-        """None: the ticket is answered by a later `ready`. An error: nothing was proposed."""
-        replica = self._replica_for(context)
-        if not isinstance(replica, Replica):
-            return replica
-        error = replica.write(ticket, context, command)
-        if error is None:
-            self._hibernation.wake(replica, has_work=True)
-            self._touched[context.region_id] = None
-        return self._with_neighbours(error)
-
-    def read(self, ticket: object, context: Context) -> Readable | RegionError | None:
-        """None: the ticket is answered by a later `ready`, with `Readable` or an error."""
-        replica = self._replica_for(context)
-        if not isinstance(replica, Replica):
-            return replica
-        outcome = replica.read(ticket, context)
-        if outcome is None:
-            self._touched[context.region_id] = None
-        elif not isinstance(outcome, Readable):
-            return self._with_neighbours(outcome)
-        self._hibernation.wake(replica, has_work=True)
-        return outcome
-
-    def readable(self, context: Context) -> Region | None:
-        """The region, if it may be read at once. Otherwise `read` says why not, or when."""
-        replica = self._replica_for(context)
-        if not isinstance(replica, Replica) or not replica.is_readable(context):
-            return None
-        self._hibernation.wake(replica, has_work=True)
-        return replica.region
-
-    def read_at(self, ticket: object, context: Context, index: int) -> RegionError | None:
-        """The same from this store's own replica, which need not lead, once it has applied the entry of this index."""
-        replica = self._replica_for(context, may_follow=True)
-        if not isinstance(replica, Replica):
-            return replica
-        error = replica.read_at(ticket, context, index)
-        self._mark_if_due(replica)
-        return self._with_neighbours(error)
-
-    def lose_measures(self) -> None:
-        """Data went without the regions' logs: how large they are is not known any more."""
-        for replica in self.replicas.values():
-            replica.growth.is_unknown = True
-
     def leads(self, region_id: int) -> bool:
         replica = self.replicas.get(region_id)
         return replica is not None and replica.is_leader
-
-    def leader_for(self, context: Context) -> Peer | RegionError:
-        """Whom a replica asks before it is read itself."""
-        replica = self._replica_for(context, may_follow=True)
-        if not isinstance(replica, Replica):
-            return replica
-        return replica.leader or NotLeader(context.region_id)
 
     def announce(self, region_id: int, index: int) -> None:
         """A follower waits until it may apply this entry; its leader here tells it at once."""
@@ -442,64 +302,6 @@ class Store:
         if replica is not None:
             replica.raft.announce(index)
             self._mark_if_due(replica)
-
-    def refusal(self, context: Context) -> RegionError | None:
-        """The error that a request with this context would get now, if any."""
-        replica = self._replica_for(context)
-        if not isinstance(replica, Replica):
-            return replica
-        if context.version != replica.region.epoch.version:
-            return self._with_neighbours(EpochNotMatch((replica.region,)))
-        return None
-
-    def missing(self, region: Region) -> RegionError | None:
-        """Why data of the region, as it was known, may not be read here any longer; None if it is all here."""
-        replica = self.replicas.get(region.id)
-        if replica is None or replica.is_destroyed:
-            return RegionNotFound(region.id)
-        if replica.is_installing:
-            return ReadIndexNotReady(region.id, "a snapshot is being installed")
-        if replica.region.epoch.version != region.epoch.version:
-            return self._with_neighbours(EpochNotMatch((replica.region,)))
-        return None
-
-    def check(self, context: Context, conf_ver: int) -> Region | RegionError:
-        """The region, if this store leads it and the request knows it as it is: for requests that change a region."""
-        replica = self._replica_for(context)
-        if not isinstance(replica, Replica):
-            return replica
-        if replica.region.epoch != Epoch(context.version, conf_ver):
-            return self._with_neighbours(EpochNotMatch((replica.region,)))
-        return replica.region if replica.merging is None else ProposalInMergingMode(context.region_id)
-
-    def _replica_for(self, context: Context, *, may_follow: bool = False) -> Replica | RegionError:
-        if context.store_id != self.id:
-            return StoreNotMatch(context.store_id, self.id)
-        replica = self.replicas.get(context.region_id)
-        if replica is None or replica.is_destroyed:
-            return RegionNotFound(context.region_id)
-        if not replica.raft.is_leader and not may_follow:
-            return NotLeader(context.region_id, replica.leader)
-        if context.peer_id != replica.me.id:
-            return MismatchPeerId(context.peer_id, replica.me.id)
-        if context.term and replica.raft.term > context.term + 1:
-            return StaleCommand()
-        return replica
-
-    def _with_neighbours(self, outcome: Result) -> Result | EpochNotMatch:
-        """A client whose region changed its range is told of all regions here that took part of it over."""
-        if not isinstance(outcome, EpochNotMatch):
-            return outcome
-        known = {region.id for region in outcome.regions}
-        others = (replica.region for region_id, replica in self.replicas.items() if region_id not in known)
-        near = tuple(region for region in others if self._touches(region, outcome.regions[0]))
-        return EpochNotMatch(outcome.regions + near)
-
-    @staticmethod
-    def _touches(region: Region, other: Region) -> bool:
-        if not region.is_initialized:
-            return False
-        return bool(region.end and region.end == other.start) or bool(other.end and other.end == region.start)
 
     # ---- PD ----
 
@@ -514,62 +316,11 @@ class Store:
             return f"the step is for epoch {_show(step.epoch)}, the region is at {_show(replica.region.epoch)}"
         self._hibernation.pass_time(replica)
         replica.propose_gathered(self._box)  # they came first
-        reason = self._carry_out(step, replica)
+        reason = proposals.carry_out(step, replica, self.replicas)
         if not reason:  # PD repeats what is declined: that is no work
             self._hibernation.wake(replica, has_work=True)
             self._touched[step.region_id] = None
         return reason
-
-    def _carry_out(self, step: RegionStep, replica: Replica) -> str:
-        if isinstance(step.action, ChangePeers):
-            return proposals.change(replica, step.action.changes)
-        if isinstance(step.action, TransferLeader):
-            return proposals.transfer(replica, step.action.to)
-        if isinstance(step.action, Split):
-            return proposals.split(replica, step.action.keys, step.action.parts)
-        if isinstance(step.action, Merge):
-            return self._begin_merge(replica, step.action.target)
-        return f"{step.action.name} is not supported"
-
-    def _begin_merge(self, source: Replica, wanted: Region) -> str:
-        target = self.replicas.get(wanted.id)
-        if target is None or not target.region.is_initialized or target.is_destroyed or target.is_installing:
-            return f"the target region {wanted.id} is not here"
-        if any(
-            other.merging is not None and other.merging.target.id == source.region.id for other in self._live_replicas()
-        ):
-            return "another region is being merged into this one"
-        return proposals.merge(source, target, wanted)
-
-    def _live_replicas(self) -> Iterable[Replica]:
-        return (replica for replica in self.replicas.values() if not replica.is_destroyed)
-
-    def _advance_merge(self, source: Replica) -> None:
-        """Brings a merge to its end, as far as this store can."""
-        merging = source.merging
-        if merging is None or source.is_destroyed or source.is_installing:
-            return
-        fate = fate_of(source.region.id, merging, (replica.region for replica in self._live_replicas()))
-        if fate is MergeStatus.OPEN:
-            target = self.replicas[merging.target.id]
-            if not target.is_installing:
-                if target.is_leader:
-                    self._hibernation.wake(target, has_work=True)
-                proposals.commit_merge(target, source)
-                self._touched[target.region.id] = None
-        elif fate is MergeStatus.VOID:
-            proposals.roll_back(source)
-            self._touched[source.region.id] = None
-        elif source.is_leader:
-            self._transfer_to_other_peer(source)
-
-    def _transfer_to_other_peer(self, source: Replica) -> None:
-        """The target is not here any more, or far behind; the store of another peer may know how the merge ended."""
-        if source.watch.ticks % (self.settings.merge_check_ticks * self.settings.raft.election_ticks):
-            return
-        others = [peer for peer in source.region.peers if peer.id != source.me.id and peer.id in source.recent()]
-        if others:
-            proposals.transfer(source, others[self._random_below(len(others))])
 
     def reports_due(self) -> set[int]:
         """The regions of which PD is to hear at once."""
@@ -581,78 +332,29 @@ class Store:
         if replica is None or replica.is_destroyed:
             return None
         self._hibernation.pass_time(replica)
-        return replica.report(may_be_candidate=may_be_candidate)
+        return reports.report(replica, may_be_candidate=may_be_candidate)
 
     def leaderless(self) -> list[tuple[Region, int]]:
         """Replicas, with their peers' ids, of which PD is to say whether they still belong to their regions."""
         limit = self.settings.leader_missing_ticks
         return [
             (replica.region, replica.me.id)
-            for replica in self._live_replicas()
+            for replica in live(self.replicas)
             if replica.leaderless_ticks >= limit and not replica.is_installing
         ]
 
     def validate(
         self, region_id: int, peer_id: int, known: Mapping[int, Region], covering: Region | None
     ) -> PeerValidity:
-        """Decide with PD's answer: the regions that have replicas here, and which one has the first key of the
-        leaderless one.
-
-        A peer that a newer epoch lacks is destroyed. So is one of a region that PD has forgotten while a newer region
-        has its range: it was merged into that one. But then a replica of the target that is behind may still be here,
-        and could not go on without it; so that waits until nobody here is behind. PD may have heard of the target's
-        children alone, and then shows it as it was: a source that knows its target sees for itself where that is.
-        """
+        """Destroy a leaderless replica if PD's answer shows that it is stale (see `stale_peers`)."""
         replica = self._same(region_id, peer_id)
         if replica is None or replica.is_destroyed or replica.is_installing or replica.leaderless_ticks == 0:
             return PeerValidity.VALID
         replica.leaderless_ticks = 0  # it is asked again after as long
-        mine, now = replica.region, known.get(region_id)
-        if now is None:
-            is_newer = covering is not None and covering.epoch.version > mine.epoch.version
-            is_awaited = self._is_awaited(replica)
-            if not is_newer or is_awaited or any(self._is_behind(other, known) for other in self._live_replicas()):
-                return PeerValidity.UNKNOWN
-        elif now.epoch.version < mine.epoch.version or now.epoch.conf_ver < mine.epoch.conf_ver:
-            return PeerValidity.EPOCH_ERROR
-        elif now.peer(peer_id) is not None:
-            return PeerValidity.VALID
-        self._destroy(replica)
-        return PeerValidity.STALE
-
-    def _is_awaited(self, source: Replica) -> bool:
-        """Whether the target is here, and has not come to where the merge is decided."""
-        merging = source.merging
-        if merging is None or all(other.region.id != merging.target.id for other in self._live_replicas()):
-            return False
-        fate = fate_of(source.region.id, merging, (other.region for other in self._live_replicas()))
-        return fate in (MergeStatus.UNDECIDED, MergeStatus.OPEN)
-
-    @staticmethod
-    def _is_behind(replica: Replica, known: Mapping[int, Region]) -> bool:
-        now = known.get(replica.region.id)
-        is_member = now is not None and now.peer(replica.me.id) is not None
-        return is_member and now is not None and now.epoch.version > replica.region.epoch.version
-
-    def unmeasured(self) -> list[Region]:
-        """Regions whose size is no longer known well enough."""
-        return [
-            replica.region
-            for replica in self._live_replicas()
-            if replica.is_leader and replica.merging is None and self._is_unmeasured(replica.growth)
-        ]
-
-    def _is_unmeasured(self, growth: Growth) -> bool:
-        """A region that seems too large is looked at after every bit of growth."""
-        is_large = self.settings.split.is_exceeded(growth.size, growth.keys)
-        return growth.is_stale or (is_large and growth.drift > 0)
-
-    def measured(self, region_id: int, size: int, keys: int) -> None:
-        """The shell has counted what the region holds."""
-        replica = self.replicas.get(region_id)
-        if replica is not None:
-            growth = replica.growth
-            growth.size, growth.keys, growth.drift, growth.is_unknown = size, keys, 0, False
+        found = validity(replica, self.replicas, known, covering)
+        if found is PeerValidity.STALE:
+            self._destroy(replica)
+        return found
 
     # ---- output ----
 
@@ -688,21 +390,23 @@ class Store:
                 continue
             if replica.has_ready:
                 leads, merging = replica.raft.is_leader, replica.merging
-                work = replica.ready(state, self._box, self.replicas)
+                work = take_ready(replica, state, self._box, self.replicas)
                 for made in work.made:
                     self._create_from_split(made, leads)
                 for source, peer_id in work.merged:
                     self._forget_merged(source, peer_id)
-                replica.check_report_after(work, self._box)
+                reports.check_report_after(replica, work, self._box)
                 try:
                     yield self._destroy_replica(replica, work) if work.destroyed else self._with_answers(work)
                 finally:
                     if replica.merging is not None:
-                        self._resume_merge_target(replica, is_new=merging is None)
+                        self._merges.resume_target(replica, is_new=merging is None)
                     if replica.has_ready:
                         self._touched[region_id] = None
             elif replica.has_reported_pending:
-                replica.check_report(self._box)  # the answer that caught it up may have left nothing else to do
+                reports.check_report(
+                    replica, self._box
+                )  # the answer that caught it up may have left nothing else to do
 
     def _create_from_split(self, made: NewReplica, leads: bool) -> None:
         """A region that was cut off one here, whose beginning the shell writes with the split.
@@ -727,16 +431,6 @@ class Store:
         self.tombstones[source.id] = max(self.tombstones.get(source.id, 0), peer_id)
         self._hibernation.forget(self.replicas.pop(source.id))
 
-    def _resume_merge_target(self, source: Replica, is_new: bool) -> None:
-        """A region that is being merged: its target may wait for it, and it need not wait for the next tick."""
-        assert source.merging is not None
-        if is_new:
-            self._advance_merge(source)
-        target = self.replicas.get(source.merging.target.id)
-        if target is not None:
-            target.resume()
-            self._touched[target.region.id] = None
-
     def _destroy_replica(self, replica: Replica, work: RegionReady) -> StoreReady:
         region_id = replica.region.id
         self.tombstones[region_id] = max(self.tombstones.get(region_id, 0), replica.me.id)
@@ -748,7 +442,7 @@ class Store:
     def _with_answers(self, work: RegionReady) -> StoreReady:
         if not self._box.answers and not self._box.notes:
             return StoreReady(work, (), ())
-        answers = tuple([(ticket, self._with_neighbours(outcome)) for ticket, outcome in self._box.answers])
+        answers = tuple([(ticket, self.requests.with_neighbours(outcome)) for ticket, outcome in self._box.answers])
         store_ready = StoreReady(work, answers, tuple(self._box.notes))
         self._box.answers.clear()
         self._box.notes.clear()

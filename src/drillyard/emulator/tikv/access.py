@@ -20,8 +20,8 @@ from drillyard.emulator.host.storage import Storage, StorageSnapshot
 from drillyard.emulator.store.commands import Proposal, Swapped, Written
 from drillyard.emulator.store.error_texts import outside_region
 from drillyard.emulator.store.errors import KeyNotInRegion, NotLeader, RegionError
+from drillyard.emulator.store.messages import Context, Outcome, Readable
 from drillyard.emulator.store.region import Region
-from drillyard.emulator.store.replica import Context, Outcome, Readable
 from drillyard.emulator.store.state import ColumnFamily, Pair, Span
 from drillyard.emulator.store.transactions import Transacted
 from drillyard.emulator.tikv.engine import Engine, Ticket
@@ -63,7 +63,7 @@ class LiveReading:
     def _check(self) -> None:
         if self._checked == self._storage.changes:
             return
-        error = self._store.missing(self._region)
+        error = self._store.requests.missing(self._region)
         if error is not None:
             raise Rejected(pack_error(error))
         self._checked = self._storage.changes
@@ -301,7 +301,7 @@ class Access:
 
     def check(self, context: kvrpcpb.Context) -> None:
         """Raises what a request with this context would be rejected with now."""
-        error = self._engine.store.refusal(context_of(context))
+        error = self._engine.store.requests.refusal(context_of(context))
         if error is not None:
             raise Rejected(pack_error(error))
 

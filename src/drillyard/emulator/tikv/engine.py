@@ -27,19 +27,12 @@ from drillyard.emulator.raft.types import ProtocolBroken, Restored
 from drillyard.emulator.store.commands import Proposal, needs_space
 from drillyard.emulator.store.errors import DiskFull, RegionError
 from drillyard.emulator.store.execution import Execution, begin_region
+from drillyard.emulator.store.messages import Context, Envelope, Merging, NewReplica, Outcome, Readable, RegionReady
+from drillyard.emulator.store.new_regions import FIRST_STATE
 from drillyard.emulator.store.region import Region, configuration_of
-from drillyard.emulator.store.replica import (
-    FIRST_STATE,
-    Context,
-    Envelope,
-    Merging,
-    NewReplica,
-    Outcome,
-    Readable,
-    RegionReady,
-    StoreSettings,
-)
-from drillyard.emulator.store.store import PeerValidity, RegionStep, RestoredReplica, Store, StoreMessage, StoreReady
+from drillyard.emulator.store.settings import StoreSettings
+from drillyard.emulator.store.steps import PeerValidity, RegionStep
+from drillyard.emulator.store.store import RestoredReplica, Store, StoreMessage, StoreReady
 from drillyard.emulator.tikv.raft_lines import RegionElectionLog
 from drillyard.emulator.tikv.records import (
     ARRIVING_PREFIX,
@@ -184,26 +177,26 @@ class Engine:
         """None: the ticket is called later. An error: nothing was proposed."""
         if self.storage.is_almost_full() and (self.storage.is_full() or needs_space(command)):
             full = DiskFull(self.identity.store_id, f"{self.storage.available >> 20} MiB are left on the disk")
-            return self.store.refusal(context) or full  # a client that is wrong here has to learn where to go
-        error = self.store.write(ticket, context, command)
+            return self.store.requests.refusal(context) or full  # a client that is wrong here has to learn where to go
+        error = self.store.requests.write(ticket, context, command)
         self.wake()
         return error
 
     def read(self, ticket: Ticket, context: Context) -> Readable | RegionError | None:
         """A `Readable` may be read at once. None: the ticket is called later."""
-        outcome = self.store.read(ticket, context)
+        outcome = self.store.requests.read(ticket, context)
         if self.store.has_ready:
             self.wake()
         return outcome
 
     def readable(self, context: Context) -> Region | None:
-        region = self.store.readable(context)
+        region = self.store.requests.readable(context)
         if self.store.has_ready:
             self.wake()
         return region
 
     def read_at(self, ticket: Ticket, context: Context, index: int) -> RegionError | None:
-        error = self.store.read_at(ticket, context, index)
+        error = self.store.requests.read_at(ticket, context, index)
         self.wake()
         return error
 

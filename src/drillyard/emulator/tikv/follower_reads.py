@@ -15,8 +15,8 @@ import asyncio
 from drillyard.emulator.host.peers import Transport
 from drillyard.emulator.store.commands import pack_peer
 from drillyard.emulator.store.errors import ReadIndexNotReady
+from drillyard.emulator.store.messages import Context
 from drillyard.emulator.store.region import Peer
-from drillyard.emulator.store.replica import Context
 from drillyard.emulator.tikv.access import Access, ReadSet, Rejected, context_of
 from drillyard.emulator.tikv.concurrency import ConcurrencyManager
 from drillyard.emulator.tikv.engine import Engine
@@ -54,7 +54,7 @@ class FollowerReads:
         return int((await self.ask(REGIONREADS.Index, context_of(context), reads)).index)
 
     async def ask(self, method: Question, context: Context, reads: ReadSet) -> drillpb.RegionReadResponse:
-        leader = self._engine.store.leader_for(context)
+        leader = self._engine.store.requests.leader_for(context)
         if not isinstance(leader, Peer):
             raise Rejected(pack_error(leader))
         request = drillpb.RegionReadRequest(

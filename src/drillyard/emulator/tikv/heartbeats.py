@@ -18,9 +18,9 @@ from msgspec import Struct
 
 from drillyard.emulator.host.logs import Logger
 from drillyard.emulator.store.commands import pack_peer
+from drillyard.emulator.store.messages import RegionReport
 from drillyard.emulator.store.region import scattered
-from drillyard.emulator.store.replica import RegionReport
-from drillyard.emulator.store.store import RegionStep, Split
+from drillyard.emulator.store.steps import RegionStep, Split
 from drillyard.emulator.tikv.engine import Engine
 from drillyard.emulator.tikv.pd import CALL_TIMEOUT_S, GRPC_ERROR, RETRY_S, Endpoint, PdLeaderClient, error_of
 from drillyard.emulator.tikv.records import pack_region

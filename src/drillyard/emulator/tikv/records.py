@@ -34,8 +34,8 @@ from drillyard.emulator.store.errors import (
     StaleCommand,
     StoreNotMatch,
 )
+from drillyard.emulator.store.messages import Envelope, Merging
 from drillyard.emulator.store.region import Region
-from drillyard.emulator.store.replica import Envelope, Merging
 from drillyard.emulator.store.shared_heartbeats import SharedHeartbeats
 from drillyard.emulator.store.state import ColumnFamily, Span
 from drillyard.emulator.store.store import StoreMessage

@@ -26,9 +26,9 @@ from drillyard.emulator.host.member import NamedStop, ServerProcess, leave, run,
 from drillyard.emulator.host.peers import Transport
 from drillyard.emulator.host.storage import Batch, Storage, StorageFailed, StorageOptions, StorageRefused
 from drillyard.emulator.raft.types import ProtocolBroken
+from drillyard.emulator.store.new_regions import first_region
 from drillyard.emulator.store.region import Peer, Region
 from drillyard.emulator.store.state import FAMILIES, Span
-from drillyard.emulator.store.store import first_region
 from drillyard.emulator.tikv.access import Access
 from drillyard.emulator.tikv.api_version import ApiVersion, version_of
 from drillyard.emulator.tikv.concurrency import ConcurrencyManager

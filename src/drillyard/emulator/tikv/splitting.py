@@ -17,11 +17,12 @@ from msgspec.structs import replace
 
 from drillyard.emulator.host.logs import Logger
 from drillyard.emulator.host.storage import Storage
+from drillyard.emulator.store import region_sizes
 from drillyard.emulator.store.errors import EpochNotMatch, KeyNotInRegion, RegionError, ServerIsBusy
+from drillyard.emulator.store.messages import Context
 from drillyard.emulator.store.region import Region, SplitIds, spans_of
-from drillyard.emulator.store.replica import Context
 from drillyard.emulator.store.split_keys import SplitLimits, Survey, valid_keys
-from drillyard.emulator.store.store import RegionStep, Split
+from drillyard.emulator.store.steps import RegionStep, Split
 from drillyard.emulator.tikv.api_version import ApiVersion
 from drillyard.emulator.tikv.engine import Engine
 from drillyard.emulator.tikv.pd import PdLeaderClient
@@ -75,7 +76,7 @@ class Splitting:
     async def watch_forever(self) -> None:
         while True:
             await asyncio.sleep(self.check_s())
-            for region in self._engine.store.unmeasured():
+            for region in region_sizes.unmeasured(self._engine.store.replicas):
                 await self._look_at(region)
 
     async def _look_at(self, region: Region) -> None:
@@ -85,7 +86,7 @@ class Splitting:
         replica = store.replicas.get(region.id)
         if replica is None or replica.region != region:
             return  # it has changed meanwhile, and is looked at again
-        store.measured(region.id, found.size, found.count)
+        region_sizes.measured(store.replicas, region.id, found.size, found.count)
         self.on_measured(found.size, found.count)
         cuts = found.oversize_keys(region) if limits.is_exceeded(found.size, found.count) else ()
         if cuts:
@@ -114,7 +115,7 @@ class Splitting:
         asked = [request.split_key] if request.split_key else list(request.split_keys)
         context = request.context
         epoch, peer = context.region_epoch, context.peer
-        region = self._engine.store.check(
+        region = self._engine.store.requests.check(
             Context(context.region_id, epoch.version, peer.id, peer.store_id, context.term), epoch.conf_ver
         )
         if not isinstance(region, Region):

@@ -17,8 +17,9 @@ import contextlib
 from collections.abc import Awaitable, Callable
 
 from drillyard.emulator.store.errors import DataIsNotReady
+from drillyard.emulator.store.messages import Context
 from drillyard.emulator.store.reads import locks_slice
-from drillyard.emulator.store.replica import Context, Replica
+from drillyard.emulator.store.replica import Replica
 from drillyard.emulator.store.safe_timestamps import SafeTimestamps
 from drillyard.emulator.store.state import Span
 from drillyard.emulator.tikv.access import Access, ReadSet, Rejected

@@ -5,7 +5,7 @@ from __future__ import annotations
 from drillyard.emulator.raft.types import ChangeKind
 from drillyard.emulator.store.commands import unpack_peer
 from drillyard.emulator.store.region import PeerChange
-from drillyard.emulator.store.store import ChangePeers, Merge, RegionStep, Split, TransferLeader, Unsupported
+from drillyard.emulator.store.steps import ChangePeers, Merge, RegionStep, Split, TransferLeader, Unsupported
 from drillyard.emulator.tikv.records import unpack_epoch, unpack_region
 from drillyard.wire import metapb, pdpb
 

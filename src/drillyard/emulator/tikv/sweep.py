@@ -16,8 +16,8 @@ from contextlib import closing
 from drillyard.emulator.host.logs import Logger
 from drillyard.emulator.store import expiry
 from drillyard.emulator.store.commands import Expire, Write
+from drillyard.emulator.store.messages import Context, Outcome
 from drillyard.emulator.store.region import Peer, Region, spans_of
-from drillyard.emulator.store.replica import Context, Outcome
 from drillyard.emulator.store.state import Span
 from drillyard.emulator.tikv.api_version import RAW, ApiVersion
 from drillyard.emulator.tikv.engine import Engine

@@ -18,6 +18,7 @@ from google.protobuf.message import Message
 
 from drillyard.emulator.host.logs import Logger
 from drillyard.emulator.host.storage import Batch
+from drillyard.emulator.store import region_sizes
 from drillyard.emulator.store.error_texts import outside_region
 from drillyard.emulator.store.farm_hash import fingerprint64
 from drillyard.emulator.store.key_errors import lock_info
@@ -81,7 +82,7 @@ class DebugRequests:
             batch.delete_range(*data_range(Span(low, high, family)))
         storage.write(batch)
         await storage.durable()
-        self._engine.store.lose_measures()
+        region_sizes.lose_measures(self._engine.store.replicas)
         self._log.info("unsafe destroy range", start_key=low.hex().upper(), end_key=high.hex().upper())
         return kvrpcpb.UnsafeDestroyRangeResponse()
 

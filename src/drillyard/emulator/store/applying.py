@@ -1,0 +1,243 @@
+"""Apply a replica's committed entries: writes, transactions, changes of peers, splits and merges.
+
+Entries are applied in order, about `TURN_KEYS` keys in a turn: a transaction with many takes several turns. An entry
+that commits a merge waits until the source's replica on this store has ended; later entries wait behind it (see
+`merging`). `here` is all replicas of the store, by region.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+from google.protobuf.message import DecodeError
+
+from drillyard.emulator.raft.types import (
+    HardState,
+    LogEntry,
+    ProtocolBroken,
+)
+from drillyard.emulator.store import merging as merges
+from drillyard.emulator.store.commands import (
+    Written,
+    apply_write,
+    decode_change,
+    decode_split,
+    judge,
+    unpack_region,
+)
+from drillyard.emulator.store.messages import (
+    Envelope,
+    Merging,
+    NewReplica,
+    Outbox,
+    Outcome,
+)
+from drillyard.emulator.store.new_regions import FIRST_INDEX, FIRST_STATE, FIRST_TERM
+from drillyard.emulator.store.prewrite import SLICE_KEYS
+from drillyard.emulator.store.region import (
+    ChangeRefused,
+    Epoch,
+    Region,
+    change_peers,
+    configuration_of,
+    split_region,
+)
+from drillyard.emulator.store.replica import Replica
+from drillyard.emulator.store.state import FAMILIES, Span, WritableState
+from drillyard.emulator.store.transactions import TxnExecution
+from drillyard.wire import drillpb
+
+TURN_KEYS = 256
+
+
+def apply_backlog(replica: Replica, state: WritableState, box: Outbox, here: Mapping[int, Replica]) -> int:
+    """Returns the index of the last entry that was applied, or 0."""
+    applied = spent = 0
+    replica.is_held = False
+    while replica.backlog and not replica.is_destroyed and spent < TURN_KEYS:
+        entry = replica.backlog[0]
+        outcome: Outcome = Written()
+        try:
+            if replica.execution is None:
+                record = drillpb.Command.FromString(entry.data)
+                if (mutations := record.mutations) and entry.change is None:
+                    outcome = apply_write(record, replica.region, state, replica.growth)
+                    spent += len(mutations) - 1
+                elif record.HasField("commit_merge") and not _has_source(replica, record, here):
+                    replica.is_held = True
+                    break
+                else:
+                    outcome = _apply_one(replica, entry, record, state, box, here)
+            if replica.execution is not None:
+                judged = replica.execution.advance(replica.growth.count)
+                if judged is None:
+                    spent += SLICE_KEYS
+                    continue
+                replica.execution, outcome = None, judged
+        except (DecodeError, ValueError) as error:
+            # No leader of this version proposes it, and what every replica must do with it is not known.
+            text = f"entry {entry.index} of region {replica.region.id} makes no sense: {error}"
+            raise ProtocolBroken(text) from error
+        replica.backlog.popleft()
+        applied, spent = entry.index, spent + 1
+        replica.writes.settle(entry, outcome, box.answers)
+    return applied
+
+
+def _apply_one(
+    replica: Replica,
+    entry: LogEntry,
+    record: drillpb.Command,
+    state: WritableState,
+    box: Outbox,
+    here: Mapping[int, Replica],
+) -> Outcome:
+    if entry.change is not None:
+        _apply_change(replica, entry, record, box)
+    elif not entry.data:
+        pass
+    elif record.HasField("transaction"):
+        begun = judge(record, replica.region, state)
+        if not isinstance(begun, TxnExecution):
+            return begun
+        replica.execution = begun
+    elif record.HasField("split"):
+        _apply_split(replica, record, state, box, here)
+    elif record.HasField("prepare_merge"):
+        _apply_prepare_merge(replica, entry, record, box)
+    elif record.HasField("commit_merge"):
+        _apply_commit_merge(replica, record, box, here)
+    elif record.HasField("rollback_merge"):
+        _apply_rollback_merge(replica, record)
+    elif record.compact_to:
+        if record.compact_to >= entry.index:
+            raise ValueError("it would forget what is not applied yet")
+        replica.compact_to = max(replica.compact_to, record.compact_to if replica.merging is None else 0)
+    else:
+        return apply_write(record, replica.region, state, replica.growth)
+    return Written()
+
+
+def _apply_change(replica: Replica, entry: LogEntry, record: drillpb.Command, box: Outbox) -> None:
+    assert entry.change is not None
+    if record.conf_ver != replica.region.epoch.conf_ver:
+        box.notes.append(f"region {replica.region.id}: a change of peers came too late and has no effect")
+        return
+    try:
+        changes = decode_change(record)
+        changed = change_peers(replica.region, changes)
+    except ChangeRefused as refusal:
+        box.notes.append(f"region {replica.region.id}: a change of peers has no effect: {refusal}")
+        return
+    configuration = replica.raft.apply_change(entry.change)
+    assert configuration == configuration_of(changed), "the region and its Raft group disagree on who votes"
+    gone = [peer for peer in replica.region.peers if changed.peer(peer.id) is None]
+    replica.region = changed
+    mine = changed.peer(replica.me.id)
+    if mine is None:
+        replica.is_destroyed = True
+        return
+    replica.me = mine
+    for change in changes:
+        replica.watch.expect(change.peer.id)
+    if replica.is_leader:
+        replica.extra += [Envelope(changed.id, changed.epoch, mine, peer, None) for peer in gone]
+
+
+def _is_late(replica: Replica, record: drillpb.Command, what: str, box: Outbox) -> bool:
+    if _epoch_of(record) == replica.region.epoch:
+        return False
+    box.notes.append(f"region {replica.region.id}: {what} came too late and has no effect")
+    return True
+
+
+def _apply_split(
+    replica: Replica, record: drillpb.Command, state: WritableState, box: Outbox, here: Mapping[int, Replica]
+) -> None:
+    if _is_late(replica, record, "a split", box):
+        return
+    try:
+        *made, replica.region = split_region(replica.region, *decode_split(record))
+    except ChangeRefused as refusal:
+        box.notes.append(f"region {replica.region.id}: a split has no effect: {refusal}")
+        return
+    for region in made:
+        peer = region.peer_on(replica.me.store_id)
+        assert peer is not None
+        beginning = first_state(here.get(region.id), peer.id) if box.may_begin(region.id, peer.id) else None
+        if beginning is None:
+            clear_region(state, region)
+            box.notes.append(f"region {region.id}: peer {peer.id} is gone before it began")
+        else:
+            replica.made.append(NewReplica(region, peer.id, beginning))
+    replica.growth.share(1 + len(made))
+
+
+def _apply_prepare_merge(replica: Replica, entry: LogEntry, record: drillpb.Command, box: Outbox) -> None:
+    if _is_late(replica, record, "the beginning of a merge", box):
+        return
+    target = unpack_region(record.prepare_merge.target)
+    replica.region = merges.ended(replica.region)
+    replica.merging = Merging(target, record.prepare_merge.min_index, entry.index)
+    box.notes.append(f"region {replica.region.id}: is being merged into region {target.id}")
+
+
+def _apply_rollback_merge(replica: Replica, record: drillpb.Command) -> None:
+    if replica.merging is not None and replica.merging.index == record.rollback_merge.index:
+        replica.region = merges.resumed(replica.region)
+        replica.merging = None
+
+
+def _has_source(replica: Replica, record: drillpb.Command, here: Mapping[int, Replica]) -> bool:
+    """Whether the region that is to become a part of this one has come to its end here. If not, it is helped on."""
+    if _epoch_of(record) != replica.region.epoch:
+        return True  # the entry has no effect
+    commit = record.commit_merge
+    source = here.get(commit.source.id)
+    if source is None or source.is_installing or source.is_destroyed:
+        return False
+    if source.merging is not None and source.merging.index == commit.index:
+        return True
+    source.raft.catch_up(merges.carried_entries(commit))
+    return False
+
+
+def _apply_commit_merge(replica: Replica, record: drillpb.Command, box: Outbox, here: Mapping[int, Replica]) -> None:
+    if _is_late(replica, record, "the end of a merge", box):
+        return
+    commit = record.commit_merge
+    source = here[commit.source.id]
+    replica.region = merges.joined(replica.region, source.region)
+    replica.growth.add(source.growth)
+    absorb(replica, source, box)
+    box.notes.append(f"region {replica.region.id}: region {source.region.id} is a part of it now")
+
+
+def absorb(replica: Replica, source: Replica, box: Outbox) -> None:
+    """The source has become a part of this region."""
+    source.destroy(box)
+    replica.merged.append((source.region, source.me.id))
+
+
+def first_state(known: Replica | None, peer_id: int) -> HardState | None:
+    """The first state of the log of a new region's peer, if a replica of the region is known here; None: do not begin.
+
+    The peer may have been made before, by a message that overtook the split. It knows no range and has no log, but it
+    may have voted, and must not forget it. A replica that knows its range, or a newer peer, is ahead of the split.
+    """
+    if known is None or known.me.id < peer_id:
+        return FIRST_STATE
+    if known.me.id > peer_id or known.region.is_initialized or known.is_destroyed:
+        return None
+    promised = known.raft.hard_state
+    return HardState(promised.term, promised.vote, FIRST_INDEX) if promised.term >= FIRST_TERM else FIRST_STATE
+
+
+def _epoch_of(record: drillpb.Command) -> Epoch:
+    return Epoch(record.version, record.conf_ver)
+
+
+def clear_region(state: WritableState, region: Region) -> None:
+    if region.is_initialized:
+        for family in FAMILIES:
+            state.delete_range(Span(region.start, region.end, family))

@@ -1,0 +1,85 @@
+"""Address a replica's outgoing Raft messages to the peers of its region."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from msgspec.structs import replace
+
+from drillyard.emulator.raft.types import (
+    Message,
+    MessageKind,
+    Ready,
+)
+from drillyard.emulator.store.messages import (
+    Envelope,
+    RegionReady,
+)
+from drillyard.emulator.store.replica import Replica
+
+RANGED_KINDS = frozenset({MessageKind.PRE_VOTE, MessageKind.VOTE})
+_SNAPSHOT = MessageKind.SNAPSHOT  # Python 3.11 takes ten times as long for the member of an enum
+
+
+def address(replica: Replica, work: RegionReady) -> None:
+    """Fills in what is to be sent."""
+    ready = work.ready
+    if ready is not None and ready.messages:
+        work.messages = addressed(replica, ready.messages)
+        if len(work.messages) < len(ready.messages):
+            work.snapshots = _snapshots(replica, ready)
+    if ready is not None and ready.deferred:
+        work.deferred = addressed(replica, ready.deferred)
+    if replica.extra:
+        work.messages += tuple(replica.extra)
+        replica.extra.clear()
+
+
+def take_heartbeats(replica: Replica) -> tuple[Envelope, ...]:
+    return addressed(replica, replica.raft.take_heartbeats())
+
+
+def addressed(replica: Replica, messages: Iterable[Message]) -> tuple[Envelope, ...]:
+    """Without snapshots, and without messages to unknown peers."""
+    return tuple(
+        [sent for message in messages if message.kind is not _SNAPSHOT and (sent := _envelope(replica, message))]
+    )
+
+
+def _envelope(replica: Replica, message: Message) -> Envelope | None:
+    region = replica.region
+    to = region.peer(message.to) or replica.known_peers.get(message.to)
+    if to is None:
+        return None
+    span = (region.start, region.end) if _may_create_replica(replica, message) else None
+    rest = (replica.rest.is_asking or replica.rest.is_asleep) and _is_hibernation_message(replica, message)
+    return Envelope(region.id, region.epoch, replica.me, to, message, None, span, rest)
+
+
+def _is_hibernation_message(replica: Replica, message: Message) -> bool:
+    if replica.is_leader:
+        return message.kind is MessageKind.HEARTBEAT and replica.rest.is_asking and not message.context
+    return message.kind is MessageKind.HEARTBEAT_REPLY and replica.rest.is_asleep
+
+
+def _may_create_replica(replica: Replica, message: Message) -> bool:
+    """Whether the receiver may not have heard of the region yet."""
+    if message.kind in RANGED_KINDS:
+        return replica.region.is_initialized
+    progress = replica.raft.progress().get(message.to)
+    return progress is not None and progress.match == 0
+
+
+def _snapshots(replica: Replica, ready: Ready) -> tuple[Envelope, ...]:
+    if replica.is_destroyed:
+        return ()
+    asked = [message for message in ready.messages if message.kind is _SNAPSHOT]
+    if replica.merging is not None:  # every peer has the log from before the merge
+        for message in asked:
+            replica.raft.report_snapshot(message.to, False)
+        return ()
+    if not asked:
+        return ()
+    meta = replica.raft.snapshot_meta()
+    filled = (_envelope(replica, replace(message, snapshot=meta)) for message in asked)
+    return tuple(replace(envelope, region=replica.region) for envelope in filled if envelope is not None)

@@ -1,0 +1,61 @@
+"""Commit or roll back the merges whose source is on this store. `merging` has the rules."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+
+from drillyard.emulator.store import proposals
+from drillyard.emulator.store.hibernation import Hibernation
+from drillyard.emulator.store.merging import MergeStatus, fate_of
+from drillyard.emulator.store.replica import Replica, live
+
+
+class MergeProgress:
+    def __init__(
+        self,
+        replicas: Mapping[int, Replica],
+        hibernation: Hibernation,
+        touched: dict[int, None],
+        random_below: Callable[[int], int],
+    ) -> None:
+        self._replicas = replicas
+        self._hibernation = hibernation
+        self._touched = touched
+        self._random_below = random_below
+
+    def advance(self, source: Replica) -> None:
+        """Brings a merge to its end, as far as this store can."""
+        merging = source.merging
+        if merging is None or source.is_destroyed or source.is_installing:
+            return
+        fate = fate_of(source.region.id, merging, (replica.region for replica in live(self._replicas)))
+        if fate is MergeStatus.OPEN:
+            target = self._replicas[merging.target.id]
+            if not target.is_installing:
+                if target.is_leader:
+                    self._hibernation.wake(target, has_work=True)
+                proposals.commit_merge(target, source)
+                self._touched[target.region.id] = None
+        elif fate is MergeStatus.VOID:
+            proposals.roll_back(source)
+            self._touched[source.region.id] = None
+        elif source.is_leader:
+            self._transfer_to_other_peer(source)
+
+    def resume_target(self, source: Replica, is_new: bool) -> None:
+        """A region that is being merged: its target may wait for it, and it need not wait for the next tick."""
+        assert source.merging is not None
+        if is_new:
+            self.advance(source)
+        target = self._replicas.get(source.merging.target.id)
+        if target is not None:
+            target.resume()
+            self._touched[target.region.id] = None
+
+    def _transfer_to_other_peer(self, source: Replica) -> None:
+        """The target is not here any more, or far behind; the store of another peer may know how the merge ended."""
+        if source.watch.ticks % (source.settings.merge_check_ticks * source.settings.raft.election_ticks):
+            return
+        others = [peer for peer in source.region.peers if peer.id != source.me.id and peer.id in source.recent()]
+        if others:
+            proposals.transfer(source, others[self._random_below(len(others))])

@@ -1,0 +1,72 @@
+"""A leader's report to PD about its region, and when one is due at once."""
+
+from __future__ import annotations
+
+from drillyard.emulator.store.messages import (
+    Outbox,
+    RegionReady,
+    RegionReport,
+)
+from drillyard.emulator.store.region import (
+    Peer,
+)
+from drillyard.emulator.store.replica import Replica
+from drillyard.emulator.store.upkeep import (
+    down_peers,
+    pending_peers,
+)
+
+
+def check_report_after(replica: Replica, work: RegionReady, box: Outbox) -> None:
+    """Most work changes nothing that PD decides by. A peer that is down, or no longer, is noticed by a tick."""
+    if replica.has_led and (
+        work.has_record or work.compact_to or replica.has_reported_pending or replica.reported is None
+    ):
+        check_report(replica, box)
+
+
+def check_down_peers(replica: Replica, box: Outbox) -> None:
+    settings = replica.settings
+    if (
+        replica.has_reported_down
+        or replica.watch.longest_silence() * settings.tick_ms >= settings.max_peer_down_s * 1000
+    ):
+        check_report(replica, box)
+
+
+def check_report(replica: Replica, box: Outbox) -> None:
+    """Asks for a heartbeat to PD at once if anything that PD decides by has changed."""
+    if replica.is_destroyed or not replica.has_led or not replica.is_leader:
+        return
+    pending = tuple(peer.id for peer in pending_peers(replica.region, replica.raft))
+    down = tuple(peer.id for peer, _ in _down(replica))
+    facts = (replica.raft.term, replica.region, pending, down)
+    if facts != replica.reported:
+        replica.reported, replica.has_reported_pending = facts, bool(pending)
+        replica.has_reported_down = bool(down)
+        box.reports_due.add(replica.region.id)
+
+
+def report(replica: Replica, *, may_be_candidate: bool = False) -> RegionReport | None:
+    """None unless it leads, or is about to. The written bytes and keys are those since the last report."""
+    is_candidate = may_be_candidate and not replica.raft.leader
+    if not (replica.is_leader or is_candidate) or not replica.region.is_initialized:
+        return None
+    growth = replica.growth
+    report = RegionReport(
+        replica.region,
+        replica.me,
+        replica.raft.term,
+        _down(replica),
+        pending_peers(replica.region, replica.raft) if replica.is_leader else (),
+        growth.written_bytes,
+        growth.written_keys,
+        max(growth.size, 0),
+        max(growth.keys, 0),
+    )
+    growth.written_bytes = growth.written_keys = 0
+    return report
+
+
+def _down(replica: Replica) -> tuple[tuple[Peer, int], ...]:
+    return down_peers(replica.region, replica.me.id, replica.watch, replica.settings)

@@ -1,0 +1,152 @@
+"""Clients' requests to a store: find the replica, check the request's context, and pass it on or refuse it."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from typing import TypeVar
+
+from drillyard.emulator.store.commands import Proposal
+from drillyard.emulator.store.errors import (
+    EpochNotMatch,
+    MismatchPeerId,
+    NotLeader,
+    ProposalInMergingMode,
+    ReadIndexNotReady,
+    RegionError,
+    RegionNotFound,
+    StaleCommand,
+    StoreNotMatch,
+)
+from drillyard.emulator.store.hibernation import Hibernation
+from drillyard.emulator.store.messages import (
+    Context,
+    Readable,
+)
+from drillyard.emulator.store.region import Epoch, Peer, Region
+from drillyard.emulator.store.replica import Replica
+
+Result = TypeVar("Result")
+
+
+class Requests:
+    """`touched` and `mark_if_due` are the store's: they schedule a replica's next turn."""
+
+    def __init__(
+        self,
+        store_id: int,
+        replicas: Mapping[int, Replica],
+        hibernation: Hibernation,
+        touched: dict[int, None],
+        mark_if_due: Callable[[Replica], None],
+    ) -> None:
+        self._store_id = store_id
+        self._replicas = replicas
+        self._hibernation = hibernation
+        self._touched = touched
+        self._mark_if_due = mark_if_due
+
+    def write(self, ticket: object, context: Context, command: Proposal) -> RegionError | None:
+        """None: the ticket is answered by a later `ready`. An error: nothing was proposed."""
+        replica = self._replica_for(context)
+        if not isinstance(replica, Replica):
+            return replica
+        error = replica.write(ticket, context, command)
+        if error is None:
+            self._hibernation.wake(replica, has_work=True)
+            self._touched[context.region_id] = None
+        return self.with_neighbours(error)
+
+    def read(self, ticket: object, context: Context) -> Readable | RegionError | None:
+        """None: the ticket is answered by a later `ready`, with `Readable` or an error."""
+        replica = self._replica_for(context)
+        if not isinstance(replica, Replica):
+            return replica
+        outcome = replica.read(ticket, context)
+        if outcome is None:
+            self._touched[context.region_id] = None
+        elif not isinstance(outcome, Readable):
+            return self.with_neighbours(outcome)
+        self._hibernation.wake(replica, has_work=True)
+        return outcome
+
+    def readable(self, context: Context) -> Region | None:
+        """The region, if it may be read at once. Otherwise `read` says why not, or when."""
+        replica = self._replica_for(context)
+        if not isinstance(replica, Replica) or not replica.is_readable(context):
+            return None
+        self._hibernation.wake(replica, has_work=True)
+        return replica.region
+
+    def read_at(self, ticket: object, context: Context, index: int) -> RegionError | None:
+        """The same from this store's own replica, which need not lead, once it has applied the entry of this index."""
+        replica = self._replica_for(context, may_follow=True)
+        if not isinstance(replica, Replica):
+            return replica
+        error = replica.read_at(ticket, context, index)
+        self._mark_if_due(replica)
+        return self.with_neighbours(error)
+
+    def leader_for(self, context: Context) -> Peer | RegionError:
+        """Whom a replica asks before it is read itself."""
+        replica = self._replica_for(context, may_follow=True)
+        if not isinstance(replica, Replica):
+            return replica
+        return replica.leader or NotLeader(context.region_id)
+
+    def refusal(self, context: Context) -> RegionError | None:
+        """The error that a request with this context would get now, if any."""
+        replica = self._replica_for(context)
+        if not isinstance(replica, Replica):
+            return replica
+        if context.version != replica.region.epoch.version:
+            return self.with_neighbours(EpochNotMatch((replica.region,)))
+        return None
+
+    def missing(self, region: Region) -> RegionError | None:
+        """Why data of the region, as it was known, may not be read here any longer; None if it is all here."""
+        replica = self._replicas.get(region.id)
+        if replica is None or replica.is_destroyed:
+            return RegionNotFound(region.id)
+        if replica.is_installing:
+            return ReadIndexNotReady(region.id, "a snapshot is being installed")
+        if replica.region.epoch.version != region.epoch.version:
+            return self.with_neighbours(EpochNotMatch((replica.region,)))
+        return None
+
+    def check(self, context: Context, conf_ver: int) -> Region | RegionError:
+        """The region, if this store leads it and the request knows it as it is: for requests that change a region."""
+        replica = self._replica_for(context)
+        if not isinstance(replica, Replica):
+            return replica
+        if replica.region.epoch != Epoch(context.version, conf_ver):
+            return self.with_neighbours(EpochNotMatch((replica.region,)))
+        return replica.region if replica.merging is None else ProposalInMergingMode(context.region_id)
+
+    def _replica_for(self, context: Context, *, may_follow: bool = False) -> Replica | RegionError:
+        if context.store_id != self._store_id:
+            return StoreNotMatch(context.store_id, self._store_id)
+        replica = self._replicas.get(context.region_id)
+        if replica is None or replica.is_destroyed:
+            return RegionNotFound(context.region_id)
+        if not replica.raft.is_leader and not may_follow:
+            return NotLeader(context.region_id, replica.leader)
+        if context.peer_id != replica.me.id:
+            return MismatchPeerId(context.peer_id, replica.me.id)
+        if context.term and replica.raft.term > context.term + 1:
+            return StaleCommand()
+        return replica
+
+    def with_neighbours(self, outcome: Result) -> Result | EpochNotMatch:
+        """A client whose region changed its range is told of all regions here that took part of it over."""
+        if not isinstance(outcome, EpochNotMatch):
+            return outcome
+        known = {region.id for region in outcome.regions}
+        others = (replica.region for region_id, replica in self._replicas.items() if region_id not in known)
+        near = tuple(region for region in others if _touches(region, outcome.regions[0]))
+        return EpochNotMatch(outcome.regions + near)
+
+
+def _touches(region: Region, other: Region) -> bool:
+    if not region.is_initialized:
+        return False
+    return bool(region.end and region.end == other.start) or bool(other.end and other.end == region.start)
