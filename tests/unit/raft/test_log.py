@@ -82,7 +82,7 @@ def test_stable_never_claims_what_the_disk_does_not_hold(steps: list[tuple[str, 
             term += 1
             new = max(term - back, log.term_at(index - 1) or 0)
             log.accept(index - 1, log.term_at(index - 1) or 0, (LogEntry(new, index),))
-        elif kind == "m" and log.has_unsaved:
+        elif kind == "m" and log.unsaved <= log.last_index:
             number += 1
             batches.append((number, log.take_unsaved()))
             log.mark(number)
@@ -97,7 +97,7 @@ def test_stable_never_claims_what_the_disk_does_not_hold(steps: list[tuple[str, 
     for done, entries in batches:
         disk[entries[0].index - 1 :] = entries
         log.persisted(done)
-    if not log.has_unsaved:
+    if log.unsaved > log.last_index:
         assert log.stable == log.last_index == len(disk)
 
 

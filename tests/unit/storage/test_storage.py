@@ -84,7 +84,6 @@ def test_what_was_written_is_read_scanned_and_kept_over_a_restart(tmp_path: Path
         batch.delete_range(b"c", b"d")
         batch.delete_range(b"z", b"a")  # empty
         assert len(batch) == 3
-        assert batch.size_bytes > 0
         storage.write(batch)
     with opened(tmp_path / "data") as storage:
         assert storage.get(b"a") is None

@@ -5,10 +5,10 @@ from __future__ import annotations
 from typing import Any
 
 import pytest
-from txn_bench import Bench, delete, kind_of, put
+from txn_bench import Bench, apply_transaction, delete, kind_of, put
 
 from drillyard.emulator.store.mvcc import MAX_TS
-from drillyard.emulator.store.transactions import Kind, apply_transaction, transact
+from drillyard.emulator.store.transactions import Kind, transact
 from drillyard.wire import kvrpcpb
 
 K, L, M = b"k", b"l", b"m"

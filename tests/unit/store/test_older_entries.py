@@ -5,10 +5,11 @@ from __future__ import annotations
 from typing import Any
 
 import pytest
+from txn_bench import apply_transaction
 
 from drillyard.emulator.store.mvcc import versions
 from drillyard.emulator.store.state import MemoryState
-from drillyard.emulator.store.transactions import Kind, apply_transaction, transact
+from drillyard.emulator.store.transactions import Kind, transact
 from drillyard.wire import keys, kvrpcpb
 
 

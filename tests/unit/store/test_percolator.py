@@ -6,13 +6,13 @@ from collections.abc import Callable
 from typing import Any
 
 import pytest
-from txn_bench import Bench, Op, delete, insert, kind_of, put, ts
+from txn_bench import Bench, Op, apply_transaction, delete, insert, kind_of, put, ts
 
 from drillyard.emulator.store.commands import needs_space
 from drillyard.emulator.store.draft import Released
 from drillyard.emulator.store.mvcc import MAX_TS, LockKind, WriteKind, WriteRecord
 from drillyard.emulator.store.state import ColumnFamily, Span
-from drillyard.emulator.store.transactions import Kind, apply_transaction, garbage_of, transact
+from drillyard.emulator.store.transactions import Kind, garbage_of, transact
 from drillyard.wire import keys, kvrpcpb
 
 K, L = b"k", b"l"

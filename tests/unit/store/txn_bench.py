@@ -9,7 +9,7 @@ from drillyard.emulator.store.mvcc import LOGICAL_BITS, Lock, WriteRecord, decod
 from drillyard.emulator.store.reads import Reader, ScanOptions, get, scan_slice
 from drillyard.emulator.store.refusals import TxnRefused
 from drillyard.emulator.store.state import ColumnFamily, MemoryState, Span
-from drillyard.emulator.store.transactions import Kind, Transacted, apply_transaction, transact
+from drillyard.emulator.store.transactions import Kind, Transacted, TxnExecution, transact
 from drillyard.wire import keys, kvrpcpb
 
 Op = kvrpcpb.Op
@@ -29,6 +29,14 @@ def delete(key: bytes, **fields: Any) -> kvrpcpb.Mutation:
 
 def insert(key: bytes, value: bytes = b"v") -> kvrpcpb.Mutation:
     return kvrpcpb.Mutation(op=Op.Insert, key=key, value=value)
+
+
+def apply_transaction(record, state, count) -> Transacted:
+    """All slices at once."""
+    execution = TxnExecution(record, state)
+    while (outcome := execution.advance(count)) is None:
+        pass
+    return outcome
 
 
 class Bench:

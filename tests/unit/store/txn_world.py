@@ -14,12 +14,12 @@ from collections.abc import Generator
 from dataclasses import dataclass, field
 from typing import Any
 
-from txn_bench import Bench, kind_of, kind_of_error, ts
+from txn_bench import Bench, apply_transaction, kind_of, kind_of_error, ts
 
 from drillyard.emulator.store.mvcc import Damaged, fate_of
 from drillyard.emulator.store.reads import locks_slice
 from drillyard.emulator.store.state import ColumnFamily, Span
-from drillyard.emulator.store.transactions import Kind, apply_transaction, garbage_of
+from drillyard.emulator.store.transactions import Kind, garbage_of
 from drillyard.wire import keys, kvrpcpb
 
 Op = kvrpcpb.Op

@@ -119,10 +119,6 @@ class Batch:
     def __len__(self) -> int:
         return int(self.raw.len())
 
-    @property
-    def size_bytes(self) -> int:
-        return int(self.raw.size_in_bytes())
-
 
 class Storage:
     """The open storage. Made by `open`; used on one loop; closed once."""

@@ -23,8 +23,7 @@ from drillyard.emulator.placement.operators import CannotBuild, Level, OperatorK
 from drillyard.wire import keys, metapb
 
 MAX_TARGET_MIB = 500  # a region that is larger is merged into by nobody
-SPLIT_MIB = 96  # TiKV splits at these, so nothing is merged beyond the next:
-MAX_REGION_MIB = 144
+MAX_REGION_MIB = 144  # TiKV splits a larger region, so none is merged beyond it
 MAX_REGION_KEYS = 1_440_000
 
 

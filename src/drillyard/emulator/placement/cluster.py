@@ -21,7 +21,7 @@ from drillyard.emulator.placement.etcd.state import EtcdState
 from drillyard.emulator.placement.etcd_keys import NO_KEYSPACE
 from drillyard.emulator.placement.keyspaces import KeyspaceRefused, Keyspaces
 from drillyard.emulator.placement.outcomes import DONE, CommandOutcome, Refusal, refuse
-from drillyard.emulator.placement.published import CHANGING, publish
+from drillyard.emulator.placement.published import CHANGING, publish, records_of
 from drillyard.emulator.placement.safe_points import NotAllowed, SafePoints, ServiceSafePoint
 from drillyard.emulator.placement.stores import StoreRecords, parse_version
 from drillyard.wire import drillpb, metapb, pdpb
@@ -147,7 +147,10 @@ class ClusterState:
             return DONE
         outcome: CommandOutcome = getattr(self, f"_{kind}")(getattr(command, kind))
         if kind in CHANGING and self.etcd.has_begun:
-            publish(self)
+            leader = self.members.get(self.lead.member_id)
+            bootstrapped_at_ns = self.bootstrapped_at_ns if self.bootstrapped else None
+            records = records_of(self.cluster_id, self.ids_end, leader, bootstrapped_at_ns, self.stores.values())
+            publish(self.etcd.store, self.cluster_id, records)
         self.etcd.store.commit()
         return replace(outcome, ticket=command.ticket) if command.ticket else outcome
 

@@ -165,10 +165,6 @@ class EntryLog:
     # ---- the disk ----------------------------------------------------------------------------------------------
 
     @property
-    def has_unsaved(self) -> bool:
-        return self.unsaved <= self.last_index
-
-    @property
     def awaits_disk(self) -> bool:
         """Whether a batch that was handed out is not yet known to be durable."""
         return bool(self._marks)

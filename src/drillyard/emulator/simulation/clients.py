@@ -14,8 +14,8 @@ from msgspec import Struct, field
 from msgspec.structs import replace
 
 from drillyard.emulator.simulation.disks import SimulatedDisk
+from drillyard.emulator.simulation.members import SimulatedCluster
 from drillyard.emulator.simulation.pds import PdReply
-from drillyard.emulator.simulation.shared_state import SharedState
 from drillyard.emulator.simulation.stores import SimulatedStore
 from drillyard.emulator.simulation.world import MILLISECOND_US, SimulatedMember
 from drillyard.emulator.store.commands import (
@@ -96,7 +96,7 @@ class Served(Struct):
 
 
 class SimulatedClient(SimulatedMember):
-    def __init__(self, number: int, shared: SharedState) -> None:
+    def __init__(self, number: int, shared: SimulatedCluster) -> None:
         super().__init__(f"client{number}", 30 + number, shared.world)
         self.number = number
         self.calls: list[ClientCall] = []

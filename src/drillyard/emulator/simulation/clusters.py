@@ -21,9 +21,10 @@ from drillyard.emulator.raft.types import ProtocolBroken, RaftOptions
 from drillyard.emulator.simulation.clients import KEYS, ClientCall, SimulatedClient
 from drillyard.emulator.simulation.faults import KINDS, FaultInjector
 from drillyard.emulator.simulation.invariants import Witness
+from drillyard.emulator.simulation.members import SimulatedCluster
 from drillyard.emulator.simulation.network import SimulatedNetwork
 from drillyard.emulator.simulation.pds import SimulatedPd
-from drillyard.emulator.simulation.shared_state import TICK_US, SharedState
+from drillyard.emulator.simulation.shared_state import TICK_US
 from drillyard.emulator.simulation.stores import SimulatedStore
 from drillyard.emulator.simulation.world import FAULT_FREE, MILLISECOND_US, SECOND_US, FaultRates, Violation, World
 from drillyard.emulator.store.region import Region, RegionPeerRole
@@ -80,12 +81,13 @@ class Simulation:
     def __init__(self, seed: int, scale: Scale | None = None) -> None:
         self.scale = scale if scale is not None else Scale()
         self.world = World(seed)
-        self.shared = self._create_stage()
+        self.shared = self._create_cluster()
         self._fault_rates = self.scale.fault_rates or self._draw_fault_rates()
+        shared = self.shared
         for number in range(1, PDS + 1):
-            self.shared.pds[number] = SimulatedPd(number, self.shared)
+            shared.pds[number] = SimulatedPd(number, shared, shared.pds, shared.send_to_store)
         stores = self.scale.stores or self.world.random.pick((3, 3, 4, 5))
-        self.shared.stores += [SimulatedStore(slot, self.shared) for slot in range(1, stores + 1)]
+        shared.stores += [SimulatedStore(slot, shared, shared.pds, shared.known) for slot in range(1, stores + 1)]
         self.clients = [SimulatedClient(number, self.shared) for number in range(1, self.scale.clients + 1)]
         self.faults = FaultInjector(self.shared, self.clients, self.scale.faults, self.scale.steps)
 
@@ -149,7 +151,7 @@ class Simulation:
 
     # ---- what the seed draws ----
 
-    def _create_stage(self) -> SharedState:
+    def _create_cluster(self) -> SimulatedCluster:
         random = self.world.random
         settings = StoreSettings(
             raft=RaftOptions(
@@ -172,7 +174,9 @@ class Simulation:
         pd_settings = replace(_PD_OPTIONS, placing=Placing(max_store_down_time=random.pick((4, 30, 1800)) * 10**9))
         pd_raft = RaftOptions(random.pick((4, 6, 10)), 2)
         keys = self.scale.keys or random.pick((2, len(KEYS), len(KEYS)))
-        return SharedState(self.world, SimulatedNetwork(self.world), Witness(), settings, pd_settings, pd_raft, keys)
+        return SimulatedCluster(
+            self.world, SimulatedNetwork(self.world), Witness(), settings, pd_settings, pd_raft, keys
+        )
 
     def _draw_fault_rates(self) -> FaultRates:
         random = self.world.random

@@ -15,8 +15,9 @@ from functools import partial
 
 from drillyard.emulator.raft.types import ChangeKind
 from drillyard.emulator.simulation.clients import KEYS, SimulatedClient
+from drillyard.emulator.simulation.members import SimulatedCluster
 from drillyard.emulator.simulation.pds import SimulatedPd
-from drillyard.emulator.simulation.shared_state import TICK_US, SharedState
+from drillyard.emulator.simulation.shared_state import TICK_US
 from drillyard.emulator.simulation.stores import SimulatedStore
 from drillyard.emulator.simulation.world import MILLISECOND_US, SECOND_US, SimulatedMember
 from drillyard.emulator.store.commands import unpack_peer
@@ -31,7 +32,7 @@ KINDS = ("split", "split", "split", "merge", "merge", "transfer", "move", "move"
 class FaultInjector:
     def __init__(
         self,
-        shared: SharedState,
+        shared: SimulatedCluster,
         clients: list[SimulatedClient],
         wanted: tuple[str, ...] | None = None,
         steps: tuple[str, ...] = KINDS,
@@ -237,7 +238,7 @@ class FaultInjector:
 class RandomScheduler:
     """Sends steps for regions as PD knows them now or knew them a while ago."""
 
-    def __init__(self, shared: SharedState, kinds: tuple[str, ...]) -> None:
+    def __init__(self, shared: SimulatedCluster, kinds: tuple[str, ...]) -> None:
         self._shared = shared
         self._kinds = kinds
         self._random = shared.world.random

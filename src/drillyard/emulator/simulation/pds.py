@@ -9,7 +9,7 @@ Requests come with a callback for their reply. A request that is lost with the l
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Any
 
@@ -64,17 +64,25 @@ class PdLeaderState:
 
 
 class SimulatedPd(GroupMember):
-    def __init__(self, number: int, shared: SharedState) -> None:
-        super().__init__(f"pd{number}", number, shared.network, shared.pds, TICK_US)
+    def __init__(
+        self,
+        number: int,
+        shared: SharedState,
+        pds: Mapping[int, SimulatedPd],
+        send_to_store: Callable[[SimulatedPd, int, pdpb.RegionHeartbeatResponse], None],
+    ) -> None:
+        super().__init__(f"pd{number}", number, shared.network, pds, TICK_US)
         self.offset_us = 0  # of the wall clock
         self.leader_state: PdLeaderState | None = None
         self._shared = shared
+        self._pds = pds
+        self._send_to_store = send_to_store
 
     # ---- life ----
 
     def start(self) -> None:
         self.leader_state = None
-        self.load(Configuration(frozenset(self._shared.pds)), self._shared.pd_raft, POLICY)
+        self.load(Configuration(frozenset(self._pds)), self._shared.pd_raft, POLICY)
         self.later(self.world.random.below(PATROL_US), self._patrol)
         if self.number == 1 and not self.raft.last_index:
             self.raft.campaign()
@@ -245,9 +253,7 @@ class SimulatedPd(GroupMember):
         for proposal in output.proposals:
             self._propose(proposal.command, partial(self._settle, leader_state, proposal))
         for send in output.sends:
-            store = self._shared.store(send.store_id)
-            if store is not None:
-                self._shared.network.send(self, store, partial(store.on_pd_response, send.response))
+            self._send_to_store(self, send.store_id, send.response)
         if output.wants_tick:
             self.soon(self._tick_coordinator)
 

@@ -9,7 +9,7 @@ All that the store says goes past the witness.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from functools import partial
 
 from msgspec.structs import replace
@@ -51,12 +51,16 @@ Parts = tuple[tuple[tuple[ColumnFamily, bytes, bytes], ...], ...]
 
 
 class SimulatedStore(SimulatedMember):
-    def __init__(self, slot: int, shared: SharedState) -> None:
+    def __init__(
+        self, slot: int, shared: SharedState, pds: Mapping[int, SimulatedPd], known: dict[int, SimulatedStore]
+    ) -> None:
         super().__init__(f"store{slot}", 10 + slot, shared.world)
         self.disk = SimulatedDisk()
         self.store: Store | None = None
         self.store_id = 0
         self._shared = shared
+        self._pds = pds
+        self._known = known  # the stores that have an id, by it
 
     @property
     def leads_any(self) -> bool:
@@ -72,7 +76,7 @@ class SimulatedStore(SimulatedMember):
         self._installing: set[int] = set()
         self._arriving: set[int] = set()
         self._splitting: set[int] = set()
-        self._pd = self.world.random.pick(sorted(self._shared.pds))
+        self._pd = self.world.random.pick(sorted(self._pds))
         self._pd_term = 0  # of the leadership to which all regions were reported
         self._pd_heard_us = self.world.now_us
         self._become(self.disk.record("identity") or 0)
@@ -100,10 +104,10 @@ class SimulatedStore(SimulatedMember):
             self.later(RETRY_US, self._ask_identity)
 
     def _become(self, store_id: int) -> None:
-        self._shared.known.pop(self.store_id, None)
+        self._known.pop(self.store_id, None)
         self.store_id = store_id
         if store_id:
-            self._shared.known[store_id] = self
+            self._known[store_id] = self
 
     def _come_up(self) -> None:
         """Bootstraps the cluster if nobody has, and loads what is on disk."""
@@ -269,13 +273,13 @@ class SimulatedStore(SimulatedMember):
 
         if self.world.now_us - self._pd_heard_us > 3 * RETRY_US:  # silence: look for another
             self._pd_heard_us = self.world.now_us
-            self._pd = self.world.random.pick(sorted(self._shared.pds))
-        pd = self._shared.pds[self._pd]
+            self._pd = self.world.random.pick(sorted(self._pds))
+        pd = self._pds[self._pd]
         self._shared.network.ask(self, pd, partial(question, pd), on_answer)
 
     def _on_term(self, answer: PdReply) -> None:
         if not answer.term:
-            self._pd = answer.leader or self.world.random.pick(sorted(self._shared.pds))
+            self._pd = answer.leader or self.world.random.pick(sorted(self._pds))
             return
         self._pd_heard_us = self.world.now_us
         if answer.term > self._pd_term:  # a new leader knows nothing
@@ -432,7 +436,7 @@ class SimulatedStore(SimulatedMember):
                 reply(error)
             self.wake()
 
-        asked = self._shared.store(leader.store_id)
+        asked = self._known.get(leader.store_id)
         if asked is not None:
             place = replace(context, peer_id=leader.id, store_id=leader.store_id)
             self._shared.network.ask(self, asked, lambda answer: asked.confirm(place, answer), confirmed)
@@ -463,11 +467,11 @@ class SimulatedStore(SimulatedMember):
             self.send(answer)
 
     def send(self, envelope: Envelope) -> None:
-        if (to := self._shared.store(envelope.to.store_id)) is not None:
+        if (to := self._known.get(envelope.to.store_id)) is not None:
             self._transmit(to, partial(to.on_message, envelope))
 
     def _send_to_store(self, message: StoreMessage) -> None:
-        if (to := self._shared.store(message.to)) is not None:
+        if (to := self._known.get(message.to)) is not None:
             self._transmit(to, partial(to.on_store_message, message))
 
     def _transmit(self, to: SimulatedStore, deliver: Callable[[], None]) -> None:
@@ -490,7 +494,7 @@ class SimulatedStore(SimulatedMember):
     def send_snapshot(self, envelope: Envelope) -> None:
         """The view is taken now; it travels for a while."""
         assert envelope.region is not None
-        to = self._shared.store(envelope.to.store_id)
+        to = self._known.get(envelope.to.store_id)
         region_id, peer_id = envelope.region_id, envelope.to.id
         pairs = [
             (span.family, key, value)
@@ -639,7 +643,7 @@ class SimulatedStore(SimulatedMember):
 
     def _check_leases(self, region_id: int) -> None:
         """A stale read needs a client at the wrong moment; the lease that would allow it is seen without one."""
-        stores = [member.store for member in self._shared.known.values() if member.store is not None]
+        stores = [member.store for member in self._known.values() if member.store is not None]
         leaders = [store.replicas[region_id] for store in stores if store.leads(region_id)]
         for leader in leaders:
             if leader.has_lease and any(other.raft.term > leader.raft.term for other in leaders):

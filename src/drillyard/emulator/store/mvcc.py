@@ -74,10 +74,6 @@ class Lock(Struct, frozen=True):
     is_async: bool = False  # asynchronous commit: the transaction is committed once all its keys are prewritten
     secondaries: tuple[bytes, ...] = ()  # on the primary of an asynchronous commit: all other keys, plain
 
-    @property
-    def is_pessimistic_txn(self) -> bool:
-        return self.for_update_ts != 0
-
 
 class WriteRecord(Struct, frozen=True):
     kind: WriteKind

@@ -134,15 +134,6 @@ class TxnExecution:
         return Transacted(answer, tuple(draft.released), applied=draft)
 
 
-def apply_transaction(record: drillpb.Transaction, state: WritableState, count: Count) -> Transacted:
-    """All slices at once."""
-    judgement = TxnExecution(record, state)
-    while True:
-        outcome = judgement.advance(count)
-        if outcome is not None:
-            return outcome
-
-
 # ---- one rule for each kind ----
 
 

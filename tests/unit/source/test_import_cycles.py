@@ -1,0 +1,11 @@
+"""No module imports itself through others, also not late or for types alone."""
+
+from graphlib import TopologicalSorter
+
+import grimp
+
+
+def test_there_is_no_import_cycle():
+    graph = grimp.build_graph("drillyard", cache_dir=None)
+    imports = {module: graph.find_modules_directly_imported_by(module) for module in graph.modules}
+    assert len(list(TopologicalSorter(imports).static_order())) == len(imports) > 300
