@@ -26,7 +26,7 @@ from drillyard.wire.services import TIKV
 
 CONNECT_S = 1.0
 MESSAGE_BYTES = 4 << 20  # a message takes no more requests once it is this large
-SWEEP_S = 0.05  # between two looks for requests whose time has passed
+SWEEP_S = 0.05  # between two checks for requests whose time has passed
 
 
 @dataclass(slots=True)

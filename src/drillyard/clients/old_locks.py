@@ -2,7 +2,7 @@
 
 Rules: the primary's key is rolled back first, whatever time its lock still has, and the others after it. If it was
 committed meanwhile, the others follow it, as for any client that meets them. An asynchronous commit is
-left alone: its client may have been told that it is done.
+left alone: it may have been acknowledged to its client.
 """
 
 from __future__ import annotations

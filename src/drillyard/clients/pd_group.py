@@ -1,8 +1,8 @@
 """PD's members as one service: questions go to whichever of them leads.
 
-Rules: a leader that did not serve is given up with `lost`, and looked for again with the next question, at all members
-at once; an answer that names another leader is believed first. Only one cluster is ever asked: that of `cluster_id`, or
-the first that answers. One attempt a question; every failure is a `CallFailed`.
+Rules: a leader that did not serve is given up with `lost`, and searched for again with the next question, at all
+members at once; an answer that names another leader is believed first. Only one cluster is ever asked: that of
+`cluster_id`, or the first that answers. One attempt a question; every failure is a `CallFailed`.
 """
 
 from __future__ import annotations

@@ -33,7 +33,7 @@ from drillyard.wire import keys, kvrpcpb
 
 LOCK_S = 10.0
 CLEAN_UP_S = 1.0  # for what others could do as well
-LOCK_WAIT_MS = 1000  # of a store, before it tells who holds a lock
+LOCK_WAIT_MS = 1000  # of a store, before it reports who holds a lock
 
 
 @dataclass(frozen=True, slots=True)

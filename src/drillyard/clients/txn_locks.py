@@ -20,12 +20,12 @@ from drillyard.clients.timestamps import Timestamps, physical_ms
 from drillyard.wire import kvrpcpb
 
 MAX_TS = (1 << 64) - 1
-PAUSE_S = 0.02  # for a live transaction, before its lock is looked at again
+PAUSE_S = 0.02  # for a live transaction, before its lock is checked again
 _ROLLED_BACK = 0
 
 
 @dataclass(slots=True)
-class LocksMet:
+class LockResolution:
     """The state of the locks: how long to wait before the next attempt, and which transactions a reader may pass."""
 
     wait_s: float = 0.0
@@ -41,16 +41,16 @@ class LockResolver:
         self._requests = requests
         self._timestamps = timestamps
 
-    async def resolve(self, locks: Iterable[kvrpcpb.LockInfo], reader_ts: int, until: float) -> LocksMet:
+    async def resolve(self, locks: Iterable[kvrpcpb.LockInfo], reader_ts: int, until: float) -> LockResolution:
         """Remove the locks that can be removed. `reader_ts` is the version that a reader wants, 0 for a writer."""
-        met = LocksMet()
+        met = LockResolution()
         for lock in locks:
             commit_ts = await self._end_of(lock, reader_ts, until, met)
             if commit_ts is not None:
                 await self._remove(lock, commit_ts, until)
         return met
 
-    async def _end_of(self, lock: kvrpcpb.LockInfo, reader_ts: int, until: float, met: LocksMet) -> int | None:
+    async def _end_of(self, lock: kvrpcpb.LockInfo, reader_ts: int, until: float, met: LockResolution) -> int | None:
         """When the lock's transaction was committed, 0 if it was rolled back, None if it is alive."""
         now = await self._timestamps.get(until)
         status = await self._status(lock, reader_ts, now, until)

@@ -1,4 +1,4 @@
-"""Numbers that look random, all from one seed: pure, and the same for ever, so that a run can be repeated.
+"""Pseudo-random numbers, all from one seed: pure, and the same for ever, so that a run can be repeated.
 
 They are the output of SHAKE-128 over the seed, a block at a time: a simulation draws a thousand numbers for each second
 that it simulates, and a block costs less than the arithmetic of a generator in Python would.

@@ -4,7 +4,7 @@ from drillyard import __version__
 
 EMULATED_VERSION = "8.1.0"  # the release of PD and TiKV whose behaviour is emulated
 ETCD_VERSION = "3.4.31"  # of the etcd in that PD
-GIT_HASH = f"drillyard-{__version__}"  # stands where the real servers show their commit, so that anyone can tell
+GIT_HASH = f"drillyard-{__version__}"  # stands where the real servers show their commit, to mark the emulator
 ON_DISK_FORMAT = 3
 """The format of the data directories; a version opens its own and all before it.
 

@@ -35,7 +35,7 @@ def balance_of(value: int) -> int:
 
 
 def to_bytes(value: int) -> bytes:
-    """As an account is stored: text, for people who look."""
+    """As an account is stored: text, so that people can read it."""
     return b"%d %d" % (balance_of(value), value & ((1 << _WRITE_BITS) - 1))
 
 

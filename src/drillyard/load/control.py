@@ -64,7 +64,7 @@ class LoadEnd:
 
     @property
     def is_good(self) -> bool:
-        """Nothing is lost or wrong, and all of it was looked at."""
+        """Nothing is lost or wrong, and all of it was checked."""
         return not (self.lost or self.wrong or self.undecided)
 
 

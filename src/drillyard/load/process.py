@@ -72,7 +72,7 @@ def _runner() -> Callable[[Any], int]:
     return uvloop.run
 
 
-class Work(Protocol):
+class Workload(Protocol):
     """A workload with its client."""
 
     acknowledged: int
@@ -162,7 +162,7 @@ class Load:
         )
         return NOTHING_LOST if verdict.is_good else LOST
 
-    def _work(self, log: History) -> Work:
+    def _work(self, log: History) -> Workload:
         """Only the modules of the wanted workload are loaded."""
         chance = random.Random(self._plan.seed)  # noqa: S311 (a load, not a secret)
         if self._plan.workload == BANK:
@@ -180,13 +180,13 @@ class Load:
         requests = RegionRequests(self._pd, dial=self._dial, cluster_id=self._cluster_id, patience_s=patience_s)
         return RecordLoad(requests, self._core, chance, run, log, self._plan.timeout_s)
 
-    async def _prepare(self, work: Work) -> None:
+    async def _prepare(self, work: Workload) -> None:
         await work.connect(asyncio.get_running_loop().time() + SETTLE_S)
         if self._plan.fill:
             await work.fill(SETTLE_S)
         await work.begin(asyncio.get_running_loop().time() + SETTLE_S)
 
-    async def _operate(self, work: Work) -> None:
+    async def _operate(self, work: Workload) -> None:
         ends_at = CLOCK.monotonic() + (self._core.maxexecutiontime or float("inf"))
         core, at_once = self._core, self._core.fitting(BYTES_AT_ONCE, MOST_AT_ONCE)
         pace = Pace(core.target, core.threadcount, core.operationcount, self._plan.timeout_s, at_once)
@@ -194,8 +194,8 @@ class Load:
         await pace.run(work.one, self._tally, lambda: self._stops > 0 or CLOCK.monotonic() >= ends_at)
         self._is_counting = False
 
-    async def _read_all(self, work: Work) -> None:
-        """The last look at the data. A further signal ends the wait for what cannot be read."""
+    async def _read_all(self, work: Workload) -> None:
+        """The last read of the data. A further signal ends the wait for what cannot be read."""
         loop = asyncio.get_running_loop()
         self._reading = loop.create_task(work.read_all(loop.time() + SETTLE_S))
         await _ended(self._reading)
@@ -218,7 +218,7 @@ class Load:
                 self._tally.second()
                 log.flush()
 
-    async def _redial(self, work: Work) -> None:
+    async def _redial(self, work: Workload) -> None:
         """Each line on standard input says where the members are reached from then on."""
         lines = asyncio.StreamReader()
         loop = asyncio.get_running_loop()

@@ -1,4 +1,4 @@
-"""How records look in TiKV: YCSB's keys, and values that tell each write apart. PURE.
+"""Records as stored in TiKV: YCSB's keys, and values that make each write unique. PURE.
 
 A record is one value: its fields, with a newline between two. Each write puts a new mark into the field that it changes
 (12 characters: which run, which write), so that no two writes ever write the same value, and what a read returns names

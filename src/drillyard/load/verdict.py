@@ -1,7 +1,7 @@
 """Did the cluster lose acknowledged writes, or return wrong data? From the history of a load of records.
 
 Rules: the file is read once for each part of the keys, so that memory holds `VALUES_AT_ONCE` values at most. Keys whose
-operations fit no order are looked at again, by `judge.consistency`, which names the fewest operations that contradict
+operations fit no order are checked again, by `judge.consistency`, which names the fewest operations that contradict
 each other. An acknowledged write is *lost* when the last read found a value that it had replaced. Everything else that
 fits no order is *wrong*: a read that went back in time, or bytes that nobody wrote.
 """

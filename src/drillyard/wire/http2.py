@@ -27,7 +27,7 @@ from h2.settings import SettingCodes, Settings
 
 from drillyard.wire.frames import PREFACE_BYTES, FrameJoiner
 
-__all__ = ["ErrorCodes", "Headers", "Stream", "StreamClosed", "Wire"]
+__all__ = ["ErrorCodes", "Headers", "Http2Connection", "Stream", "StreamClosed"]
 
 MAX_STREAMS = 4096  # that one connection may have open
 FRAME = 512 << 10
@@ -65,7 +65,7 @@ class Stream:
         "wire",
     )
 
-    def __init__(self, wire: Wire, stream_id: int) -> None:
+    def __init__(self, wire: Http2Connection, stream_id: int) -> None:
         self.wire = wire
         self.id = stream_id
         self.headers: Headers | None = None
@@ -105,12 +105,12 @@ class Stream:
         size, self._unacknowledged = self._unacknowledged, 0
         return size
 
-    def hear(self, data: bytes, size: int) -> None:
+    def on_data(self, data: bytes, size: int) -> None:
         self.received += data
         self._unacknowledged += size
         _wake(self._waiter)
 
-    def hear_end(self) -> None:
+    def on_end(self) -> None:
         self.ended = True
         self._is_closed = self._is_closed or self._is_ended_here
         _wake(self._waiter)
@@ -182,7 +182,7 @@ class Stream:
         self._is_closed = self._is_closed or self.ended
 
 
-class Wire(asyncio.Protocol):
+class Http2Connection(asyncio.Protocol):
     """One HTTP/2 connection, of either side. `accept` gets each stream that the other side opens; `on_lost` is called
     once the connection is gone."""
 
@@ -217,7 +217,7 @@ class Wire(asyncio.Protocol):
         self._streams: dict[int, Stream] = {}
         self._freed = asyncio.Event()  # a stream of ours has ended
         self._beat: asyncio.TimerHandle | None = None
-        self._is_heard = True  # since the last beat
+        self._has_received = True  # since the last beat
         self._silent_beats = 0
         self._queued = 0  # bytes since the last flush
         self._is_flush_due = False
@@ -235,20 +235,20 @@ class Wire(asyncio.Protocol):
         self.flush()
 
     def data_received(self, data: bytes) -> None:
-        self._is_heard = True
+        self._has_received = True
         try:
-            heard = self.h2.receive_data(self._joiner.join(data))
+            received = self.h2.receive_data(self._joiner.join(data))
         except Exception as error:  # h2 and hpack meet garbage with more than their own exceptions
             self.drop(f"the other side broke HTTP/2: {error or type(error).__name__}")
             return
-        self._without_event = 0 if heard else self._without_event + len(data)
+        self._without_event = 0 if received else self._without_event + len(data)
         if self._without_event > 2 * FRAME:  # h2 believes a frame's length until all of it has come
             self.drop("the other side sends no frames")
             return
-        for event in heard:
-            hear = _HEARS.get(type(event))
-            if hear is not None and self.alive:
-                hear(self, event)
+        for event in received:
+            handle = _HANDLERS.get(type(event))
+            if handle is not None and self.alive:
+                handle(self, event)
         self.flush()  # h2 answers settings and pings by itself
 
     def pause_writing(self) -> None:
@@ -290,8 +290,8 @@ class Wire(asyncio.Protocol):
         """
         if not self.alive:
             return
-        self._silent_beats = 0 if self._is_heard else self._silent_beats + 1
-        self._is_heard = False
+        self._silent_beats = 0 if self._has_received else self._silent_beats + 1
+        self._has_received = False
         if self._silent_beats == 3:
             self.drop(f"no sign of life for {self._silent_beats * period_s:.1f} s")
             return
@@ -372,39 +372,39 @@ class Wire(asyncio.Protocol):
             self.h2.acknowledge_received_data(size, stream_id)
             self.queued(0)
 
-    # ---- what h2 has heard ----
+    # ---- h2's events ----
 
-    def _hear_request(self, event: events.RequestReceived) -> None:
+    def _on_request(self, event: events.RequestReceived) -> None:
         assert self._accept is not None
         stream = self._streams[event.stream_id] = Stream(self, event.stream_id)
         stream.headers = cast(Headers, event.headers)
         self._accept(stream)
 
-    def _hear_response(self, event: events.ResponseReceived) -> None:
+    def _on_response(self, event: events.ResponseReceived) -> None:
         stream = self._streams.get(event.stream_id)
         if stream is not None:
             stream.headers = cast(Headers, event.headers)
 
-    def _hear_trailers(self, event: events.TrailersReceived) -> None:
+    def _on_trailers(self, event: events.TrailersReceived) -> None:
         stream = self._streams.get(event.stream_id)
         if stream is not None:
             stream.trailers = cast(Headers, event.headers)
 
-    def _hear_data(self, event: events.DataReceived) -> None:
+    def _on_data(self, event: events.DataReceived) -> None:
         size = event.flow_controlled_length
         self._unacknowledged += size
         stream = self._streams.get(event.stream_id)
         if stream is not None:
-            stream.hear(event.data, size)
+            stream.on_data(event.data, size)
         else:
             self.acknowledge(event.stream_id, size)
 
-    def _hear_end(self, event: events.StreamEnded) -> None:
+    def _on_end(self, event: events.StreamEnded) -> None:
         stream = self._streams.get(event.stream_id)
         if stream is not None:
-            stream.hear_end()
+            stream.on_end()
 
-    def _hear_reset(self, event: events.StreamReset) -> None:
+    def _on_reset(self, event: events.StreamReset) -> None:
         stream = self._streams.get(event.stream_id)
         if stream is not None:
             stream.fail(
@@ -413,7 +413,7 @@ class Wire(asyncio.Protocol):
             if stream.on_reset is not None:
                 stream.on_reset()
 
-    def _hear_window(self, event: events.WindowUpdated) -> None:
+    def _on_window(self, event: events.WindowUpdated) -> None:
         if event.stream_id:
             stream = self._streams.get(event.stream_id)
             if stream is not None:
@@ -421,11 +421,11 @@ class Wire(asyncio.Protocol):
         else:
             self._widen_all()
 
-    def _hear_settings(self, event: events.RemoteSettingsChanged) -> None:
+    def _on_settings(self, event: events.RemoteSettingsChanged) -> None:
         if SettingCodes.INITIAL_WINDOW_SIZE in event.changed_settings:
             self._widen_all()
 
-    def _hear_goodbye(self, event: events.ConnectionTerminated) -> None:
+    def _on_goodbye(self, event: events.ConnectionTerminated) -> None:
         self.drop(f"the other side ended the connection: {_name(event.error_code)}")
 
     def _widen_all(self) -> None:
@@ -433,16 +433,16 @@ class Wire(asyncio.Protocol):
             stream.widen()
 
 
-_HEARS: dict[type[Any], Callable[[Wire, Any], None]] = {
-    events.RequestReceived: Wire._hear_request,
-    events.ResponseReceived: Wire._hear_response,
-    events.TrailersReceived: Wire._hear_trailers,
-    events.DataReceived: Wire._hear_data,
-    events.StreamEnded: Wire._hear_end,
-    events.StreamReset: Wire._hear_reset,
-    events.WindowUpdated: Wire._hear_window,
-    events.RemoteSettingsChanged: Wire._hear_settings,
-    events.ConnectionTerminated: Wire._hear_goodbye,
+_HANDLERS: dict[type[Any], Callable[[Http2Connection, Any], None]] = {
+    events.RequestReceived: Http2Connection._on_request,
+    events.ResponseReceived: Http2Connection._on_response,
+    events.TrailersReceived: Http2Connection._on_trailers,
+    events.DataReceived: Http2Connection._on_data,
+    events.StreamEnded: Http2Connection._on_end,
+    events.StreamReset: Http2Connection._on_reset,
+    events.WindowUpdated: Http2Connection._on_window,
+    events.RemoteSettingsChanged: Http2Connection._on_settings,
+    events.ConnectionTerminated: Http2Connection._on_goodbye,
 }
 
 

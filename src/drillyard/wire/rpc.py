@@ -28,7 +28,7 @@ from urllib.parse import quote, unquote
 from google.protobuf.message import DecodeError, Message
 
 from drillyard.wire import tls
-from drillyard.wire.http2 import ErrorCodes, Headers, Stream, StreamClosed, Wire
+from drillyard.wire.http2 import ErrorCodes, Headers, Http2Connection, Stream, StreamClosed
 from drillyard.wire.method import Kind, Method
 
 __all__ = [
@@ -37,12 +37,12 @@ __all__ = [
     "ClientStream",
     "Handler",
     "Handlers",
+    "Http2Connection",
     "LateHandlers",
     "Reroute",
     "RpcError",
     "ServerStream",
     "Status",
-    "Wire",
     "protocol_factory",
 ]
 
@@ -259,7 +259,7 @@ class _Routes:
 
 
 class _Call:
-    """One call while it is served, and what its end looks like on the wire."""
+    """One call while it is served, and how its end is sent on the wire."""
 
     __slots__ = ("_deadline", "_is_late", "_routes", "_stream", "_task")
 
@@ -342,8 +342,8 @@ def protocol_factory(
     on_error: Callable[[str, Exception], None] = _log_failure,
     late: LateHandlers = _NONE_LATE,
     reroute: Reroute | None = None,
-) -> Callable[[], Wire]:
-    """Makes the server's protocol for each connection. `on_error(path, exception)` hears what a handler did not expect.
+) -> Callable[[], Http2Connection]:
+    """Makes the server's protocol for each connection. `on_error(path, exception)` gets what a handler did not expect.
 
     Closing the transport, or `end_connection()` on the protocol, cancels the calls in progress.
     """
@@ -352,7 +352,7 @@ def protocol_factory(
     def accept(stream: Stream) -> None:
         _Call(routes, stream)
 
-    return lambda: Wire(accept)
+    return lambda: Http2Connection(accept)
 
 
 # ---- client ----
@@ -473,7 +473,7 @@ class Channel:
         self.address = f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
         self._dial = dial or (lambda: (host, port))
         self._keepalive_s = keepalive_s
-        self._wire: Wire | None = None
+        self._wire: Http2Connection | None = None
         self._connecting = asyncio.Lock()
         self._closed = False
 
@@ -499,7 +499,7 @@ class Channel:
     ) -> AbstractAsyncContextManager[ClientStream[Request, Response]]:
         return _Opening(self, method, None, metadata)
 
-    async def connected(self) -> Wire:
+    async def connected(self) -> Http2Connection:
         """The connection, made anew if need be."""
         async with self._connecting:
             if self._closed:
@@ -510,7 +510,7 @@ class Channel:
             try:
                 host, port = self._dial()
                 context = tls.client_context(self.address, tls.GRPC)
-                _, wire = await loop.create_connection(Wire, host, port, ssl=context)
+                _, wire = await loop.create_connection(Http2Connection, host, port, ssl=context)
             except OSError as error:
                 raise RpcError(Status.UNAVAILABLE, f"{self.address}: {error.strerror or error}") from error
             self._wire = wire

@@ -5,14 +5,14 @@ import json
 from drillyard.emulator.placement.cluster import ClusterState
 from drillyard.emulator.placement.config import CurrentSettings, PdOptions
 from drillyard.emulator.placement.coordinator import Coordinator, Proposal
-from drillyard.emulator.placement.settings import Placing
+from drillyard.emulator.placement.settings import PlacementSettings
 from drillyard.wire import drillpb
 
 SECOND_NS = 10**9
-OURS = Placing(max_replicas=1, max_store_down_time=1200 * SECOND_NS, location_labels=("zone", "host"))
+OURS = PlacementSettings(max_replicas=1, max_store_down_time=1200 * SECOND_NS, location_labels=("zone", "host"))
 
 
-def lead(cluster: ClusterState, placing: Placing) -> tuple[CurrentSettings, list[Proposal]]:
+def lead(cluster: ClusterState, placing: PlacementSettings) -> tuple[CurrentSettings, list[Proposal]]:
     """A new leader with a file of its own looks at the cluster; its settings, and what it wants agreed on."""
     options = PdOptions("pd1", "", "", "", "", "", "", placing=placing)
     settings = CurrentSettings(options, lambda: cluster.settings)
@@ -35,7 +35,7 @@ def test_the_first_file_counts_for_good() -> None:
     settings, proposals = lead(cluster, OURS)
     assert len(proposals) == 1
     carry_out(cluster, proposals)
-    settings, proposals = lead(cluster, Placing(max_replicas=5))
+    settings, proposals = lead(cluster, PlacementSettings(max_replicas=5))
     assert (settings.placing(), proposals) == (OURS, [])
     assert ClusterState.from_message(cluster.to_message()).settings == cluster.settings
 
@@ -48,4 +48,4 @@ def test_a_change_counts_before_the_file() -> None:
     cluster.apply(drillpb.PdCommand(setting=change).SerializeToString())  # it overtakes the leader's command
     carry_out(cluster, proposals)
     settings, _ = lead(cluster, OURS)
-    assert settings.placing() == Placing(3, OURS.location_labels, max_store_down_time=1200 * SECOND_NS)
+    assert settings.placing() == PlacementSettings(3, OURS.location_labels, max_store_down_time=1200 * SECOND_NS)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from drillyard.emulator.placement.cluster import ClusterState
-from drillyard.emulator.placement.departures import FOREVER_S, LOOK_EVERY_NS, Departures
+from drillyard.emulator.placement.departures import CHECK_EVERY_NS, FOREVER_S, Departures
 from drillyard.emulator.placement.outcomes import CommandOutcome
 from drillyard.emulator.placement.reports import Reports
 from drillyard.emulator.placement.stores import UNLIMITED_RATE, label_mistake, merged_labels, strict_mistake
@@ -210,21 +210,21 @@ def reported(cluster: ClusterState, size_mib: int) -> Reports:
 def test_how_far_a_store_has_come() -> None:
     cluster, departures = cluster_of(4), Departures()
     now = 10**18
-    assert departures.look(cluster, reported(cluster, 100), now) == []
+    assert departures.check(cluster, reported(cluster, 100), now) == []
     remove(cluster, 1)
-    assert departures.look(cluster, reported(cluster, 100), now + 1) == []  # begins at once
+    assert departures.check(cluster, reported(cluster, 100), now + 1) == []  # begins at once
     told = departures.progress()[1]
     assert (told.fraction, told.speed, told.left_s) == (0, 0, FOREVER_S)
-    now += LOOK_EVERY_NS
-    departures.look(cluster, reported(cluster, 60), now)
+    now += CHECK_EVERY_NS
+    departures.check(cluster, reported(cluster, 60), now)
     told = departures.progress()[1]
     assert (round(told.fraction, 6), told.speed, told.left_s) == (0.4, 4, 15)
     move_region(cluster, 2)
-    assert departures.look(cluster, reported(cluster, 60), now + 1) == []  # only at the next look
-    commands = departures.look(cluster, reported(cluster, 60), now + LOOK_EVERY_NS)
+    assert departures.check(cluster, reported(cluster, 60), now + 1) == []  # only at the next look
+    commands = departures.check(cluster, reported(cluster, 60), now + CHECK_EVERY_NS)
     assert commands == [drillpb.PdCommand(bury_store=1)]
     cluster.apply(commands[0].SerializeToString())
-    departures.look(cluster, reported(cluster, 60), now + 2 * LOOK_EVERY_NS)
+    departures.check(cluster, reported(cluster, 60), now + 2 * CHECK_EVERY_NS)
     assert departures.progress() == {}
 
 
@@ -232,7 +232,7 @@ def test_sizes_are_summed_only_while_a_store_leaves(monkeypatch: pytest.MonkeyPa
     """That is a walk over all regions, of milliseconds with a thousand of them."""
     cluster, reports = cluster_of(4), Reports()
     monkeypatch.setattr(Reports, "totals", lambda *given: pytest.fail("nobody leaves"))
-    assert Departures().look(cluster, reports, 10**18) == []
+    assert Departures().check(cluster, reports, 10**18) == []
 
 
 def test_an_old_tombstone_is_forgotten() -> None:
@@ -240,5 +240,5 @@ def test_an_old_tombstone_is_forgotten() -> None:
     remove(cluster, 4)
     apply(cluster, bury_store=4)
     month_ns = 30 * 24 * 3600 * 10**9
-    assert departures.look(cluster, Reports(), month_ns) == []
-    assert departures.look(cluster, Reports(), month_ns + LOOK_EVERY_NS) == [drillpb.PdCommand(forget_store=4)]
+    assert departures.check(cluster, Reports(), month_ns) == []
+    assert departures.check(cluster, Reports(), month_ns + CHECK_EVERY_NS) == [drillpb.PdCommand(forget_store=4)]

@@ -8,7 +8,7 @@ from typing import Any, cast
 import pytest
 
 from drillyard.emulator.store.draft import Released
-from drillyard.emulator.store.lock_waiting import Circle, Wait
+from drillyard.emulator.store.lock_waiting import Wait, WaitCycle
 from drillyard.emulator.store.mvcc import Lock, LockKind
 from drillyard.emulator.store.refusals import KeyIsLocked
 from drillyard.emulator.tikv.access import Access
@@ -83,7 +83,7 @@ def test_a_circle_over_three_stores() -> None:
         stores = Stores(3)
         assert await stores.each[2].detect(Wait(1, 2, b"b")) is None
         assert await stores.each[3].detect(Wait(2, 3, b"c")) is None
-        assert await stores.each[1].detect(Wait(3, 1, b"a")) == Circle((Wait(1, 2, b"b"), Wait(2, 3, b"c")))
+        assert await stores.each[1].detect(Wait(3, 1, b"a")) == WaitCycle((Wait(1, 2, b"b"), Wait(2, 3, b"c")))
         stores.each[3].leave(Wait(2, 3, b"c"))
         await asyncio.gather(*stores.each[3]._tasks)
         assert await stores.each[2].detect(Wait(3, 1, b"a")) is None
@@ -99,7 +99,7 @@ def test_a_detector_that_moves_is_found_again_and_begins_anew() -> None:
         assert await stores.each[2].detect(Wait(1, 2, b"b")) is None
         stores.leads = stores.detector = 3
         assert await stores.each[2].detect(Wait(2, 1, b"a")) is None  # the new one has not heard of the first wait
-        assert await stores.each[2].detect(Wait(1, 2, b"b")) == Circle((Wait(2, 1, b"a"),))
+        assert await stores.each[2].detect(Wait(1, 2, b"b")) == WaitCycle((Wait(2, 1, b"a"),))
         assert stores.closed == 1
 
     run(scenario)
@@ -114,7 +114,7 @@ def test_a_detector_that_leads_again_begins_anew() -> None:
         stores.leads, stores.term = 3, 2
         stores.leads, stores.term = 1, 3
         assert await stores.each[2].detect(Wait(2, 1, b"a")) is None
-        assert await stores.each[1].detect(Wait(1, 2, b"b")) == Circle((Wait(2, 1, b"a"),))
+        assert await stores.each[1].detect(Wait(1, 2, b"b")) == WaitCycle((Wait(2, 1, b"a"),))
 
     run(scenario)
 
@@ -139,11 +139,11 @@ class SilentDetector:
     def __init__(self) -> None:
         self.left: list[Wait] = []
 
-    async def detect(self, wait: Wait) -> Circle | None:
-        never: asyncio.Future[Circle | None] = asyncio.get_running_loop().create_future()
+    async def detect(self, wait: Wait) -> WaitCycle | None:
+        never: asyncio.Future[WaitCycle | None] = asyncio.get_running_loop().create_future()
         return await never
 
-    def leave(self, wait: Wait, asked: asyncio.Task[Circle | None] | None) -> None:
+    def leave(self, wait: Wait, asked: asyncio.Task[WaitCycle | None] | None) -> None:
         assert asked is not None
         asked.cancel()
         self.left.append(wait)

@@ -11,7 +11,7 @@ import pytest
 from drillyard.errors import Misuse
 from drillyard.flows.conformance import faults, jobs, juicefs, pd_ctl, suite
 from drillyard.flows.conformance.pd_ctl import PdCtlCommand, failure_of
-from drillyard.flows.conformance.programs import MENDS, Missing, Ran
+from drillyard.flows.conformance.programs import MENDS, Missing, ProgramResult
 from drillyard.flows.conformance.suite import SuiteOptions
 from drillyard.flows.conformance.table import Check, ConformanceReport, Result, Row, lines_of, markdown
 
@@ -92,11 +92,13 @@ def test_pd_ctl_that_does_not_end_well_has_failed() -> None:
 
 def test_a_client_is_taken_at_its_word_line_by_line() -> None:
     out = '{"check": "a", "passed": true, "note": "9"}\nnoise\n{"check": "b", "passed": false, "why": "c"}\n'
-    assert jobs._checks_from(Ran(0, out, "")) == (Check("a", True, note="9"), Check("b", False, "c"))
+    assert jobs._checks_from(ProgramResult(0, out, "")) == (Check("a", True, note="9"), Check("b", False, "c"))
 
 
-@pytest.mark.parametrize(("ran", "why"), [(Ran(0, "", ""), "printed nothing"), (Ran(None, "", ""), "still running")])
-def test_a_client_that_tells_nothing_or_does_not_end_has_failed(ran: Ran, why: str) -> None:
+@pytest.mark.parametrize(
+    ("ran", "why"), [(ProgramResult(0, "", ""), "printed nothing"), (ProgramResult(None, "", ""), "still running")]
+)
+def test_a_client_that_tells_nothing_or_does_not_end_has_failed(ran: ProgramResult, why: str) -> None:
     (check,) = jobs._checks_from(ran)
     assert not check.is_passed
     assert why in check.why

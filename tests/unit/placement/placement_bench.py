@@ -14,7 +14,7 @@ from drillyard.emulator.placement.operators import PlacementOperator
 from drillyard.emulator.placement.placement import Placement
 from drillyard.emulator.placement.reports import Reports
 from drillyard.emulator.placement.schedulers import SchedulerContext
-from drillyard.emulator.placement.settings import Placing
+from drillyard.emulator.placement.settings import PlacementSettings
 from drillyard.wire import drillpb, metapb, pdpb
 
 SECOND_NS = 10**9
@@ -43,7 +43,7 @@ class Bench:
         self.cluster.lead = drillpb.PdLead(term=1)
         self.cluster.bootstrapped = True
         self.reports = Reports()
-        self.placing = Placing(**placing)
+        self.placing = PlacementSettings(**placing)
         self.ids = count(1000)
         self.hot = HotPeers(WRITE)
         self.placement = Placement(self.cluster, self.reports, lambda: self.placing, lambda: next(self.ids))

@@ -14,7 +14,7 @@ from dataclasses import dataclass, field
 
 from drillyard.emulator.placement.cluster import ClusterState
 from drillyard.emulator.placement.config import CurrentSettings, PdOptions
-from drillyard.emulator.placement.coordinator import Candidate, Coordinator, Send, first_command, start_of
+from drillyard.emulator.placement.coordinator import Candidate, Coordinator, StoreResponse, first_command, start_of
 from drillyard.emulator.placement.settings import READERS
 from drillyard.emulator.random_numbers import RandomNumbers
 from drillyard.wire import drillpb, eraftpb, metapb, pdpb
@@ -70,7 +70,7 @@ class World:
         self.regions: dict[int, Region] = {}
         self.trouble = Trouble()
         self.orders: list[str] = []  # every step that was sent, in words
-        self._late: list[tuple[int, Send]] = []
+        self._late: list[tuple[int, StoreResponse]] = []
         self._term = 0
         self._seen_peers: set[int] = set()
         self.set({"patrol-region-interval": "1s", **(settings or {})})
@@ -250,7 +250,7 @@ class World:
 
     # ---- steps ----
 
-    def _obey(self, send: Send) -> None:
+    def _obey(self, send: StoreResponse) -> None:
         order = send.response
         region = self.regions.get(order.region_id)
         if region is None or order.region_epoch != region.meta.region_epoch or order.target_peer.id != region.leader:

@@ -17,10 +17,10 @@ from drillyard.emulator.placement.builder import Builder
 from drillyard.emulator.placement.checkers import RegionCheck, ReplicaChecker
 from drillyard.emulator.placement.cluster_view import RegionView, StoreView
 from drillyard.emulator.placement.controller import Controller
-from drillyard.emulator.placement.coordinator import Start
+from drillyard.emulator.placement.coordinator import LeadershipStart
 from drillyard.emulator.placement.fit import Chooser, Fit
 from drillyard.emulator.placement.operators import OperatorKind, OperatorState, PlacementOperator, merge_operators
-from drillyard.emulator.placement.schedulers import Scales
+from drillyard.emulator.placement.schedulers import StoreComparison
 from drillyard.emulator.placement.steps import AddLearner, Influence, LeaveJoint, RemovePeer
 
 SEEDS = range(12)
@@ -173,10 +173,10 @@ def leaders_do_not_hand_over(patch: pytest.MonkeyPatch) -> None:
 
 
 def balance_without_tolerance(patch: pytest.MonkeyPatch) -> None:
-    def should_move(self: Scales, source: StoreView, target: StoreView) -> bool:
+    def should_move(self: StoreComparison, source: StoreView, target: StoreView) -> bool:
         return self.score(source) >= self.score(target)
 
-    patch.setattr(Scales, "should_move", should_move)
+    patch.setattr(StoreComparison, "should_move", should_move)
 
 
 def balance_by_what_reports_say_alone(patch: pytest.MonkeyPatch) -> None:
@@ -185,7 +185,7 @@ def balance_by_what_reports_say_alone(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(Chooser, "may_take", lambda self, store: True)
     patch.setattr(Chooser, "may_give", lambda self, store: True)
     patch.setattr(Controller, "_fits_limits", lambda self, cluster_view, operators: True)
-    patch.setattr(Scales, "_tolerance", lambda self: 0)
+    patch.setattr(StoreComparison, "_tolerance", lambda self: 0)
 
 
 def merges_without_aligning(patch: pytest.MonkeyPatch) -> None:
@@ -211,7 +211,9 @@ def operators_of_merged_regions_stay(patch: pytest.MonkeyPatch) -> None:
 
 def ids_from_the_beginning(patch: pytest.MonkeyPatch) -> None:
     """Every lead begins its ids where the first one did."""
-    patch.setattr(placement_world, "start_of", lambda outcome, cluster: Start(outcome.value, outcome.value, (1, 1001)))
+    patch.setattr(
+        placement_world, "start_of", lambda outcome, cluster: LeadershipStart(outcome.value, outcome.value, (1, 1001))
+    )
 
 
 def a_joint_state_is_left_alone(patch: pytest.MonkeyPatch) -> None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from drillyard.emulator.placement.cluster import ClusterState
 from drillyard.emulator.placement.config import CurrentSettings, PdOptions
-from drillyard.emulator.placement.coordinator import Candidate, Coordinator, Send, first_command, start_of
+from drillyard.emulator.placement.coordinator import Candidate, Coordinator, StoreResponse, first_command, start_of
 from drillyard.wire import drillpb, metapb, pdpb
 
 SECOND_NS = 10**9
@@ -22,9 +22,9 @@ class Lead:
         )
         self.now_ns = SECOND_NS
 
-    def drive(self) -> list[Send]:
+    def drive(self) -> list[StoreResponse]:
         """Carries out all that it wants until it wants nothing more; what it sends."""
-        sends: list[Send] = []
+        sends: list[StoreResponse] = []
         while (output := self.mind.take_output()).proposals or output.sends:
             sends += output.sends
             for proposal in output.proposals:

@@ -16,7 +16,7 @@ from drillyard.emulator.placement.rules import (
     read_rule,
     replication_mistake,
 )
-from drillyard.emulator.placement.settings import Placing
+from drillyard.emulator.placement.settings import PlacementSettings
 
 CONTENT = "[PD:placement:ErrRuleContent]invalid rule content,"
 BUILD = "[PD:placement:ErrBuildRuleList]build rule list failed,"
@@ -29,7 +29,7 @@ def rule(**fields: Any) -> Any:
 
 
 def book() -> RuleBook:
-    return RuleBook.of({}, Placing())
+    return RuleBook.of({}, PlacementSettings())
 
 
 @pytest.mark.parametrize(
@@ -95,11 +95,13 @@ def test_a_group_can_put_those_before_it_out_of_force() -> None:
     assert [each["group_id"] for each in made.sorted()] == ["pd", "z"]
     assert [each["group_id"] for each in made.applied_to(b"", b"") or ()] == ["z"]
     assert made.bundle("z")["group_override"] is True
-    assert RuleBook.of({KEPT_AS: made.to_json()}, Placing()) == made
+    assert RuleBook.of({KEPT_AS: made.to_json()}, PlacementSettings()) == made
 
 
 def test_the_settings_make_the_default_rule_as_long_as_nobody_changes_it() -> None:
-    before, after = Placing(), Placing(max_replicas=5)
+    before, after = PlacementSettings(), PlacementSettings(max_replicas=5)
     assert replication_mistake(book(), before, after) == ""
-    changed = book().changed(lambda wanted: wanted.put(default_rule(Placing(location_labels=("zone",)))), now_s=0)
+    changed = book().changed(
+        lambda wanted: wanted.put(default_rule(PlacementSettings(location_labels=("zone",)))), now_s=0
+    )
     assert "do not consistent with replication config" in replication_mistake(changed, before, after)

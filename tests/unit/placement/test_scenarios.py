@@ -6,7 +6,7 @@ import pytest
 from placement_world import World
 
 from drillyard.emulator.placement.rules import KEPT_AS, RuleBook, default_rule
-from drillyard.emulator.placement.settings import Placing
+from drillyard.emulator.placement.settings import PlacementSettings
 from drillyard.wire import drillpb, metapb
 
 
@@ -148,8 +148,8 @@ def test_a_rule_moves_regions_to_the_stores_that_it_names() -> None:
     world = settled(20, 5, 12)
     for store_id in world.cluster.stores:
         world.label(store_id, disk="ssd" if store_id <= 3 else "hdd")
-    rule = default_rule(Placing()) | {"label_constraints": [{"key": "disk", "op": "in", "values": ["ssd"]}]}
-    book = RuleBook.of({}, Placing()).changed(lambda wanted: wanted.put(rule), now_s=0)
+    rule = default_rule(PlacementSettings()) | {"label_constraints": [{"key": "disk", "op": "in", "values": ["ssd"]}]}
+    book = RuleBook.of({}, PlacementSettings()).changed(lambda wanted: wanted.put(rule), now_s=0)
     setting = drillpb.PdSetting(key=KEPT_AS, value=book.to_json())
     world.apply(drillpb.PdCommand(setting=setting))
     until_calm(world)

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from drillyard.emulator.placement.settings import READERS, Placing, parse_duration, placing_of
+from drillyard.emulator.placement.settings import READERS, PlacementSettings, parse_duration, placing_of
 
 
 @pytest.mark.parametrize(
@@ -29,7 +29,7 @@ from drillyard.emulator.placement.settings import READERS, Placing, parse_durati
 )
 def test_a_change_is_read(key: str, value: Any, expected: Any) -> None:
     name = next(name for name in READERS if key in (name, name.partition(".")[2]))
-    placing = placing_of(Placing(), {name: json.dumps(value)})
+    placing = placing_of(PlacementSettings(), {name: json.dumps(value)})
     assert getattr(placing, name.partition(".")[2].replace("-", "_")) == expected
 
 
@@ -55,7 +55,7 @@ def test_what_makes_no_sense_is_refused(key: str, value: Any) -> None:
 
 
 def test_every_setting_is_in_one_section() -> None:
-    assert len(READERS) == len(Placing.__struct_fields__) - 1  # the constraints come from a placement rule
+    assert len(READERS) == len(PlacementSettings.__struct_fields__) - 1  # the constraints come from a placement rule
 
 
 @pytest.mark.parametrize(("text", "span"), [("1h30m", 5400 * 10**9), ("10ms", 10**7), ("1m1.5s", 61_500_000_000)])

@@ -7,7 +7,7 @@ import json
 from placement_bench import Bench
 
 from drillyard.emulator.placement import views
-from drillyard.emulator.placement.operators import Reason
+from drillyard.emulator.placement.operators import CancelReason
 from drillyard.emulator.placement.requests import OperatorApi
 
 AT = "2001-09-09 01:46:40 +0000 UTC"
@@ -37,7 +37,7 @@ def test_a_running_operator_and_its_end() -> None:
         "timeout": "17m0s",
         "status": 1,
     }
-    bench.placement.controller.cancel(7, Reason.ADMIN_STOP, bench.now_ns + 5 * 10**9)
+    bench.placement.controller.cancel(7, CancelReason.ADMIN_STOP, bench.now_ns + 5 * 10**9)
     finish = "2001-09-09 01:46:45 +0000 UTC"
     assert views.operator_record(running) == f"{text} (finishAt:{finish}, duration:5s)"
     assert views.operator_status(running).startswith("status: CANCEL, ")

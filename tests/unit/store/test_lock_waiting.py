@@ -9,12 +9,12 @@ import pytest
 from drillyard.emulator.store.draft import Released
 from drillyard.emulator.store.lock_waiting import (
     FORGET_AFTER_MS,
-    Circle,
     LockWaiter,
     Wait,
+    WaitCycle,
     WaitForGraph,
     WaitQueue,
-    Woken,
+    WokenWaiters,
 )
 
 
@@ -24,14 +24,14 @@ def test_the_oldest_is_woken_first_and_only_those_who_wait_for_this_lock() -> No
     elsewhere = LockWaiter(4, b"l", 5, 10)
     for waiter in (young, old, other_lock, elsewhere):
         queue.add(waiter)
-    assert queue.release(Released(b"k", 10, 40)) == Woken(old, (young,))
-    assert queue.release(Released(b"k", 10, 40)) == Woken()
+    assert queue.release(Released(b"k", 10, 40)) == WokenWaiters(old, (young,))
+    assert queue.release(Released(b"k", 10, 40)) == WokenWaiters()
     assert queue.count == 2
     queue.leave(other_lock)
     queue.leave(other_lock)
     queue.leave(old)
     assert queue.count == 1
-    assert queue.release(Released(b"k", 11, 0)) == Woken()
+    assert queue.release(Released(b"k", 11, 0)) == WokenWaiters()
 
 
 @pytest.mark.parametrize(
@@ -49,7 +49,7 @@ def test_circles(waits: list[tuple[int, int]], last: tuple[int, int], circle: li
     graph = WaitForGraph()
     for txn, holder in waits:
         assert graph.detect(Wait(txn, holder, b"%d" % holder), 0) is None
-    expected = None if circle is None else Circle(tuple(Wait(a, b, b"%d" % b) for a, b in circle))
+    expected = None if circle is None else WaitCycle(tuple(Wait(a, b, b"%d" % b) for a, b in circle))
     assert graph.detect(Wait(*last, b"last"), 0) == expected
 
 

@@ -412,7 +412,7 @@ def _leaders_of_returned_store_sleep_on(monkeypatch: pytest.MonkeyPatch) -> None
 
 
 def _everybody_wakes_for_one_dead_store(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(Hibernation, "hears_quorum", lambda sleep, replica: False)
+    monkeypatch.setattr(Hibernation, "reaches_quorum", lambda sleep, replica: False)
 
 
 def _all_greet_at_once(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -5,14 +5,14 @@ from __future__ import annotations
 import pytest
 
 from drillyard.emulator.store.region import Region
-from drillyard.emulator.store.split_keys import SplitLimits, Survey, valid_keys, without_version
+from drillyard.emulator.store.split_keys import RegionSurvey, SplitLimits, valid_keys, without_version
 from drillyard.wire import keys
 
 WHOLE = Region(2)
 
 
-def walked(count: int, limits: SplitLimits, size: int = 10) -> Survey:
-    survey = Survey(limits)
+def walked(count: int, limits: SplitLimits, size: int = 10) -> RegionSurvey:
+    survey = RegionSurvey(limits)
     for number in range(count):
         survey.pass_by(b"%06d" % number, size)
     return survey
@@ -55,7 +55,7 @@ def test_what_holds_less_than_two_keys_has_no_middle(count: int) -> None:
 
 
 def test_the_middle_is_one_of_bytes_not_of_keys() -> None:
-    survey = Survey(SplitLimits())
+    survey = RegionSurvey(SplitLimits())
     for number in range(100):
         survey.pass_by(b"%06d" % number, 1000 if number < 10 else 1)
     (key,) = survey.middle_key(WHOLE)

@@ -16,7 +16,7 @@ from typing import Any
 
 from txn_bench import Bench, apply_transaction, kind_of, kind_of_error, ts
 
-from drillyard.emulator.store.mvcc import Damaged, fate_of
+from drillyard.emulator.store.mvcc import MvccDamaged, fate_of
 from drillyard.emulator.store.reads import locks_slice
 from drillyard.emulator.store.state import ColumnFamily, Span
 from drillyard.emulator.store.transactions import Kind, garbage_of
@@ -139,7 +139,7 @@ class World:
         if isinstance(asked, Look):
             try:
                 found = self.bench.get(asked.key, asked.at, resolved=asked.resolved)
-            except Damaged as damaged:
+            except MvccDamaged as damaged:
                 raise Violation(str(damaged)) from damaged
             return found if isinstance(found, str) or found is None else int(found)
         if isinstance(asked, Ask):

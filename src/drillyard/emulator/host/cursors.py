@@ -7,7 +7,7 @@ A deleted key leaves a mark until RocksDB compacts the files that hold it, and a
 - A cursor with `max_marks` steps over no more of them in a row and raises `TooManyMarks`. What is to be done then is
   decided by the storage's caller: compact the range (`Storage.past_marks`) and read again. The range of the error
   must hold the marks, or this never ends. So it reaches to the cursor's end, also when the read ends earlier.
-- Single keys are read by point reads, which look at the key's own marks only.
+- Single keys are read by point reads, which check the key's own marks only.
 - rocksdict's own snapshots serve point reads; their iterators show the present. So a view has both: a snapshot for its
   keys, and one iterator, which shows the moment in which it was made.
 """

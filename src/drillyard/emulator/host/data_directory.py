@@ -81,7 +81,7 @@ _FIXES = {
     StorageProblem.IN_USE: "stop that process, or name another directory with --data-dir",
     StorageProblem.NOT_WRITABLE: "give this user the right to write there, or name another directory with --data-dir",
     StorageProblem.DISK_FULL: "free some space there and start the member again",
-    StorageProblem.BROKEN_DISK: "look at the disk's health in the kernel's log, then start the member again",
+    StorageProblem.BROKEN_DISK: "check the disk's health in the kernel's log, then start the member again",
 }
 _FULL = (errno.ENOSPC, errno.EDQUOT, errno.EFBIG)
 _SIGNS = (  # of what RocksDB says, first match first

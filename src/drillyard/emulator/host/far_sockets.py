@@ -1,7 +1,7 @@
 """Which process of this machine is at the far end of a connection. Imported while there are faults of the network only.
 
 A socket has a number: `number_of` gives that of a connection's far end, `numbers_of` those of a process. On Linux it is
-the socket's inode, which the kernel tells of one connection at once. Its lists of all connections take it 20 ms on a
+the socket's inode, which the kernel reports for one connection at once. Its lists of all connections take it 20 ms on a
 machine with many, more than a member may stand still. Elsewhere it is the port.
 """
 
@@ -19,7 +19,7 @@ ANY = 0xFFFFFFFF
 HEADER = "=IHHII"
 INODE_AT = struct.calcsize(HEADER) + 68  # behind the header and what identifies the connection
 
-Address = tuple[Any, ...]  # as transports tell it
+Address = tuple[Any, ...]  # as transports report it
 
 
 def number_of(far: Address, near: Address) -> int:

@@ -1,7 +1,7 @@
 """HTTP/1.1 for members, over h11: one protocol for a connection, one router for a server.
 
 Rules
-- Answers look like those of Go's servers where clients can tell: 404 is "404 page not found", JSON is indented by two.
+- Answers match those of Go's servers where clients depend on it: 404 is "404 page not found", JSON is indented by two.
 - Limits, because anybody can connect: the head of a request within `HEAD_S` seconds and 64 KiB, its body within
   `BODY_S` and `MAX_BODY`; a client that does not read its answer is dropped. What is no HTTP gets 400, and the
   connection ends.

@@ -2,7 +2,7 @@
 
 Rules
 - One asyncio loop per process (uvloop when installed); everything that decides runs in it.
-- One port serves gRPC and HTTP/1.1: the first bytes of a connection tell which, and the transport is handed over to the
+- One port serves gRPC and HTTP/1.1: the first bytes of a connection show which, and the transport is handed over to the
   right protocol in the same loop.
 - Which signals end a member, with which exit code, and which it survives, is as with the real servers (`SignalRules`).
   Those that end it cancel `main`, whose `finally` clauses clean up. A `NamedStop` is a FATAL line in the log, one line
@@ -35,7 +35,7 @@ from drillyard.emulator.host.peer_streams import PREFACE as RAFT_PREFACE
 from drillyard.emulator.host.peer_streams import PeerReceiver
 from drillyard.emulator.host.signals import TIKV_SIGNALS, SignalRules
 from drillyard.wire import tls
-from drillyard.wire.rpc import Handlers, LateHandlers, Reroute, Wire, protocol_factory
+from drillyard.wire.rpc import Handlers, Http2Connection, LateHandlers, Reroute, protocol_factory
 
 PREFACE = b"PRI * HTTP/2.0"
 SNIFF_S = 10.0  # a connection says within this what it speaks
@@ -43,7 +43,7 @@ SILENCE_S = 30.0  # a gRPC connection that sends nothing this long is asked for 
 MAX_CONNECTIONS = 4096
 BACKLOG = 1024
 CLEAN_UP_S = 10.0
-LAG_PERIOD_S = 0.1  # at most two of these pass without a look
+LAG_PERIOD_S = 0.1  # at most two of these pass without a check
 LAG_WORTH_A_LINE_S = 1.0
 
 
@@ -179,19 +179,19 @@ class LoopLag:
         gauge = metrics.gauge("drillyard_loop_lag_seconds", "How late the event loop ran, at worst, lately.")
         distribution = metrics.histogram("drillyard_loop_lag_seconds_distribution", "How late the event loop ran.")
         self._gauge, self._distribution = gauge.labels(), distribution.labels()
-        self._timer = self._loop.call_later(LAG_PERIOD_S, self._look, self._loop.time() + LAG_PERIOD_S)
+        self._timer = self._loop.call_later(LAG_PERIOD_S, self._measure, self._loop.time() + LAG_PERIOD_S)
 
     def note(self, late_s: float) -> None:
-        """A timer of the member's ran so late. Looking by a timer for this alone is put off: each wakes the process."""
+        """A timer of the member's ran so late. A check by a timer of its own is put off: each wakes the process."""
         late_s = max(0.0, late_s)
         self._distribution.observe(late_s)
         self._gauge.set(max(late_s, self._gauge.value * 0.98))  # an outlier fades over some seconds
         if late_s > LAG_WORTH_A_LINE_S:
             self._log.warn("the member stood still: paused, or starved of CPU", seconds=f"{late_s:.2f}")
         self._timer.cancel()
-        self._timer = self._loop.call_later(2 * LAG_PERIOD_S, self._look, self._loop.time() + 2 * LAG_PERIOD_S)
+        self._timer = self._loop.call_later(2 * LAG_PERIOD_S, self._measure, self._loop.time() + 2 * LAG_PERIOD_S)
 
-    def _look(self, due: float) -> None:
+    def _measure(self, due: float) -> None:
         self.note(self._loop.time() - due)
 
 
@@ -263,7 +263,7 @@ class PortListener:
 class _ProtocolFactories(Struct, frozen=True):
     """The protocols that a port speaks; None for one that it does not."""
 
-    grpc: Callable[[], Wire] | None
+    grpc: Callable[[], Http2Connection] | None
     http: Callable[[], HttpProtocol] | None
     raft: Callable[[], PeerReceiver] | None
 
@@ -276,7 +276,7 @@ class _Connection(asyncio.Protocol):
         self._factories = factories
         self._head = b""
         self._timer: asyncio.TimerHandle | None = None
-        self._protocol: Wire | HttpProtocol | PeerReceiver | None = None
+        self._protocol: Http2Connection | HttpProtocol | PeerReceiver | None = None
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast(asyncio.Transport, transport)
@@ -289,7 +289,7 @@ class _Connection(asyncio.Protocol):
         self._head += data
         if any(len(self._head) < len(each) and each.startswith(self._head) for each in (PREFACE, RAFT_PREFACE)):
             return
-        make: Callable[[], Wire | HttpProtocol | PeerReceiver] | None
+        make: Callable[[], Http2Connection | HttpProtocol | PeerReceiver] | None
         if self._head.startswith(RAFT_PREFACE):
             make, self._head = self._factories.raft, self._head.removeprefix(RAFT_PREFACE)
         else:
@@ -310,7 +310,7 @@ class _Connection(asyncio.Protocol):
         else:
             self._protocol.end_connection()
 
-    def _hand_over(self, protocol: Wire | HttpProtocol | PeerReceiver) -> None:
+    def _hand_over(self, protocol: Http2Connection | HttpProtocol | PeerReceiver) -> None:
         if self._timer is not None:
             self._timer.cancel()
         self._protocol = protocol

@@ -9,10 +9,10 @@ Rules
 - Whoever a message is not for refuses it and ends the stream: another cluster's member, or another member at the
   address that once was ours. Both sides log it.
 - A snapshot has a connection of its own, so that heartbeats need not wait behind it; it is read from its source no
-  faster than the other side takes it. Its end is proven by the stream's: a stream that breaks off never looks whole.
+  faster than the other side takes it. Its end is proven by the stream's: a stream that breaks off never seems whole.
   One whose sender falls silent is broken off here, or a sender that is stopped would keep every other one out.
 
-What it does not do: it reads no Raft message, and it tells Raft nothing but that a member cannot be reached.
+What it does not do: it reads no Raft message, and it reports nothing to Raft but that a member cannot be reached.
 """
 
 from __future__ import annotations
@@ -65,7 +65,7 @@ class PeerAttempt(Struct):
 
 
 class PeerObserver:
-    """Is told of the streams to other members. Each server logs them in its own words."""
+    """Is notified of the streams to other members. Each server logs them in its own words."""
 
     def connecting(self, attempt: PeerAttempt) -> None:
         """The address is known."""

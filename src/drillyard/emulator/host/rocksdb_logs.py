@@ -1,8 +1,8 @@
-"""Looks through RocksDB's logs for what RocksDB does not get over, or does not see.
+"""Scans RocksDB's logs for what RocksDB does not get over, or does not see.
 
 The write-ahead log and the MANIFEST are records in blocks of 32 KiB, each record behind a header of seven bytes: a
 checksum, the length, the type. Garbage where a header should be is skipped by RocksDB up to the next block, unless its
-type happens to be that of a *recyclable* record: then its reader looks at the same place for ever, with Python's lock
+type happens to be that of a *recyclable* record: then its reader reads the same place for ever, with Python's lock
 in its hand (facebook/rocksdb issues 11968 and 13333; seen with 9.8.4). We never switch recycling on, so such a type is
 damage.
 

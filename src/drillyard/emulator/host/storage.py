@@ -17,7 +17,7 @@ last sync is noted in a small file, soon after it (and that file is not synced i
 check weaker), and a database that comes back with less than that is refused as corrupted.
 
 Full disk: RocksDB cannot go on after a failed write, and cannot even open without room for its own files. So a
-reserve file is kept, and released only when there is too little room to open; `is_almost_full` tells the member early
+reserve file is kept, and released only when there is too little room to open; `is_almost_full` warns the member early
 enough to refuse writes by name.
 
 What it does not do: it knows no regions, no Raft rules (`RaftLog` only stores what a `Ready` says) and no network.
@@ -88,7 +88,7 @@ class StorageOptions(Struct, frozen=True):
     low_water_bytes: int = 64 * _MIB  # below this much free space `is_almost_full` holds
     capacity_bytes: int = 0  # the most that may be used; 0: the whole disk
     has_statistics: bool = False  # RocksDB counts what it does; half a MiB
-    on_synced: Callable[[Mapping[str, int]], None] | None = None  # told, on the syncer thread, after each sync and
+    on_synced: Callable[[Mapping[str, int]], None] | None = None  # called, on the syncer thread, after each sync and
     # before anything is acknowledged: the bytes of each write-ahead log file that are durable at least
 
 
@@ -439,7 +439,7 @@ class Storage:
         self._waiting = []
 
     def _sync_forever(self) -> None:
-        """The loop is told first, what is noted comes after: each system call of this thread lets go of the
+        """The loop is notified first, what is noted comes after: each system call of this thread lets go of the
         interpreter, and may wait for a busy loop until it has it back."""
         try:
             while (order := self._next_order()) is not None:
@@ -450,7 +450,7 @@ class Storage:
             self._fail(error)
 
     def _next_order(self) -> Order | None:
-        """Meanwhile notes what was synced, and looks at the MANIFEST until it grows no more."""
+        """Meanwhile notes what was synced, and checks the MANIFEST until it grows no more."""
         if self._noted != self._synced:
             due_s = self._noted_at + _NOTE_AGE_S - time.monotonic()
             with contextlib.suppress(Empty):
@@ -466,7 +466,7 @@ class Storage:
     def _call_in_loop(self, call: Callable[..., object], *arguments: object) -> None:
         if self._loop is None:  # nothing was ever asked for: the next call on the loop's thread raises
             return
-        with contextlib.suppress(RuntimeError):  # the loop has ended: nobody is left to be told
+        with contextlib.suppress(RuntimeError):  # the loop has ended: nobody is left to be notified
             self._loop.call_soon_threadsafe(call, *arguments)
 
     def _report(self, took_s: float, written: int, calls: list[Callable[[], None]]) -> None:
@@ -574,7 +574,7 @@ class RaftLog:
         if record is None:
             raise ValueError(f"cannot compact up to {upto}: the log is {self._first} to {self._last}")
         batch.put(self._start_key, raft_codec.encode_position(upto, raft_codec.decode_entry(record).term))
-        # One by one: a range deletion would be looked through by every later read.
+        # One by one: a range deletion would be scanned by every later read.
         self._delete_entries(batch, self._first, upto)
         self._first = upto + 1
 
@@ -592,7 +592,7 @@ class RaftLog:
 
 
 def _ignore(event: object) -> None:
-    """Before the member has said whom to tell. A failure is told by the exception at the failed call too."""
+    """Before the member has said whom to notify. A failure is reported by the exception at the failed call too."""
 
 
 def _log_lengths(database: Path) -> dict[str, int]:

@@ -122,7 +122,7 @@ class Consensus:
         return electors(self._raft.configuration)
 
     def active(self) -> frozenset[int]:
-        """The members that this one, if it leads, has heard lately, itself included."""
+        """The members that this one, if it leads, has had answers from lately, itself included."""
         since = asyncio.get_running_loop().time() - self._config.tick_s * self._config.options.election_ticks
         recent = {member_id for member_id, at in self._last_contact_at.items() if at >= since}
         return frozenset(recent & self.voters | {self._config.member_id})

@@ -2,8 +2,9 @@
 
 Rules: a founder's id is made from its peer address and the token of the cluster, as the real one's, so it is known
 before anybody has talked to anybody. A newcomer's id is drawn, so that one which was removed never comes back under its
-old id. Both are written into the data directory before anybody else is told. From then on the directory counts: flags
-of a founder that contradict it stop the member by name, and `--join` of a member that is in already means nothing.
+old id. Both are written into the data directory before anybody else is notified. From then on the directory counts:
+flags of a founder that contradict it stop the member by name, and `--join` of a member that is in already means
+nothing.
 
 To come in, a newcomer asks any member who leads, and the leader to be taken in. It may ask again after a crash.
 """

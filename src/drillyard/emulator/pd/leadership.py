@@ -25,9 +25,9 @@ from drillyard.emulator.placement.coordinator import (
     TSO_WINDOW_MS,
     Candidate,
     Coordinator,
-    Output,
+    CoordinatorOutput,
+    LeadershipStart,
     Proposal,
-    Start,
     first_command,
     start_of,
 )
@@ -83,7 +83,7 @@ class StoreStream:
 
 
 class PdLeadership:
-    def __init__(self, consensus: Consensus, context: MemberContext, start: Start) -> None:
+    def __init__(self, consensus: Consensus, context: MemberContext, start: LeadershipStart) -> None:
         self.consensus = consensus
         self.clock = context.clock
         self.settings = context.settings
@@ -130,7 +130,7 @@ class PdLeadership:
 
     def carry_out(self) -> None:
         """Does what the coordinator wants done; due after every call that may have changed its mind."""
-        output: Output = self.coordinator.take_output()
+        output: CoordinatorOutput = self.coordinator.take_output()
         for note in output.notes:
             (self._log.warn if note.is_warning else self._log.info)(note.message, **note.fields)
         for proposal in output.proposals:
@@ -149,7 +149,8 @@ class PdLeadership:
         if answer is self._more_ids:
             self._more_ids = None
         if answer.exception() is not None:
-            self.coordinator.drop(proposal)  # the streams end with the leadership, and the stores tell the next leader
+            # the streams end with the leadership, and the stores report to the next leader
+            self.coordinator.drop(proposal)
         elif not self.ended.is_set():
             self.coordinator.settle(proposal, answer.result(), self.clock.now_ns())
             self.carry_out()
@@ -227,7 +228,7 @@ class PdLeadership:
         return refusal
 
     def bind(self, store_id: int, store_stream: StoreStream) -> None:
-        """From now on this stream is the way to the store. The empty answer tells the store that it is heard."""
+        """From now on this stream is the way to the store. The empty answer acknowledges the store's heartbeat."""
         self._store_streams[store_id] = store_stream
         self.events.heartbeat(self.consensus.cluster.stores.get(store_id), "bind")
         greeting = pdpb.RegionHeartbeatResponse()
@@ -271,12 +272,12 @@ async def _settled(answer: asyncio.Future[CommandOutcome]) -> None:
 
 
 def _raise_alarm(task: asyncio.Task[None]) -> None:
-    """A leader that does not tick any more would look sound, and leave regions as they are for ever."""
+    """A leader that does not tick any more would seem healthy, and leave regions as they are for ever."""
     if not task.cancelled() and (error := task.exception()) is not None:
         task.get_loop().call_exception_handler({"message": "the placement of regions broke", "exception": error})
 
 
-async def begin(consensus: Consensus, clock: WallClock, candidate: Candidate) -> Start:
+async def begin(consensus: Consensus, clock: WallClock, candidate: Candidate) -> LeadershipStart:
     """Brings the first entry of a leadership into the log; raises if leadership was lost meanwhile."""
     term = consensus.term
     outcome = await consensus.submit(first_command(candidate, term, clock.now_ms()))

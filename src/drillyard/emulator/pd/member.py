@@ -3,7 +3,7 @@
 Rules: a member serves as leader from the moment its first entry of the term is applied until the term or the role
 changes; in between `lead` is None and every request is answered with "not leader". Each member puts its own record
 (name, client addresses, version) into the replicated state through whoever leads. A member that comes back with an
-emptied data directory under its old address has forgotten its votes: it takes no part before a quorum has looked
+emptied data directory under its old address has forgotten its votes: it takes no part before a quorum has checked
 whether it knows it, is refused, and stops by name.
 """
 
@@ -126,7 +126,7 @@ class PdMember:
         """PD's leader as this member knows it: elected, and with its first entry applied here."""
         leadership, consensus = self.consensus.cluster.lead, self.consensus
         if self.is_removed:
-            return self._last_leader  # whom it knew last: it hears of no other
+            return self._last_leader  # whom it knew last: it learns of no other
         if not leadership.member_id or (consensus.leader, consensus.term) != (leadership.member_id, leadership.term):
             return None
         if consensus.leads and self.leadership is None:
@@ -157,8 +157,8 @@ class PdMember:
             self._notify_changed()
         self.applied.set()
         self.applied = asyncio.Event()
-        for look in self.on_applied:
-            look()
+        for notify in self.on_applied:
+            notify()
 
     def _notify_changed(self) -> None:
         leader = self.leader()
@@ -261,7 +261,7 @@ class PdMember:
             await asyncio.sleep(MEET_EVERY_S)
 
     async def announce(self, but: Collection[int] = ()) -> dict[int, drillpb.IntroduceResponse | BaseException]:
-        """Tells the others, but for some, that this member is there, so that they need not find out; what each says."""
+        """Notifies the others, but for some, that this member is there. Returns their answers."""
         silent = {self.identity.record.id, *but}
         others = [each for each in self.records() if each.id not in silent and each.peer_urls]
         answers = await asyncio.gather(*(self._call(other) for other in others), return_exceptions=True)
@@ -321,18 +321,18 @@ class PdMember:
             raise RpcError(Status.UNAVAILABLE, str(error)) from error
 
     def _leave(self) -> None:
-        """This member was removed. Like the real one it stays up, so that whoever looks finds it, and does no more."""
+        """This member was removed. Like the real one it stays up, so that it can be inspected, and does no more."""
         if self.is_removed:
             return
         self.is_removed = True
         self._lose_leadership()
         self._log.warn("this member has been removed from the cluster and takes no part in it any more")
-        # Not at once: as a leader it still has to tell the others that its removal is settled.
+        # Not at once: as a leader it still has to notify the others that its removal is settled.
         asyncio.get_running_loop().call_later(LEAVE_S, self.consensus.retire)
         self._notify_changed()
 
     async def _ask_while_leaderless(self) -> None:
-        """A member that hears no leader may have been removed while it was away: nobody sends it anything then."""
+        """A member that has no leader may have been removed while it was away: nobody sends it anything then."""
         while self.consensus.leader == 0 and not self.is_removed:
             await asyncio.sleep(ASK_EVERY_S)
             if self.consensus.leader == 0:

@@ -65,7 +65,7 @@ class Proposals:
         self._channel_url = ""
         member.consensus.on_outcome = self._settle
         member.consensus.on_install = self._give_up
-        member.on_applied.append(self._look)
+        member.on_applied.append(self._on_applied)
 
     def handlers(self) -> Handlers:
         """For the other members."""
@@ -140,7 +140,7 @@ class Proposals:
         if (waiting := self._open.get(outcome.ticket)) is not None and not waiting.outcome.done():
             waiting.outcome.set_result(outcome)
 
-    def _look(self) -> None:
+    def _on_applied(self) -> None:
         """End the proposals of earlier terms that are not applied by now: they are lost."""
         term = self._member.consensus.cluster.lead.term
         for waiting in self._open.values():
@@ -183,7 +183,7 @@ class Proposals:
     async def lease_left_s(self, number: int, *, renew: bool) -> float | None:
         """How long a lease has to live, after it was renewed or not; None if there is none."""
 
-        async def look(leadership: PdLeadership) -> float:
+        async def read_left(leadership: PdLeadership) -> float:
             await leadership.consensus.confirm()
             return await leadership.upkeep.lease_left_s(number, renew=renew)
 
@@ -191,7 +191,7 @@ class Proposals:
             request = drillpb.LeaseRequest(id=number, renew=renew)
             return (await channel.unary(MEMBERS.Lease, request, timeout_s=TRY_S)).left_s
 
-        left_s = await self._ask_leader(look, ask)
+        left_s = await self._ask_leader(read_left, ask)
         return None if left_s < 0 else left_s
 
     async def _take_lease(self, request: drillpb.LeaseRequest) -> drillpb.LeaseResponse:

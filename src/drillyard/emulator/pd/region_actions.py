@@ -15,8 +15,8 @@ from drillyard.emulator.placement.requests import OperatorApi
 SCATTER_SLICE = 50  # regions that are scattered at a time: about 5 ms
 MAX_RETRIES = 10
 MAX_PAUSE_S = 10.0
-SPLIT_LOOK_S = 0.1
-SPLIT_LOOKS = 600
+SPLIT_CHECK_S = 0.1
+SPLIT_CHECKS = 600
 
 
 async def scatter(leadership: PdLeadership, region_ids: Sequence[int], group: str, retries: int) -> list[int]:
@@ -49,11 +49,11 @@ async def split(leadership: PdLeadership, keys: Sequence[bytes], retries: int) -
         started = OperatorApi.at(leadership.placement, leadership.clock.now_ns()).split_at(sorted(left))
         leadership.carry_out()
         awaited = {key for keys in started.values() for key in keys}
-        for _ in range(SPLIT_LOOKS):
+        for _ in range(SPLIT_CHECKS):
             left -= {key for key in left if begins(key)}
             if not awaited & left or leadership.ended.is_set():
                 break
-            await asyncio.sleep(SPLIT_LOOK_S)
+            await asyncio.sleep(SPLIT_CHECK_S)
         if not left or leadership.ended.is_set():
             break
         await asyncio.sleep(min(0.1 * 2**attempt, MAX_PAUSE_S))

@@ -45,7 +45,7 @@ from drillyard.emulator.pd.upkeep import Sweeper
 from drillyard.emulator.placement.cluster import ClusterState
 from drillyard.emulator.placement.config import MAX_REQUEST_BYTES, CurrentSettings, PdOptions, section
 from drillyard.emulator.placement.sections import DEPRECATED, ITEMS, SettingRefused, mistake_in
-from drillyard.emulator.placement.settings import READERS, SECOND_NS, Placing, changed_placing
+from drillyard.emulator.placement.settings import READERS, SECOND_NS, PlacementSettings, changed_placing
 from drillyard.emulator.raft.types import RaftOptions
 from drillyard.emulator.version import EMULATED_VERSION, GIT_HASH
 from drillyard.system.release import exit_under_other_keeper
@@ -148,7 +148,9 @@ def options_of(arguments: Sequence[str]) -> PdOptions | None:
         tick_ns=round(config["tick-interval"] * SECOND_NS),
         election_ns=round(config["election-interval"] * SECOND_NS),
         heartbeat_ns=round(config["heartbeat-interval"] * SECOND_NS),
-        placing=changed_placing(Placing(), {name: config[name] for name in READERS if config[name] is not None}),
+        placing=changed_placing(
+            PlacementSettings(), {name: config[name] for name in READERS if config[name] is not None}
+        ),
         keyspaces=config["keyspace.pre-alloc"],
         join=choose("join"),
         without_effect=file.without_effect,
@@ -302,7 +304,7 @@ class PdServer(Struct, frozen=True):
             return member.address_of(member_id)
 
         proposals, sweeper = Proposals(member), Sweeper(consensus)
-        member.on_applied.append(sweeper.look)
+        member.on_applied.append(sweeper.check)
         transport = Transport(resolve, consensus.report_unreachable, log)
         transport.observer = PdConnectionLog(log, identity.record.id)
         member.on_contact = transport.retry_now

@@ -17,7 +17,7 @@ from drillyard.emulator.placement.outcomes import CommandOutcome
 from drillyard.emulator.placement.settings import SECOND_NS
 from drillyard.wire import drillpb
 
-SWEEP_VERSIONS = 1000  # looked at in one slice of the loop
+SWEEP_VERSIONS = 1000  # examined in one slice of the loop
 
 
 class Upkeep:
@@ -73,7 +73,7 @@ class Sweeper:
         self._consensus = consensus
         self._is_sweeping = False
 
-    def look(self) -> None:
+    def check(self) -> None:
         """Due after every batch of applied entries."""
         if not self._is_sweeping and self._consensus.cluster.etcd.store.has_leftovers:
             self._is_sweeping = True
@@ -82,4 +82,4 @@ class Sweeper:
     def _sweep(self) -> None:
         self._is_sweeping = False
         self._consensus.cluster.etcd.store.sweep(SWEEP_VERSIONS)
-        self.look()
+        self.check()

@@ -1,6 +1,6 @@
-"""PD's checkers: what one region needs, looked at on its own.
+"""PD's checkers: what one region needs, checked on its own.
 
-A region is looked at in PD's order, and the first need makes an operator: leave a joint state that nobody finishes;
+A region is checked in PD's order, and the first need makes an operator: leave a joint state that nobody finishes;
 give up what is beyond the rule; make up what is missing; replace what is on a store that is Down (its leader reports
 it, too) or Offline; promote what is not a voter yet; move to a better place. A region that lacks nothing and is small
 may be merged into a neighbour.
@@ -19,7 +19,13 @@ from msgspec import Struct
 from drillyard.emulator.placement.builder import BuildContext, Builder, leave_joint
 from drillyard.emulator.placement.cluster_view import ClusterView, RegionView
 from drillyard.emulator.placement.fit import Chooser, Fit, fit, is_replicated
-from drillyard.emulator.placement.operators import CannotBuild, Level, OperatorKind, PlacementOperator, merge_operators
+from drillyard.emulator.placement.operators import (
+    CannotBuild,
+    OperatorKind,
+    OperatorPriority,
+    PlacementOperator,
+    merge_operators,
+)
 from drillyard.wire import keys, metapb
 
 MAX_TARGET_MIB = 500  # a region that is larger is merged into by nobody
@@ -28,7 +34,7 @@ MAX_REGION_KEYS = 1_440_000
 
 
 class RegionCheck(Struct, frozen=True):
-    """One look at one region."""
+    """One check of one region."""
 
     region: RegionView
     cluster_view: ClusterView
@@ -43,7 +49,7 @@ def joint_state(check: RegionCheck) -> PlacementOperator | None:
     if not check.region.is_joint:
         return None
     operator = leave_joint(check.region, check.tools)
-    operator.level = Level.HIGH
+    operator.level = OperatorPriority.HIGH
     return operator
 
 
@@ -260,7 +266,7 @@ def merge(
 def _try(
     need: Callable[[RegionCheck, Fit], PlacementOperator | None], check: RegionCheck, counted: Fit
 ) -> PlacementOperator | None:
-    """A need for which there is no operator now does not keep the others from being looked at."""
+    """A need for which there is no operator now does not keep the others from being checked."""
     try:
         return need(check, counted)
     except CannotBuild:
@@ -268,7 +274,7 @@ def _try(
 
 
 def _high(operator: PlacementOperator) -> PlacementOperator:
-    operator.level = max(operator.level, Level.HIGH)
+    operator.level = max(operator.level, OperatorPriority.HIGH)
     return operator
 
 

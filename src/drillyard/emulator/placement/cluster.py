@@ -4,7 +4,7 @@ Rules: a command does the same on every member, whatever its clock says, so time
 that may not be carried out changes nothing and is answered with a `Refusal`. A region's meta only moves forward: one
 with an older epoch than what is known, or than what it would cover, is refused.
 
-What is not here: reports of heartbeats (`pd_reports`), which only the leader hears and nobody needs after it;
+What is not here: reports of heartbeats (`pd_reports`), which only the leader receives and nobody needs after it;
 timestamps (`timestamps`), of which only the bound is agreed on; and any decision about placement (`placement`).
 """
 

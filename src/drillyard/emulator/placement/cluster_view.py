@@ -1,8 +1,9 @@
 """The cluster as one placement decision sees it: regions as their leaders report them, stores with what they hold.
 
-Rules: a picture is of one instant, and reads what the leader of PD has heard and what is agreed on; it changes nothing.
-Shapes come from the replicated state; leaders, sizes and health from heartbeats. A region whose leader was not heard in
-this leadership has no view, and a store that was not heard takes no peer: what is not known is not acted on.
+Rules: a picture is of one instant, and reads what the leader of PD has received and what is agreed on; it changes
+nothing. Shapes come from the replicated state; leaders, sizes and health from heartbeats. A region whose leader has not
+reported in this leadership has no view, and a store that has not reported takes no peer: what is not known is not acted
+on.
 
 What to do about any of it is decided elsewhere: by `checkers` for one region, by `schedulers` for all.
 """
@@ -16,8 +17,8 @@ from msgspec import Struct, field
 
 from drillyard.emulator.placement.cluster import DISCONNECTED_AFTER_NS, UNHEALTHY_AFTER_NS, ClusterState
 from drillyard.emulator.placement.region_labels import is_fixed
-from drillyard.emulator.placement.reports import Holding, Reports
-from drillyard.emulator.placement.settings import SECOND_NS, Placing
+from drillyard.emulator.placement.reports import Reports, StoreRegions
+from drillyard.emulator.placement.settings import SECOND_NS, PlacementSettings
 from drillyard.wire import metapb
 
 GIB = float(1 << 30)
@@ -105,7 +106,7 @@ class StoreView(Struct, frozen=True):
 
     @property
     def is_up(self) -> bool:
-        """Whether it is to stay: it was neither removed nor told to go."""
+        """Whether it is to stay: it was neither removed nor asked to leave."""
         return self.state == metapb.Up
 
     @property
@@ -126,7 +127,7 @@ class StoreView(Struct, frozen=True):
 
     @property
     def is_usable(self) -> bool:
-        """Up, heard, and neither silent nor overloaded at the moment."""
+        """Up, reporting, and neither silent nor overloaded at the moment."""
         return self.is_up and self.has_reported and not self.is_down and not self.is_disconnected and not self.is_busy
 
     def is_low_on_space(self, low_space_ratio: float) -> bool:
@@ -142,7 +143,7 @@ class StoreView(Struct, frozen=True):
         """The size of its regions, weighed by how little space it has left.
 
         Where a delta takes away more than there is, the real one leaves the delta out; on small regions that makes
-        a store look fuller for every peer that leaves it, so here nothing is left.
+        a store seem fuller for every peer that leaves it, so here nothing is left.
         """
         size = max(0.0, self.region_size + delta)
         return fullness(self.capacity, self.available, size, low_space_ratio) / max(self.region_weight, MIN_WEIGHT)
@@ -162,7 +163,7 @@ def fullness(capacity: int, available: int, size_mib: float, low_space_ratio: fl
 class ClusterView:
     """All of it at one instant."""
 
-    def __init__(self, cluster: ClusterState, reports: Reports, placing: Placing, now_ns: int) -> None:
+    def __init__(self, cluster: ClusterState, reports: Reports, placing: PlacementSettings, now_ns: int) -> None:
         self.placing = placing
         self.now_ns = now_ns
         self._cluster = cluster
@@ -190,7 +191,7 @@ class ClusterView:
 
     def _view(self, store: metapb.Store) -> StoreView:
         reports = self._reports
-        held = reports.held.get(store.id) or Holding()
+        held = reports.held.get(store.id) or StoreRegions()
         report = reports.stores.get(store.id)
         stats = report.stats if report is not None else None
         profile = self._cluster.store_records.profile(store.id)
@@ -259,7 +260,7 @@ class ClusterView:
         return [view for view in views if view is not None]
 
     def led_by(self, store_id: int) -> list[int]:
-        """Ids of the regions whose leader is on a store, in the order in which they were heard."""
+        """Ids of the regions whose leader is on a store, in the order in which they were reported."""
         held = self._reports.held.get(store_id)
         return list(held.led) if held is not None else []
 

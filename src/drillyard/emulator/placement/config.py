@@ -21,7 +21,14 @@ from drillyard.emulator.placement.rules import KEPT_AS, RuleBook
 from drillyard.emulator.placement.scheduler_settings import kind_of, payload
 from drillyard.emulator.placement.schedulers import DEFAULTS, existing
 from drillyard.emulator.placement.sections import ITEMS
-from drillyard.emulator.placement.settings import READERS, SECOND_NS, Placing, duration, parse_duration, placing_of
+from drillyard.emulator.placement.settings import (
+    READERS,
+    SECOND_NS,
+    PlacementSettings,
+    duration,
+    parse_duration,
+    placing_of,
+)
 from drillyard.wire import metapb
 
 Json = Any
@@ -61,7 +68,7 @@ class PdOptions(Struct, frozen=True):
     tick_ns: int = 500 * 10**6
     election_ns: int = 3 * SECOND_NS
     heartbeat_ns: int = 0  # between two heartbeats of the leader; 0: every tick
-    placing: Placing = Placing()
+    placing: PlacementSettings = PlacementSettings()
     join: str = ""
     without_effect: tuple[str, ...] = ()  # keys of the file that PD knows and that change nothing here
     priority_check_s: float = 60.0
@@ -84,13 +91,13 @@ class CurrentSettings:
         self._placing = options.placing
         self._temporary: dict[str, tuple[Json, int]] = {}  # by full name, and until when
 
-    def placing(self) -> Placing:
+    def placing(self) -> PlacementSettings:
         changed = (*self._changed().items(), *self._overriding())
         if changed != self._seen:
             self._seen, self._placing = changed, self._ruled(placing_of(self.options.placing, dict(changed)))
         return self._placing
 
-    def _ruled(self, placing: Placing) -> Placing:
+    def _ruled(self, placing: PlacementSettings) -> PlacementSettings:
         """A placement rule counts before the settings, if regions are placed by it."""
         kept = self._changed()
         rule = RuleBook.of(kept, placing).alone if KEPT_AS in kept and placing.enable_placement_rules else None
@@ -104,7 +111,7 @@ class CurrentSettings:
             constraints=tuple(rule.get("label_constraints", ())),
         )
 
-    def agreed(self) -> Placing:
+    def agreed(self) -> PlacementSettings:
         """Without the temporary settings, which `config` does not show."""
         return placing_of(self.options.placing, dict(self._changed()))
 

@@ -18,7 +18,13 @@ from collections import Counter, deque
 from msgspec import Struct, field
 
 from drillyard.emulator.placement.cluster_view import ClusterView, RegionView, StoreView
-from drillyard.emulator.placement.operators import Level, OperatorKind, OperatorState, PlacementOperator, Reason
+from drillyard.emulator.placement.operators import (
+    CancelReason,
+    OperatorKind,
+    OperatorPriority,
+    OperatorState,
+    PlacementOperator,
+)
 from drillyard.emulator.placement.steps import ADD_PEER, COST, SECOND_NS, Influence, OperatorStep, StoreChange
 from drillyard.wire import pdpb
 
@@ -77,7 +83,7 @@ class Dispatch(Struct, frozen=True):
 
 
 class OperatorChanges(Struct):
-    """The controller's work since the last look: steps to send, and operators for the log."""
+    """The controller's work since the last call: steps to send, and operators for the log."""
 
     dispatches: list[Dispatch] = field(default_factory=list)
     added: list[PlacementOperator] = field(default_factory=list)
@@ -126,20 +132,20 @@ class Controller:
 
     def _objection(self, cluster_view: ClusterView, operators: tuple[PlacementOperator, ...]) -> str:
         if not self._fits_limits(cluster_view, operators):
-            return Reason.EXCEED_STORE_LIMIT
+            return CancelReason.EXCEED_STORE_LIMIT
         for each in operators:
             region = cluster_view.region(each.region_id)
             if region is None:
-                return Reason.REGION_NOT_FOUND
+                return CancelReason.REGION_NOT_FOUND
             if region.epoch != each.epoch:
-                return Reason.EPOCH_NOT_MATCH
+                return CancelReason.EPOCH_NOT_MATCH
             running = self.running.get(each.region_id)
             if running is not None and each.level <= running.level:
-                return Reason.ALREADY_EXIST
+                return CancelReason.ALREADY_EXIST
         return ""
 
     def _fits_limits(self, cluster_view: ClusterView, operators: tuple[PlacementOperator, ...]) -> bool:
-        if operators[0].level is Level.URGENT:
+        if operators[0].level is OperatorPriority.URGENT:
             return True
         for store_id, change in self._costs(cluster_view, operators).items():
             store = cluster_view.store(store_id)
@@ -175,7 +181,7 @@ class Controller:
     # ---- steps ----
 
     def dispatch(self, region: RegionView, cluster_view: ClusterView, source: str) -> None:
-        """Looks how far a region's operator has come, and sends its step."""
+        """Checks how far a region's operator has come, and sends its step."""
         operator = self.running.get(region.id)
         if operator is None:
             return
@@ -184,7 +190,7 @@ class Controller:
         if step is None:
             self._finish(operator, region, now_ns)
         elif operator.is_late(now_ns):
-            self._remove(operator, OperatorState.TIMEOUT, Reason.TIMEOUT, now_ns)
+            self._remove(operator, OperatorState.TIMEOUT, CancelReason.TIMEOUT, now_ns)
         elif reason := self._staleness(operator, step, region, cluster_view):
             self._remove(operator, OperatorState.CANCELED, reason, now_ns)
         else:
@@ -195,11 +201,11 @@ class Controller:
         self, operator: PlacementOperator, step: OperatorStep, region: RegionView, cluster_view: ClusterView
     ) -> str:
         if step.hindrance(region, cluster_view.stores):
-            return Reason.STALE_STATUS
+            return CancelReason.STALE_STATUS
         if operator.is_merge and region.epoch[0] > operator.epoch[0]:
-            return Reason.EPOCH_NOT_MATCH  # its range is not what was to be merged
+            return CancelReason.EPOCH_NOT_MATCH  # its range is not what was to be merged
         if region.epoch[1] - operator.epoch[1] > operator.conf_changes(region):
-            return Reason.EPOCH_NOT_MATCH
+            return CancelReason.EPOCH_NOT_MATCH
         return ""
 
     def push(self, cluster_view: ClusterView) -> None:
@@ -212,14 +218,14 @@ class Controller:
                 if cluster_view.is_gone(operator.region_id):
                     self._disappear(operator, cluster_view.now_ns)
                 elif operator.is_late(cluster_view.now_ns):
-                    self._remove(operator, OperatorState.TIMEOUT, Reason.TIMEOUT, cluster_view.now_ns)
+                    self._remove(operator, OperatorState.TIMEOUT, CancelReason.TIMEOUT, cluster_view.now_ns)
             elif cluster_view.now_ns >= operator.next_push_ns:
                 self.dispatch(region, cluster_view, "active push")
 
     def _disappear(self, operator: PlacementOperator, now_ns: int) -> None:
-        """A merge that succeeds takes its source region away; the target's operator tells whether it did."""
+        """A merge that succeeds takes its source region away; the target's operator shows whether it did."""
         self._remove(
-            operator, OperatorState.CANCELED, Reason.REGION_NOT_FOUND, now_ns, spares_related=operator.is_merge
+            operator, OperatorState.CANCELED, CancelReason.REGION_NOT_FOUND, now_ns, spares_related=operator.is_merge
         )
 
     # ---- ends ----
@@ -257,7 +263,7 @@ class Controller:
         related = self.running.get(operator.related) if operator.is_merge and not spares_related else None
         if related is not None and related.related == operator.region_id:
             self._drop(related)
-            self._end_operator(related, OperatorState.CANCELED, Reason.RELATED_MERGE_REGION, now_ns)
+            self._end_operator(related, OperatorState.CANCELED, CancelReason.RELATED_MERGE_REGION, now_ns)
 
     def _drop(self, operator: PlacementOperator) -> None:
         del self.running[operator.region_id]

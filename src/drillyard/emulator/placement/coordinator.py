@@ -1,12 +1,12 @@
 """The decisions of PD's leader: heartbeats and requests in; commands for the log, steps for stores and notes out.
 
 Rules: it is a machine. Heartbeats, outcomes of commands and ticks go in with the time; what it wants done gathers in
-one `Output`, which its driver takes after each call, and carries out in any order. A driver is the member's shell
-(`leadership`) or a simulation. Region metas are taken from the replicated state, never straight from a heartbeat: a
-heartbeat with a new meta waits until the command that carries the meta was applied. When leadership is lost the machine
-is thrown away: nothing in it is needed by the next leader, to whom the stores report everything again.
+one `CoordinatorOutput`, which its driver takes after each call, and carries out in any order. A driver is the member's
+shell (`leadership`) or a simulation. Region metas are taken from the replicated state, never straight from a heartbeat:
+a heartbeat with a new meta waits until the command that carries the meta was applied. When leadership is lost the
+machine is thrown away: nothing in it is needed by the next leader, to whom the stores report everything again.
 
-It knows no stream, no clock and no timestamps, and what regions should look like is the business of `placement`.
+It knows no stream, no clock and no timestamps, and where regions belong is decided by `placement`.
 """
 
 from __future__ import annotations
@@ -34,8 +34,8 @@ from drillyard.wire import drillpb, metapb, pdpb
 ID_WINDOW = 1000
 ID_RESERVE = 100  # ids left when the next window is asked for
 TSO_WINDOW_MS = 3000
-LOOK_EVERY_NS = 5 * 10**8
-BEAT_PERSIST_NS = 5 * 10**9  # the replicated time of a store's heartbeat lags behind the heard one by no more
+CHECK_EVERY_NS = 5 * 10**8
+BEAT_PERSIST_NS = 5 * 10**9  # the replicated time of a store's heartbeat lags behind the received one by no more
 BEAT_ALONG_NS = BEAT_PERSIST_NS // 2  # from here on it is written along when that of another store has to be
 
 
@@ -46,7 +46,7 @@ class Candidate(Struct, frozen=True):
     fresh_cluster_id: int
 
 
-class Start(Struct, frozen=True):
+class LeadershipStart(Struct, frozen=True):
     """Where the timestamps and the ids of one leadership begin, and how far they were agreed on."""
 
     first_ms: int
@@ -68,10 +68,10 @@ def first_command(candidate: Candidate, term: int, now_ms: int) -> drillpb.PdCom
     return drillpb.PdCommand(lead=lead)
 
 
-def start_of(outcome: CommandOutcome, cluster: ClusterState) -> Start:
+def start_of(outcome: CommandOutcome, cluster: ClusterState) -> LeadershipStart:
     """The results of the first entry, from the state to which it was just applied."""
     window = (cluster.ids_end - ID_WINDOW, cluster.ids_end)
-    return Start(outcome.value, outcome.value + TSO_WINDOW_MS, window)
+    return LeadershipStart(outcome.value, outcome.value + TSO_WINDOW_MS, window)
 
 
 class Proposal(Struct, frozen=True):
@@ -81,14 +81,14 @@ class Proposal(Struct, frozen=True):
     heartbeat: pdpb.RegionHeartbeatRequest | None = None  # the one that brought it, and waits for it
 
 
-class Send(Struct, frozen=True):
-    """An answer for the store that leads a region. A store whose stream is not there hears it later or never."""
+class StoreResponse(Struct, frozen=True):
+    """An answer for the store that leads a region. A store whose stream is not there gets it later or never."""
 
     store_id: int
     response: pdpb.RegionHeartbeatResponse
 
 
-class Note(Struct, frozen=True):
+class CoordinatorNote(Struct, frozen=True):
     """A line for the log."""
 
     message: str
@@ -96,12 +96,12 @@ class Note(Struct, frozen=True):
     is_warning: bool = False
 
 
-class Output(Struct):
+class CoordinatorOutput(Struct):
     """The work that the coordinator asks for."""
 
     proposals: list[Proposal] = field(default_factory=list)
-    sends: list[Send] = field(default_factory=list)
-    notes: list[Note] = field(default_factory=list)
+    sends: list[StoreResponse] = field(default_factory=list)
+    notes: list[CoordinatorNote] = field(default_factory=list)
     wants_tick: bool = False  # now, rather than at the usual time
 
 
@@ -113,7 +113,7 @@ class Coordinator:
         self.placement = Placement(cluster, self.reports, settings.placing, self.take_id)
         self.departures = Departures()
         self.events = Events()
-        self._looked_ns = 0
+        self._checked_ns = 0
         self._has_kept_settings = False
         self.written, self.read = HotPeers(WRITE), HotPeers(READ)
         self.placement.flows.watch(self.written, self.read)
@@ -121,12 +121,12 @@ class Coordinator:
         self._is_widening = False
         self._under_way: Counter[int] = Counter()  # region -> its heartbeats on their way through the log
         self._beats: dict[int, int] = {}  # store -> the time of its heartbeat on its way into the log
-        self._output = Output()
+        self._output = CoordinatorOutput()
 
-    def take_output(self) -> Output:
+    def take_output(self) -> CoordinatorOutput:
         """The pending output; to be taken after every call, also after one of `placement`."""
         self._take_operator_changes()
-        taken, self._output = self._output, Output()
+        taken, self._output = self._output, CoordinatorOutput()
         return taken
 
     # ---- commands ----
@@ -258,27 +258,27 @@ class Coordinator:
         self.events.heartbeat(self.cluster.stores.get(request.leader.store_id), "err")
         self._send(request.leader.store_id, response)
         fields = {"region_id": request.region.id, "error": message}
-        self._output.notes.append(Note("region heartbeat refused", fields, is_warning=True))
+        self._output.notes.append(CoordinatorNote("region heartbeat refused", fields, is_warning=True))
 
     # ---- the passing of time ----
 
     def tick(self, now_ns: int) -> bool:
-        """Steps are sent again, regions looked at, the cluster balanced, each when its time has come.
+        """Steps are sent again, regions checked, the cluster balanced, each when its time has come.
 
         One call does little. True means that the next call should be soon.
         """
-        if now_ns - self._looked_ns >= LOOK_EVERY_NS:
-            self._looked_ns = now_ns
-            self._look(now_ns)
+        if now_ns - self._checked_ns >= CHECK_EVERY_NS:
+            self._checked_ns = now_ns
+            self._check_cluster(now_ns)
         return self.placement.tick(now_ns)
 
-    def _look(self, now_ns: int) -> None:
+    def _check_cluster(self, now_ns: int) -> None:
         """Compare the reported regions with the known ones."""
         if len(self.reports.regions) > len(self.cluster.regions):
             self.reports.keep_only(self.cluster)
         for hot in (self.written, self.read):
             hot.keep(self.cluster.regions.get, now_ns)
-        for command in self.departures.look(self.cluster, self.reports, now_ns):
+        for command in self.departures.check(self.cluster, self.reports, now_ns):
             self._output.proposals.append(Proposal(command))
         if self.cluster.bootstrapped and not self._has_kept_settings:
             self._keep_settings()
@@ -330,10 +330,10 @@ class Coordinator:
 
     def _send(self, store_id: int, response: pdpb.RegionHeartbeatResponse) -> None:
         response.header.cluster_id = self.cluster.cluster_id
-        self._output.sends.append(Send(store_id, response))
+        self._output.sends.append(StoreResponse(store_id, response))
 
     def _note(self, message: str, **fields: Any) -> None:
-        self._output.notes.append(Note(message, fields))
+        self._output.notes.append(CoordinatorNote(message, fields))
 
 
 _ENDS = {

@@ -1,9 +1,9 @@
 """Stores that leave: which can become tombstones, how far the others have come, and which tombstones are old.
 
-Rules: PD looks every ten seconds. A store that is Offline and empty becomes a tombstone; the size of its regions at
-each look is its history, from which speed and remaining time are computed as PD does it: over the last ten minutes, and
-without end while nothing moves. The histories are the leader's own and begin again with each leadership. It moves no
-region.
+Rules: PD checks every ten seconds. A store that is Offline and empty becomes a tombstone; the size of its regions at
+each check is its history, from which speed and remaining time are computed as PD does it: over the last ten minutes,
+and without end while nothing moves. The histories are the leader's own and begin again with each leadership. It moves
+no region.
 """
 
 from __future__ import annotations
@@ -18,8 +18,8 @@ from drillyard.emulator.placement.reports import Reports
 from drillyard.emulator.placement.stores import TOMBSTONE_KEPT_NS
 from drillyard.wire import drillpb, metapb
 
-LOOK_EVERY_NS = 10 * 10**9
-WINDOW = 61  # looks: ten minutes
+CHECK_EVERY_NS = 10 * 10**9
+WINDOW = 61  # checks: ten minutes
 FOREVER_S = sys.float_info.max
 
 
@@ -37,8 +37,8 @@ class _History(Struct):
 
     def progress(self) -> RemovalProgress:
         remaining = self.sizes[-1]
-        looks = len(self.sizes) - 1
-        speed = max(0.0, (self.sizes[0] - remaining) / (looks * LOOK_EVERY_NS / 10**9)) if looks else 0.0
+        checks = len(self.sizes) - 1
+        speed = max(0.0, (self.sizes[0] - remaining) / (checks * CHECK_EVERY_NS / 10**9)) if checks else 0.0
         fraction = 1 - remaining / self.total if self.total else 1.0
         return RemovalProgress(fraction, speed, remaining / speed if speed else FOREVER_S)
 
@@ -46,18 +46,18 @@ class _History(Struct):
 class Departures:
     def __init__(self) -> None:
         self._histories: dict[int, _History] = {}
-        self._look_at_ns = 0
+        self._check_at_ns = 0
 
     def progress(self) -> dict[int, RemovalProgress]:
         """Of the stores that are leaving now."""
         return {store_id: history.progress() for store_id, history in sorted(self._histories.items())}
 
-    def look(self, cluster: ClusterState, reports: Reports, now_ns: int) -> list[drillpb.PdCommand]:
-        """The commands for leaving stores; between two looks, none."""
+    def check(self, cluster: ClusterState, reports: Reports, now_ns: int) -> list[drillpb.PdCommand]:
+        """The commands for leaving stores; between two checks, none."""
         leaving = {store.id for store in cluster.stores.values() if store.state == metapb.Offline}
         for store_id in self._histories.keys() - leaving:
             del self._histories[store_id]
-        is_due = now_ns >= self._look_at_ns
+        is_due = now_ns >= self._check_at_ns
         if not is_due and leaving <= self._histories.keys():
             return []
         sizes = _sizes(cluster, reports) if leaving else {}  # a walk over all regions
@@ -71,7 +71,7 @@ class Departures:
                 history.sizes.append(size)
         if not is_due:
             return []
-        self._look_at_ns = now_ns + LOOK_EVERY_NS
+        self._check_at_ns = now_ns + CHECK_EVERY_NS
         return _commands(cluster, reports, now_ns)
 
 

@@ -18,7 +18,7 @@ from msgspec import Struct
 from drillyard.emulator.placement.cluster_view import ClusterView, RegionView, StoreView
 from drillyard.emulator.placement.controller import StoreLimits
 from drillyard.emulator.placement.rules import matches
-from drillyard.emulator.placement.settings import Placing
+from drillyard.emulator.placement.settings import PlacementSettings
 from drillyard.emulator.placement.steps import ADD_PEER, COST, REMOVE_PEER, Influence
 from drillyard.wire import metapb
 
@@ -61,7 +61,7 @@ def fit(region: RegionView, cluster_view: ClusterView) -> Fit:
     return Fit(count, best, (*lost, *(peer for peer in known if peer.id not in ids)))
 
 
-def _may_hold(store: StoreView | None, placing: Placing) -> bool:
+def _may_hold(store: StoreView | None, placing: PlacementSettings) -> bool:
     """Whether the rule lets a store have peers."""
     if store is None or not placing.enable_placement_rules:
         return store is not None

@@ -1,6 +1,6 @@
 """Where the load of hot peers should go: one leader or one peer at a time, from the store that carries most.
 
-Rules: flow is reported a minute late, so what was moved lately is left alone for three looks, and its flow is counted
+Rules: flow is reported a minute late, so what was moved lately is left alone for three samples, and its flow is counted
 where it went. A move must help: afterwards its target carries clearly less than its source did before. Leaders are
 transferred where that is enough, because that is cheap; peers are moved otherwise. Bytes decide, keys do not: a
 simplification of the real one, which ranks moves by several dimensions at once.
@@ -17,7 +17,7 @@ from drillyard.emulator.placement.hotspots import READ, WRITE, HotPeer, HotPeers
 
 TOLERANCE = 1.05  # how much more than the mean a store may carry
 GAIN = 0.95  # what a target carries afterwards, at most, of what the source carried
-QUIET_NS = 3 * WRITE.look_s * 10**9
+QUIET_NS = 3 * WRITE.sample_s * 10**9
 
 
 class HotRegionMove(Struct, frozen=True):
@@ -32,7 +32,7 @@ class HotRegionMove(Struct, frozen=True):
 MayGo = Callable[[RegionView, StoreView, StoreView], bool]
 
 
-class Freedom(Struct, frozen=True):
+class AllowedMoves(Struct, frozen=True):
     """Whether a region's leadership, or its peer, may go from one store to another."""
 
     transfer: MayGo
@@ -57,7 +57,7 @@ class Flows:
     def note(self, move: HotRegionMove, now_ns: int) -> None:
         self._recent[move.region_id] = (now_ns, move)
 
-    def relief(self, kind: str, cluster_view: ClusterView, freedom: Freedom) -> HotRegionMove | None:
+    def relief(self, kind: str, cluster_view: ClusterView, freedom: AllowedMoves) -> HotRegionMove | None:
         """The move that relieves the most loaded store, if there is one that helps. The hottest peers come first."""
         now_ns = cluster_view.now_ns
         self._recent = {each: made for each, made in self._recent.items() if now_ns - made[0] < QUIET_NS}

@@ -1,10 +1,10 @@
-"""Which peers are hot: those through which much is written or read for some time, as PD tells them from the rest.
+"""Which peers are hot: those through which much is written or read for some time, as PD determines it.
 
-Rules: what is written is heard of each region from its leader, and counts for every peer; what is read, of each peer
-from its store. Reports add up to a look: a minute for writes, ten seconds for reads. A peer is taken in when one report
-reaches a threshold, becomes hotter with each look that does and colder with each that does not, and is forgotten after
-some cold looks or when nothing is heard of it. What it is said to carry is the median of its last five looks, so that
-one burst makes nobody hot. It remembers for one leadership only, and moves nothing.
+Rules: what is written is reported for each region by its leader, and counts for every peer; what is read, for each peer
+by its store. Reports add up to a sample: a minute for writes, ten seconds for reads. A peer is taken in when one report
+reaches a threshold, becomes hotter with each sample that does and colder with each that does not, and is forgotten
+after some cold samples or when it is not reported. What it is said to carry is the median of its last five samples, so
+that one burst makes nobody hot. It remembers for one leadership only, and moves nothing.
 
 Requests are not counted here: no store of the emulator reports them.
 """
@@ -21,9 +21,9 @@ from drillyard.wire import metapb
 
 TOP = 60  # peers of a store, above which the threshold follows the least of them
 TOP_RATIO = 0.8
-LOOKS = 5
+SAMPLES = 5
 SHORTEST_REPORT_S = 3
-LOOKS_UNHEARD = 3
+SAMPLES_MISSED = 3
 THRESHOLD_NS = 8 * 10**9  # so long a threshold counts, as in PD: to make one is a walk over a store's peers
 
 
@@ -31,10 +31,10 @@ class HotspotKind(Struct, frozen=True):
     """Writes or reads: when a peer counts as hot. Rates are of a second."""
 
     name: str
-    look_s: int
+    sample_s: int
     bytes: float
     keys: float
-    patience: int  # cold looks until a peer is forgotten
+    patience: int  # cold samples until a peer is forgotten
 
 
 WRITE = HotspotKind("write", 60, 1 << 10, 32, 2)
@@ -58,31 +58,31 @@ class HotPeer(Struct):
     degree: int = 0
     patience: int = 0
     last_report_ns: int = 0
-    _looks: deque[tuple[float, float]] = field(default_factory=lambda: deque(maxlen=LOOKS))
+    _samples: deque[tuple[float, float]] = field(default_factory=lambda: deque(maxlen=SAMPLES))
     _bytes: int = 0
     _keys: int = 0
     _seconds: int = 0
 
     @property
     def byte_rate(self) -> float:
-        return median(look[0] for look in self._looks) if self._looks else 0.0
+        return median(sample[0] for sample in self._samples) if self._samples else 0.0
 
     @property
     def key_rate(self) -> float:
-        return median(look[1] for look in self._looks) if self._looks else 0.0
+        return median(sample[1] for sample in self._samples) if self._samples else 0.0
 
-    def add(self, flow: Flow, look_s: int) -> tuple[float, float] | None:
-        """Takes a report in; the rates of the look that it completes, if it does."""
+    def add(self, flow: Flow, sample_s: int) -> tuple[float, float] | None:
+        """Takes a report in; the rates of the sample that it completes, if it does."""
         self.last_report_ns = flow.now_ns
         self._bytes += flow.bytes
         self._keys += flow.keys
         self._seconds += flow.seconds
-        if self._seconds < look_s:
+        if self._seconds < sample_s:
             return None
-        look = (self._bytes / self._seconds, self._keys / self._seconds)
+        sample = (self._bytes / self._seconds, self._keys / self._seconds)
         self._bytes = self._keys = self._seconds = 0
-        self._looks.append(look)
-        return look
+        self._samples.append(sample)
+        return sample
 
 
 class HotPeers:
@@ -107,10 +107,10 @@ class HotPeers:
                 return
             peer = peers[region.id] = HotPeer(store_id, region.id, leader.store_id == store_id, stores)
         peer.is_leader, peer.stores = leader.store_id == store_id, stores
-        look = peer.add(flow, self.kind.look_s)
-        if look is None:
+        sample = peer.add(flow, self.kind.sample_s)
+        if sample is None:
             return
-        if _reaches(look, thresholds):
+        if _reaches(sample, thresholds):
             peer.degree += 1
             peer.patience = self.kind.patience if peer.degree == 1 else min(peer.patience + 1, self.kind.patience)
         else:
@@ -120,8 +120,8 @@ class HotPeers:
                 del peers[region.id]
 
     def keep(self, region_of: Callable[[int], metapb.Region | None], now_ns: int) -> None:
-        """Forgets peers that are no more, and those of which nothing was heard for long."""
-        oldest_ns = now_ns - LOOKS_UNHEARD * self.kind.look_s * 10**9
+        """Forgets peers that are no more, and those that were not reported for long."""
+        oldest_ns = now_ns - SAMPLES_MISSED * self.kind.sample_s * 10**9
         for store_id, peers in self._peers.items():
             for region_id, peer in list(peers.items()):
                 region = region_of(region_id)
@@ -131,7 +131,7 @@ class HotPeers:
 
     def hot(self, hits: int) -> dict[int, list[HotPeer]]:
         """Of each store, the peers that were hot often enough and are so now; the hottest first."""
-        least = hits * (WRITE.look_s // self.kind.look_s)
+        least = hits * (WRITE.sample_s // self.kind.sample_s)
         return {
             store_id: sorted(
                 (each for each in peers.values() if each.degree >= least and each.patience == self.kind.patience),

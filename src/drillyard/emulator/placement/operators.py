@@ -43,7 +43,7 @@ class OperatorKind(IntFlag):
         return OperatorKind(int(self) & -int(self))
 
 
-class Level(IntEnum):
+class OperatorPriority(IntEnum):
     """Of two operators for one region the higher one stays."""
 
     LOW = 0
@@ -76,7 +76,7 @@ _ON_THE_WIRE = {
 }
 
 
-class Reason(StrEnum):
+class CancelReason(StrEnum):
     """Why an operator was cancelled."""
 
     REGION_NOT_FOUND = "region not found"
@@ -97,7 +97,7 @@ class PlacementOperator(Struct, eq=False):
     kind: OperatorKind
     size: int
     steps: tuple[OperatorStep, ...]
-    level: Level = Level.MEDIUM
+    level: OperatorPriority = OperatorPriority.MEDIUM
     created_ns: int = 0
     started_ns: int = 0
     ended_ns: int = 0
@@ -112,7 +112,7 @@ class PlacementOperator(Struct, eq=False):
 
     def __post_init__(self) -> None:
         if OperatorKind.ADMIN in self.kind:
-            self.level = Level.URGENT
+            self.level = OperatorPriority.URGENT
         self.counted_as = self.kind.counted_as
         self.timeout_ns = self.timeout_ns or sum(step.timeout_ns(self.size) for step in self.steps)
 

@@ -3,14 +3,14 @@
 This is the way in; the parts read in this order:
 
 - `cluster_view`: the cluster as one decision sees it: what was agreed on, and what heartbeats reported.
-- `checkers`, with `fit`: what one region needs. They look at a region whenever its leader reports it, and at all of
+- `checkers`, with `fit`: what one region needs. They check a region whenever its leader reports it, and all of
   them in a round, the patrol, because a region may need something since a *store* changed.
 - `schedulers`, with `hot_balance`: what is better for the cluster as a whole: balance, and what people ask for.
 - `builder`, `steps`, `operators`: a change of a region as steps that are safe in every order of events.
 - `controller`: which operators run, when a step is sent, how they end.
 - `scatter` and `requests`: what clients and people ask for.
 
-Rules: nothing is decided before the leaders of most regions were heard, because a new leader of PD knows little, or
+Rules: nothing is decided before the leaders of most regions have reported, because a new leader of PD knows little, or
 five minutes have passed. One operator a region. When leadership is lost, its operators are forgotten; the regions show
 the next leader what is left to do, and a step that was on its way is carried out or dropped by its epoch.
 """
@@ -32,11 +32,11 @@ from drillyard.emulator.placement.operators import CannotBuild, OperatorKind, Pl
 from drillyard.emulator.placement.reports import Reports
 from drillyard.emulator.placement.scatter import Scatterer
 from drillyard.emulator.placement.schedulers import SchedulerContext, Schedulers, SchedulerStatus
-from drillyard.emulator.placement.settings import Placing
+from drillyard.emulator.placement.settings import PlacementSettings
 from drillyard.emulator.placement.steps import SECOND_NS, Influence
 from drillyard.emulator.random_numbers import RandomNumbers
 
-PATROL_BATCH = 20  # regions that one round looks at
+PATROL_BATCH = 20  # regions that one round checks
 REPORTED_PART = 0.8
 COLLECT_NS = 300 * SECOND_NS
 CHECKERS = ("learner", "replica", "rule", "split", "merge", "joint-state")
@@ -46,7 +46,11 @@ class Placement:
     """The placement of one leadership."""
 
     def __init__(
-        self, cluster: ClusterState, reports: Reports, placing: Callable[[], Placing], take_id: Callable[[], int]
+        self,
+        cluster: ClusterState,
+        reports: Reports,
+        placing: Callable[[], PlacementSettings],
+        take_id: Callable[[], int],
     ) -> None:
         self.controller = Controller()
         self.schedulers = Schedulers()

@@ -15,7 +15,7 @@ from functools import lru_cache
 from typing import Any
 
 from drillyard.emulator.placement.keyspaces import key_ranges
-from drillyard.emulator.placement.sections import Item, SettingRefused, read_duration
+from drillyard.emulator.placement.sections import SettingLocation, SettingRefused, read_duration
 from drillyard.wire import metapb
 
 Json = Any
@@ -58,7 +58,7 @@ def read_rule(given: Mapping[str, Json], now_s: int) -> Json:
     rule: Json = {"id": "", "index": 0, "labels": None, "rule_type": "", "data": None}
     for name, kind in (("id", "string"), ("index", "int"), ("rule_type", "string")):
         if given.get(name) is not None:
-            rule[name] = Item("LabelRule", name, kind).read(given[name])
+            rule[name] = SettingLocation("LabelRule", name, kind).read(given[name])
     if not rule["id"]:
         raise SettingRefused(f"{CONTENT} empty rule id")
     labels = given.get("labels")
@@ -81,7 +81,7 @@ def _label(given: Mapping[str, Json], now_s: int) -> Json:
     label = {}
     for name in ("key", "value", "ttl", "start_at"):
         if given.get(name) is not None:
-            label[name] = Item("RegionLabel", name, "string").read(given[name])
+            label[name] = SettingLocation("RegionLabel", name, "string").read(given[name])
     for name in ("key", "value"):
         if not label.get(name):
             raise SettingRefused(f"{CONTENT} empty region label {name}")

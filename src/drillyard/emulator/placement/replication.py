@@ -111,7 +111,7 @@ class Replication:
         self._surroundings.wake()
 
     def confirm(self, confirmed: Confirmed) -> None:
-        """Tells whether this member led at some moment after this call."""
+        """Reports whether this member led at some moment after this call."""
         self._rounds += 1
         context = self._rounds.to_bytes(8, "big")
         try:
@@ -233,7 +233,7 @@ class Replication:
         """Now and then writes the state down and forgets the log that led to it: both in one batch.
 
         It is due after a change of members: a removed member would still count for the quorum after a restart, as long
-        as only the log tells of its removal.
+        as only the log shows its removal.
         """
         is_large = self.raft.log_bytes > self.policy.log_bytes
         if not (is_due or is_large) and self.raft.applied - self._snapshot.index < self.policy.snapshot_every:

@@ -1,8 +1,8 @@
 """The latest heartbeats that PD's leader received: the live side of stores and regions.
 
-Rules: nothing here is replicated; a new leader starts empty and hears it all again, because stores report everything to
-a new leader. A report about a region counts only while the replicated meta has the epoch of the report, and never from
-an older term than an earlier one. It decides nothing.
+Rules: nothing here is replicated; a new leader starts empty and receives it all again, because stores report everything
+to a new leader. A report about a region counts only while the replicated meta has the epoch of the report, and never
+from an older term than an earlier one. It decides nothing.
 """
 
 from __future__ import annotations
@@ -45,7 +45,7 @@ class StoreTotals(Struct):
     leader_keys: int = 0
 
 
-class Holding(Struct):
+class StoreRegions(Struct):
     """The regions of one store that were reported: their ids, in the order of the last heartbeats."""
 
     led: dict[int, None] = field(default_factory=dict)
@@ -61,19 +61,19 @@ class Reports:
         self.min_resolved_ts = 0  # of the cluster: it never goes back under one leader
         self.resolved_ts: dict[int, int] = {}  # of each store that says up to when it knows what was committed
         self.regions: dict[int, RegionHeartbeat] = {}
-        self.held: dict[int, Holding] = {}  # by store; kept up with every heartbeat, for placement
+        self.held: dict[int, StoreRegions] = {}  # by store; kept up with every heartbeat, for placement
         self._size = 0
 
     def on_store_heartbeat(self, stats: pdpb.StoreStats, now_ns: int) -> None:
         self.stores[stats.store_id] = StoreReport(stats, now_ns)
 
     def is_outdated(self, request: pdpb.RegionHeartbeatRequest) -> bool:
-        """Whether a leader of an earlier term sent it: a later one was heard already."""
+        """Whether a leader of an earlier term sent it: a later one has reported already."""
         known = self.regions.get(request.region.id)
         return known is not None and request.term < known.request.term
 
     def average_size(self) -> float:
-        """Of the regions heard, in MiB; 0 if there are none."""
+        """Of the reported regions, in MiB; 0 if there are none."""
         return self._size / len(self.regions) if self.regions else 0.0
 
     def on_region_heartbeat(self, request: pdpb.RegionHeartbeatRequest) -> None:
@@ -101,7 +101,7 @@ class Reports:
         self._size += size
         pending = {peer.id for peer in report.request.pending_peers}
         for peer in report.request.region.peers:
-            held = self.held.setdefault(peer.store_id, Holding())
+            held = self.held.setdefault(peer.store_id, StoreRegions())
             held.region_size += size
             is_leader = peer.id == report.leader.id
             held.leader_size += size if is_leader else 0
@@ -117,7 +117,7 @@ class Reports:
         return max(store.last_heartbeat, report.at_ns if report is not None else 0)
 
     def leader_of(self, region: metapb.Region) -> metapb.Peer | None:
-        """The region's leader, if it was heard and is still one of the peers."""
+        """The region's leader, if it has reported and is still one of the peers."""
         report = self.regions.get(region.id)
         if report is None or all(peer.id != report.leader.id for peer in region.peers):
             return None

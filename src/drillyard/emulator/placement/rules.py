@@ -15,8 +15,8 @@ from typing import Any
 
 from msgspec import Struct
 
-from drillyard.emulator.placement.sections import Item
-from drillyard.emulator.placement.settings import Placing
+from drillyard.emulator.placement.sections import SettingLocation
+from drillyard.emulator.placement.settings import PlacementSettings
 from drillyard.wire import keys
 
 Json = Any
@@ -71,7 +71,7 @@ def read_rule(given: Mapping[str, Json]) -> Json:
     rule = dict(USUAL)
     for name, kind in FIELDS.items():
         if given.get(name) is not None:
-            rule[name] = Item("Rule", name, kind).read(given[name])
+            rule[name] = SettingLocation("Rule", name, kind).read(given[name])
     rule |= {name: given[name] for name in ("version", "create_timestamp") if type(given.get(name)) is int}
     constraints = given.get("label_constraints")
     if isinstance(constraints, list) and constraints:
@@ -157,13 +157,13 @@ class RuleBook(Struct):
     groups: dict[str, Json]  # those whose index or override is set, and those that have rules
 
     @classmethod
-    def of(cls, settings: Mapping[str, str], placing: Placing) -> RuleBook:
+    def of(cls, settings: Mapping[str, str], placing: PlacementSettings) -> RuleBook:
         kept = settings.get(KEPT_AS)
         if kept is None:
             return cls({(GROUP, RULE): default_rule(placing)}, {GROUP: {"id": GROUP}})
-        told = json.loads(kept)
-        rules = {(rule["group_id"], rule["id"]): rule for rule in told["rules"]}
-        return cls(rules, {group["id"]: group for group in told["groups"]})
+        stored = json.loads(kept)
+        rules = {(rule["group_id"], rule["id"]): rule for rule in stored["rules"]}
+        return cls(rules, {group["id"]: group for group in stored["groups"]})
 
     def to_json(self) -> str:
         return json.dumps({"rules": list(self.rules.values()), "groups": list(self.groups.values())})
@@ -284,7 +284,7 @@ def _covers(rule: Json, key: bytes) -> bool:
     return start <= key and (not end or key < end)
 
 
-def default_rule(placing: Placing) -> Json:
+def default_rule(placing: PlacementSettings) -> Json:
     """What PD makes of the replication settings."""
     return _ordered(
         USUAL
@@ -296,7 +296,7 @@ def default_rule(placing: Placing) -> Json:
 # ---- the default rule and the settings that it is made of ----
 
 
-def replication_mistake(book: RuleBook, before: Placing, after: Placing) -> str:
+def replication_mistake(book: RuleBook, before: PlacementSettings, after: PlacementSettings) -> str:
     """PD's objection to other settings: they count only as long as the default rule is made of them."""
     if not after.enable_placement_rules or default_rule(before) == default_rule(after):
         return ""
@@ -307,7 +307,7 @@ def replication_mistake(book: RuleBook, before: Placing, after: Placing) -> str:
     return "" if all(rule.get(field) == own.get(field) for field in MADE) else NOT_CONSISTENT
 
 
-def following(book: RuleBook, after: Placing) -> RuleBook:
+def following(book: RuleBook, after: PlacementSettings) -> RuleBook:
     """The book with the default rule as the settings are now."""
     made = default_rule(after)
     rule = book.rules[GROUP, RULE] | {field: made.get(field) for field in MADE}

@@ -52,7 +52,7 @@ class ServiceSafePoint(Struct, frozen=True):
         )
 
 
-class Advance(Struct, frozen=True):
+class SafePointAdvance(Struct, frozen=True):
     old: int
     new: int
     blocker: str = ""  # what stopped it before it was as far as asked
@@ -71,7 +71,7 @@ class SafePoints:
         self._txn_key = etcd_keys.txn_safe_point(keyspace_id)
         self._services = etcd_keys.barriers(cluster_id, keyspace_id)
 
-    def apply(self, command: drillpb.PdGcCommand) -> Advance | ServiceSafePoint | None:
+    def apply(self, command: drillpb.PdGcCommand) -> SafePointAdvance | ServiceSafePoint | None:
         """Raises `NotAllowed` before anything was changed."""
         match command.WhichOneof("kind"):
             case "advance_txn":
@@ -87,7 +87,7 @@ class SafePoints:
             case "delete_global_barrier":
                 return self.delete_global_barrier(command.delete_global_barrier)
             case "raise_gc":
-                return Advance(self.gc, self.raise_gc(command.raise_gc))
+                return SafePointAdvance(self.gc, self.raise_gc(command.raise_gc))
             case "update_service":
                 return self.update_service(ServiceSafePoint.of(command.update_service), command.now_s)
             case _:
@@ -157,7 +157,7 @@ class SafePoints:
 
     # ---- as PD 9.0 ----
 
-    def advance_txn(self, target: int, now_s: int) -> Advance:
+    def advance_txn(self, target: int, now_s: int) -> SafePointAdvance:
         """As far as the target, or as what stops it."""
         known = self.txn
         if target < known:
@@ -185,9 +185,9 @@ class SafePoints:
         self._store.put(self._txn_key, str(new).encode())
         if self._store.get(self._services + GC_WORKER.encode()) is not None:
             self.put_service(ServiceSafePoint(GC_WORKER, safe_point=new))
-        return Advance(known, new, blocker)
+        return SafePointAdvance(known, new, blocker)
 
-    def advance_gc(self, target: int) -> Advance:
+    def advance_gc(self, target: int) -> SafePointAdvance:
         known, limit = self.gc, self.txn
         if target < known:
             raise NotAllowed(
@@ -200,7 +200,7 @@ class SafePoints:
                 f"exceeds the txn safe point, current value: {known}, given: {target}, current txn safe point: {limit}"
             )
         self._put_gc(target)
-        return Advance(known, target)
+        return SafePointAdvance(known, target)
 
     def set_barrier(self, barrier: ServiceSafePoint) -> ServiceSafePoint:
         if barrier.safe_point < (limit := self.txn):

@@ -15,7 +15,7 @@ from drillyard.emulator.placement.builder import Builder
 from drillyard.emulator.placement.checkers import RegionCheck
 from drillyard.emulator.placement.cluster_view import StoreView
 from drillyard.emulator.placement.fit import is_replicated
-from drillyard.emulator.placement.operators import CannotBuild, Level, OperatorKind, PlacementOperator
+from drillyard.emulator.placement.operators import CannotBuild, OperatorKind, OperatorPriority, PlacementOperator
 from drillyard.emulator.placement.steps import SECOND_NS
 from drillyard.wire import metapb
 
@@ -52,7 +52,7 @@ class Scatterer:
             return None
         builder = Builder("scatter-region", region, check.tools).place(roles).lightly()
         operator = builder.lead(leader, is_forced=True).build(OperatorKind.ADMIN)
-        operator.level = Level.HIGH
+        operator.level = OperatorPriority.HIGH
         return operator
 
     def _group(self, name: str, now_ns: int) -> Group:

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import Any
 
-from drillyard.emulator.placement.sections import Item, SettingRefused
+from drillyard.emulator.placement.sections import SettingLocation, SettingRefused
 
 Json = Any
 ALL_KEYS = {"start-key": "", "end-key": ""}
@@ -63,12 +63,12 @@ WITHOUT_SETTINGS = ("transfer-witness-leader-scheduler",)
 SILENT = ("balance-region-scheduler", "label-scheduler", "random-merge-scheduler", "shuffle-leader-scheduler")
 
 
-def _items(structure: str, by_type: Mapping[str, str]) -> dict[str, Item]:
-    return {name: Item(structure, name, kind) for kind, names in by_type.items() for name in names.split()}
+def _items(structure: str, by_type: Mapping[str, str]) -> dict[str, SettingLocation]:
+    return {name: SettingLocation(structure, name, kind) for kind, names in by_type.items() for name in names.split()}
 
 
 # The settings that are given as a part of the whole, by scheduler.
-TYPED: Mapping[str, Mapping[str, Item]] = {
+TYPED: Mapping[str, Mapping[str, SettingLocation]] = {
     "balance-leader-scheduler": _items("balanceLeaderSchedulerConfig", {"int": "batch"}),
     "balance-witness-scheduler": _items("balanceWitnessSchedulerConfig", {"int": "batch"}),
     "split-bucket-scheduler": _items("splitBucketSchedulerConfig", {"int": "degree", "uint64": "split-limit"}),
@@ -103,7 +103,7 @@ def stored(name: str, args: Json) -> Json:
 
 
 def shown(name: str, args: Json) -> Json:
-    """What a scheduler tells of its settings; None if it tells nothing."""
+    """The settings that a scheduler shows; None if it shows none."""
     if name in (*SILENT, *WITHOUT_SETTINGS):
         return None
     now = stored(name, args)

@@ -22,17 +22,17 @@ from drillyard.emulator.placement.builder import BuildContext, Builder
 from drillyard.emulator.placement.cluster_view import NEW_CLUSTER_REGIONS, ClusterView, RegionView, StoreView
 from drillyard.emulator.placement.controller import Controller
 from drillyard.emulator.placement.fit import Chooser, is_replicated
-from drillyard.emulator.placement.hot_balance import Flows, Freedom
-from drillyard.emulator.placement.operators import CannotBuild, Level, OperatorKind, PlacementOperator
+from drillyard.emulator.placement.hot_balance import AllowedMoves, Flows
+from drillyard.emulator.placement.operators import CannotBuild, OperatorKind, OperatorPriority, PlacementOperator
 from drillyard.emulator.placement.scheduler_settings import LEADER_BATCH
-from drillyard.emulator.placement.settings import Placing
+from drillyard.emulator.placement.settings import PlacementSettings
 from drillyard.emulator.placement.steps import SECOND_NS, Influence
 from drillyard.wire import metapb
 
 MIN_INTERVAL_NS = 10**7
 MAX_INTERVAL_NS = 5 * SECOND_NS
 GROWTH = 1.3
-TRIES = 10  # regions that are looked at for one store
+TRIES = 10  # regions that are tried for one store
 EVICT_BATCH = 3
 LEADER_TOLERANCE = 5.0
 AMPLIFIED = 5  # what is on its way counts so many times when regions are balanced
@@ -106,7 +106,7 @@ class Scheduler:
             context.cluster_view.placing, context.controller
         )
 
-    def is_allowed(self, placing: Placing, controller: Controller) -> bool:
+    def is_allowed(self, placing: PlacementSettings, controller: Controller) -> bool:
         """Whether fewer than its limit run on its account."""
         limit: int = getattr(placing, self.limit)
         return controller.count(self.kind) < limit
@@ -140,7 +140,7 @@ class Scheduler:
 # ---- balance ----
 
 
-class Scales:
+class StoreComparison:
     """Compares two stores by what they hold, with a tolerance, and with what is on its way to and from them."""
 
     def __init__(self, cluster_view: ClusterView, influence: Influence, by_leaders: bool) -> None:
@@ -181,7 +181,9 @@ class Scales:
 
 class BalanceLeader(Scheduler):
     def schedule(self, context: SchedulerContext) -> list[PlacementOperator]:
-        scales = Scales(context.cluster_view, context.controller.influence(context.cluster_view), by_leaders=True)
+        scales = StoreComparison(
+            context.cluster_view, context.controller.influence(context.cluster_view), by_leaders=True
+        )
         made: list[PlacementOperator] = []
         while (
             len(made) < self.args.get("batch", LEADER_BATCH)
@@ -194,7 +196,7 @@ class BalanceLeader(Scheduler):
         return made
 
     def _one(
-        self, context: SchedulerContext, scales: Scales, made: list[PlacementOperator]
+        self, context: SchedulerContext, scales: StoreComparison, made: list[PlacementOperator]
     ) -> PlacementOperator | None:
         """From the store that leads most to one of its followers, or to the one that leads least from its leader."""
         used = {each.region_id for each in made}
@@ -217,7 +219,7 @@ class BalanceLeader(Scheduler):
         return None
 
     def _out(
-        self, context: SchedulerContext, scales: Scales, source: StoreView, region: RegionView
+        self, context: SchedulerContext, scales: StoreComparison, source: StoreView, region: RegionView
     ) -> PlacementOperator | None:
         if not self._is_fit(context, region):
             return None
@@ -238,7 +240,9 @@ class BalanceRegion(Scheduler):
 
     def schedule(self, context: SchedulerContext) -> list[PlacementOperator]:
         cluster_view = context.cluster_view
-        scales = Scales(cluster_view, context.controller.influence(cluster_view, with_done=True), by_leaders=False)
+        scales = StoreComparison(
+            cluster_view, context.controller.influence(cluster_view, with_done=True), by_leaders=False
+        )
         stores = sorted(cluster_view.stores.values(), key=scales.score, reverse=True)
         for place, source in enumerate(stores[:-1]):
             if not context.chooser.may_give(source):
@@ -296,11 +300,11 @@ class BalanceHotRegion(Scheduler):
             if is_led:
                 builder.lead(move.target)
         operator = builder.build(self.kind)
-        operator.level = Level.HIGH
+        operator.level = OperatorPriority.HIGH
         context.flows.note(move, context.cluster_view.now_ns)
         return [operator]
 
-    def _freedom(self, context: SchedulerContext) -> Freedom:
+    def _freedom(self, context: SchedulerContext) -> AllowedMoves:
         chooser = context.chooser
 
         def may_transfer(region: RegionView, source: StoreView, target: StoreView) -> bool:
@@ -311,7 +315,7 @@ class BalanceHotRegion(Scheduler):
             is_free = target.id not in region.stores and chooser.may_stay(target) and chooser.may_take(target)
             return is_free and chooser.keeps_place(region, source, target)
 
-        return Freedom(may_transfer, may_move)
+        return AllowedMoves(may_transfer, may_move)
 
 
 # ---- leaders away from, or to, stores that somebody names ----
@@ -338,7 +342,7 @@ def _evict(scheduler: Scheduler, context: SchedulerContext, store_ids: Sequence[
             ]
             if able and region.id not in made and len(made) < EVICT_BATCH:
                 operator = scheduler.transfer(context, region, able[context.random_below(len(able))], *able)
-                operator.level = Level.URGENT
+                operator.level = OperatorPriority.URGENT
                 made[region.id] = operator
     return list(made.values())
 
@@ -408,7 +412,7 @@ class ShuffleRegion(Scheduler):
         return []
 
 
-class Idle(Scheduler):
+class IdleScheduler(Scheduler):
     """`label` acts on label properties, of which the emulator has none."""
 
     def schedule(self, context: SchedulerContext) -> list[PlacementOperator]:
@@ -432,7 +436,7 @@ KINDS: dict[str, type[Scheduler]] = {
     "grant-leader-scheduler": GrantLeader,
     "shuffle-leader-scheduler": ShuffleLeader,
     "shuffle-region-scheduler": ShuffleRegion,
-    "label-scheduler": Idle,
+    "label-scheduler": IdleScheduler,
     "balance-hot-region-scheduler": BalanceHotRegion,
 }
 

@@ -37,7 +37,7 @@ def json_kind(value: Json) -> str:
     return next((name for known, name in KINDS if isinstance(value, known)), "number")
 
 
-class Item(Struct, frozen=True):
+class SettingLocation(Struct, frozen=True):
     """The place of a setting in PD's code: its structure, its name there, and its type."""
 
     structure: str
@@ -58,7 +58,7 @@ class Item(Struct, frozen=True):
 # ---- types ----
 
 
-def _whole(item: Item, value: Json) -> int:
+def _whole(item: SettingLocation, value: Json) -> int:
     if isinstance(value, float) and value.is_integer():
         value = int(value)
     low, end = (0, 1 << 64) if item.type == "uint64" else (-1 << 63, 1 << 63)
@@ -67,25 +67,25 @@ def _whole(item: Item, value: Json) -> int:
     return value
 
 
-def _number(item: Item, value: Json) -> float:
+def _number(item: SettingLocation, value: Json) -> float:
     if isinstance(value, bool) or not isinstance(value, int | float):
         raise item.refusal(value)
     return value
 
 
-def _text(item: Item, value: Json) -> str:
+def _text(item: SettingLocation, value: Json) -> str:
     if not isinstance(value, str):
         raise item.refusal(value)
     return value
 
 
-def _flag(item: Item, value: Json) -> bool:
+def _flag(item: SettingLocation, value: Json) -> bool:
     if not isinstance(value, bool):
         raise item.refusal(value)
     return value
 
 
-def _quoted_flag(item: Item, value: Json) -> str:
+def _quoted_flag(item: SettingLocation, value: Json) -> str:
     """PD writes most of its flags as strings, and takes them in no other form."""
     if not isinstance(value, str):
         raise SettingRefused(f"{WRONG_TAG} unquoted value into bool")
@@ -94,24 +94,24 @@ def _quoted_flag(item: Item, value: Json) -> str:
     return value
 
 
-def _span(item: Item, value: Json) -> str:
+def _span(item: SettingLocation, value: Json) -> str:
     if not isinstance(value, str):
         raise SettingRefused("invalid syntax")
     return duration(read_duration(value))
 
 
-def _list(item: Item, value: Json) -> str:
+def _list(item: SettingLocation, value: Json) -> str:
     if not isinstance(value, str):
         raise SettingRefused("invalid syntax")
     return value
 
 
-def _texts(item: Item, value: Json) -> list[str]:
+def _texts(item: SettingLocation, value: Json) -> list[str]:
     if not isinstance(value, list):
         raise item.refusal(value)
     for each in value:
         if not isinstance(each, str):
-            raise Item(item.structure, item.name, "string").refusal(each)
+            raise SettingLocation(item.structure, item.name, "string").refusal(each)
     return value
 
 
@@ -133,7 +133,7 @@ def read_duration(text: str) -> int:
     return sign * sum(spans)
 
 
-READERS: Mapping[str, Callable[[Item, Json], Json]] = {
+READERS: Mapping[str, Callable[[SettingLocation, Json], Json]] = {
     "uint64": _whole,
     "int64": _whole,
     "int": _whole,
@@ -188,15 +188,15 @@ _DR_AUTO_SYNC = {
 }
 
 
-def _items(section: str, structure: str, by_type: Mapping[str, str], within: str = "") -> dict[str, Item]:
+def _items(section: str, structure: str, by_type: Mapping[str, str], within: str = "") -> dict[str, SettingLocation]:
     return {
-        f"{section}.{name}": Item(structure, f"{within}{name}", kind)
+        f"{section}.{name}": SettingLocation(structure, f"{within}{name}", kind)
         for kind, names in by_type.items()
         for name in names.split()
     }
 
 
-ITEMS: Mapping[str, Item] = {
+ITEMS: Mapping[str, SettingLocation] = {
     **_items("schedule", "ScheduleConfig", _SCHEDULE),
     **_items("replication", "ReplicationConfig", _REPLICATION),
     **_items("pd-server", "PDServerConfig", _SERVER),

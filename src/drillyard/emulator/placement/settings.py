@@ -2,7 +2,7 @@
 
 Rules: names and defaults are PD 8.1's. A setting is listed here exactly if the emulator acts on it; `sections` knows
 the others too, and checks a value before it goes into the replicated state, so what is read from there is sound.
-`Placing` is all of them at one instant, typed.
+`PlacementSettings` is all of them at one instant, typed.
 
 It knows no documents and no flags: `config` does.
 """
@@ -127,7 +127,7 @@ def _policy(value: Json) -> str:
     return str(value)
 
 
-class Placing(Struct, frozen=True):
+class PlacementSettings(Struct, frozen=True):
     """The settings of placement at one instant. Sizes are in MiB, times in nanoseconds. Fields are PD's names."""
 
     max_replicas: int = 3
@@ -184,8 +184,8 @@ _REPLICATION = ("max-replicas", "location-labels", "strictly-match-label", "isol
 def _items() -> dict[str, Callable[[Json], Any]]:
     """The reader of every setting, by its full name."""
     items: dict[str, Callable[[Json], Any]] = {}
-    usual = Placing()
-    for field in Placing.__struct_fields__:
+    usual = PlacementSettings()
+    for field in PlacementSettings.__struct_fields__:
         if field == "constraints":
             continue
         name = field.replace("_", "-")
@@ -197,24 +197,24 @@ def _items() -> dict[str, Callable[[Json], Any]]:
 READERS = _items()
 
 
-def placing_of(first: Placing, kept: Mapping[str, str]) -> Placing:
+def placing_of(first: PlacementSettings, kept: Mapping[str, str]) -> PlacementSettings:
     """The settings that a member started with, below those in the replicated state."""
     return changed_placing(
         first, {name: READERS[name](json.loads(text)) for name, text in kept.items() if name in READERS}
     )
 
 
-def changed_placing(placing: Placing, values: Mapping[str, Any]) -> Placing:
+def changed_placing(placing: PlacementSettings, values: Mapping[str, Any]) -> PlacementSettings:
     """`values` by full name, as `READERS` return them."""
     return replace(placing, **{_field(name): value for name, value in values.items()})
 
 
-def unkept(placing: Placing, kept: Mapping[str, str]) -> dict[str, str]:
+def unkept(placing: PlacementSettings, kept: Mapping[str, str]) -> dict[str, str]:
     """The settings that the replicated state does not have yet, as they are to be kept there."""
     return {name: json.dumps(_written(name, placing)) for name in READERS if name not in kept}
 
 
-def _written(name: str, placing: Placing) -> Json:
+def _written(name: str, placing: PlacementSettings) -> Json:
     """A value that the reader of its name takes."""
     value = getattr(placing, _field(name))
     return f"{value}ns" if READERS[name] is _span else value

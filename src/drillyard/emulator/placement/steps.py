@@ -385,7 +385,7 @@ class SplitRegion(OperatorStep, frozen=True):
 
 
 class MergeRegion(OperatorStep, frozen=True):
-    """Both regions of a merge have it; only the source is told. The target's is finished when its range has grown.
+    """Both regions of a merge have it; only the source gets it. The target's is finished when its range has grown.
 
     The source never finishes: it is gone, and its operator with it.
     """

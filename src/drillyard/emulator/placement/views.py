@@ -253,7 +253,7 @@ def regions(views: list[Json]) -> Json:
     return {"count": len(views), "regions": views}
 
 
-# What makes a region one of those that `regions/check/<name>` lists. Only regions that were heard of are looked at.
+# What makes a region one of those that `regions/check/<name>` lists. Only regions that were reported count.
 CHECKS: Mapping[str, Callable[[metapb.Region, RegionHeartbeat, int], bool]] = {
     "miss-peer": lambda meta, report, replicas: len(meta.peers) < replicas,
     "extra-peer": lambda meta, report, replicas: len(meta.peers) > replicas,
@@ -291,7 +291,7 @@ NO_STATISTICS: Json = {
 
 
 def statistics(cluster: ClusterState, reports: Reports, regions: Sequence[metapb.Region]) -> Json:
-    """The sums of `stats/region` over these regions. One that was never heard of is empty."""
+    """The sums of `stats/region` over these regions. One that was never reported is empty."""
     totals = {store_id: total for store_id, total in sorted(reports.totals(cluster, regions).items()) if total.regions}
     known = [reports.regions[each.id] for each in regions if each.id in reports.regions]
     filled = sum(1 for report in known if report.size_mib > 1)

@@ -1,7 +1,7 @@
 """Voters, majorities and membership changes.
 
 A group decides by majorities because any two majorities of the same voters share a voter: whatever one majority has
-accepted, every later majority hears of. Membership changes threaten exactly this, since a majority of the old voters
+accepted, every later majority learns of. Membership changes threaten exactly this, since a majority of the old voters
 and a majority of the new ones may be strangers. There are two safe ways across:
 
 - a *simple* change adds or removes one voter; majorities of sets that differ by one voter always meet;

@@ -14,14 +14,14 @@ until the Ready that they belong to is durable. Everything else goes at once, ev
 its copy counts only when its disk has it. A candidate asks at once too, but does not win before its vote for itself
 is on its disk; otherwise it could lead a term twice, with different entries, after a power cut in between.
 
-**Elections.** A follower that hears no leader for a randomised timeout first asks whether it *would* be elected
+**Elections.** A follower without a leader for a randomised timeout first asks whether it *would* be elected
 (pre-vote), which changes nobody's term; so a node that was cut off does not disturb the group when it returns. A node
-that heard its leader within the minimum timeout ignores candidates, unless the leader itself wanted the change
-(`forced`). In return a leader that hears no quorum steps down.
+that had a message from its leader within the minimum timeout ignores candidates, unless the leader itself wanted the
+change (`forced`). In return a leader without answers from a quorum steps down.
 
 **Membership** takes effect when the shell applies the entry (`apply_change`). This is safe under three rules: a change
 is proposed only when the one before is applied, and a node does not campaign while it knows of a committed change that
-it has not applied, and every append tells the follower the commit index (so who holds a change knows that the one
+it has not applied, and every append sends the follower the commit index (so who holds a change knows that the one
 before is committed).
 
 **Leases.** A node that confirms a round of reads promises to elect nobody else for `promise_ticks`, unless the leader
@@ -113,7 +113,7 @@ class Raft:
         self._votes: dict[int, bool] = {}
         self._own_vote_in = 0  # the Ready that carried a candidate's vote for itself
         self._leadership: Leadership | None = None
-        self._elapsed = 0  # ticks since the leader was heard, or since the last election began
+        self._elapsed = 0  # ticks since the leader's last message, or since the last election began
         self._timeout = 0
         self._promised = restored.promised  # for so many ticks this node elects nobody but who leads now
         self._draw_timeout()
@@ -141,7 +141,7 @@ class Raft:
             MessageKind.TIMEOUT_NOW: self._on_timeout_now,
         }
 
-    # ---- what the shell may look at ----------------------------------------------------------------------------
+    # ---- what the shell may read -------------------------------------------------------------------------------
 
     @property
     def commit(self) -> int:
@@ -271,7 +271,7 @@ class Raft:
         self._lead().read(context)
 
     def announce(self, index: int) -> None:
-        """As a leader, tell all followers at once that the entries up to here are committed."""
+        """As a leader, notify all followers at once that the entries up to here are committed."""
         if self._leadership is not None:
             self._leadership.announce(index)
 
@@ -350,9 +350,9 @@ class Raft:
         return self._leadership is None and self._elapsed + 1 >= self._timeout and self._promised <= 1
 
     def resume(self, silence: int) -> None:
-        """Time stood still here, and the leader was heard `silence` ticks ago.
+        """Time stood still here, and the leader's last message came `silence` ticks ago.
 
-        A leader sends heartbeats at once, and has a full election timeout to hear a quorum.
+        A leader sends heartbeats at once, and has a full election timeout to reach a quorum.
         """
         if self._leadership is not None:
             self._leadership.resume()
@@ -475,7 +475,7 @@ class Raft:
         """Move on to the newer term of a message, except where it only asks; False if the message is ignored."""
         kind = message.kind
         if kind in (MessageKind.VOTE, MessageKind.PRE_VOTE):
-            if not message.forced and (self._promised or self._hears_leader()):
+            if not message.forced and (self._promised or self._has_recent_leader()):
                 self._report(ElectionStep.VOTE_IGNORED, message)
                 return False
             if kind is MessageKind.PRE_VOTE:
@@ -486,11 +486,11 @@ class Raft:
         self._follow(message.term, message.sender if kind in _FROM_LEADER else 0)
         return True
 
-    def _hears_leader(self) -> bool:
+    def _has_recent_leader(self) -> bool:
         return self.leader != 0 and self._elapsed < self._options.election_ticks
 
     def _answer_older_term(self, message: Message) -> None:
-        """Tell a leader or candidate of an older term about this one; else it could never catch up with us."""
+        """Notify a leader or candidate of an older term of this one; else it could never catch up with us."""
         if message.kind in _FROM_LEADER:
             self._messages.append(Message(MessageKind.APPEND_REPLY, self.node, message.sender, self.term, reject=True))
         elif message.kind is MessageKind.PRE_VOTE:
@@ -519,7 +519,7 @@ class Raft:
 
     def _goes_before(self, rival: Message) -> bool:
         """Of two that sound each other out at the same moment, one goes on; else each votes for itself, and the term is
-        lost. Not for long: the other need not hear this node.
+        lost. Not for long: the other may get nothing from this node.
         """
         is_fresh = self.role is RaftRole.PRE_CANDIDATE and 2 * self._elapsed < self._options.election_ticks
         is_equal = (rival.index, rival.log_term) == (self._log.last_index, self._log.last_term)
@@ -537,7 +537,7 @@ class Raft:
         """Take the commit index from a refusal: an entry that another node knows as committed, and that is here, is.
 
         Without this a group can get stuck after a membership change. Say that the leader removed itself, and crashed
-        before the only voter that is left heard that the change is committed. That voter still needs the vote of the
+        before the only voter that is left learnt that the change is committed. That voter still needs the vote of the
         old leader, which refuses, for its log is longer, and has no vote itself any more.
         """
         log = self._log

@@ -19,7 +19,7 @@ that has gathered, when the shell asks for the next Ready. That an entry is comm
 only where the entry is *urgent*: a membership change, the first of a term, whatever the shell says. For the others
 the next append or heartbeat will do. A write then costs a follower one message instead of two.
 
-It does not know about elections, terms of others, or the disk; the core tells it.
+It does not know about elections, terms of others, or the disk; the core passes that in.
 """
 
 from __future__ import annotations
@@ -76,13 +76,13 @@ class Leadership:
         self._configuration = Configuration()
         self.progress: dict[int, Progress] = {}
         self.transferee = 0
-        self.has_handed_over = False  # somebody was told to campaign at once, and may do so whenever that arrives
+        self.has_handed_over = False  # somebody was asked to campaign at once, and may do so whenever that arrives
         self.confirmed: list[ReadState] = []  # reads that may be served; the core takes them
         self._waiting: list[bytes] = []  # reads that no batch holds yet
         self._batch: tuple[int, list[bytes]] | None = None  # the one under way: commit index at its start, reads
         self._read_batch = 0  # the number of the latest batch
         self._change_index = log.last_index  # the log may hold a change: no other before everything here is applied
-        self._urgent = log.last_index  # the followers hear at once that the entries up to here are committed
+        self._urgent = log.last_index  # the followers learn at once that the entries up to here are committed
         self._heartbeat_elapsed = self._quorum_elapsed = self._transfer_elapsed = 0
         self._due = True
 
@@ -147,7 +147,7 @@ class Leadership:
                 self._due = True
 
     def _must_send_commit(self, progress: Progress) -> bool:
-        """Whether the follower has to hear of the commit index although there may be nothing else to send to it."""
+        """Whether the follower has to be sent the commit index although there may be nothing else to send to it."""
         return progress.sent_commit < self._urgent and progress.sent_commit < self._log.commit
 
     def _send_append(self, progress: Progress) -> None:
@@ -174,7 +174,7 @@ class Leadership:
             progress.end_snapshot(ok=False)  # it may be down: one is taken when it answers a heartbeat
 
     def announce(self, index: int) -> None:
-        """Tell all followers at once that the entries up to here are committed: somebody waits for that."""
+        """Notify all followers at once that the entries up to here are committed: somebody waits for that."""
         self._urgent = max(self._urgent, index)
         self._due = True
 
@@ -228,10 +228,10 @@ class Leadership:
     # ---- time --------------------------------------------------------------------------------------------------
 
     def tick(self) -> bool:
-        """One tick; False when no quorum was heard for an election timeout.
+        """One tick; False when no quorum answered for an election timeout.
 
         Such a leader must step down: the others may have elected another, and clients should stop waiting for this
-        one. It also allows voters to refuse candidates while they hear a leader without ever getting stuck.
+        one. It also allows voters to refuse candidates while they have a leader without ever getting stuck.
         """
         self._heartbeat_elapsed += 1
         self._quorum_elapsed += 1
@@ -240,7 +240,7 @@ class Leadership:
             self.transferee = 0
         if self._quorum_elapsed >= self._options.election_ticks:
             self._quorum_elapsed = 0
-            if not self._hears_quorum():
+            if not self._reaches_quorum():
                 return False
         if self._heartbeat_elapsed >= self._options.heartbeat_ticks:
             for heartbeat in self.take_heartbeats():
@@ -265,13 +265,13 @@ class Leadership:
         return nothing and self.knows_commit()
 
     def resume(self) -> None:
-        """After time stood still: every follower hears of this leader, and has a full timeout to answer."""
+        """After time stood still: every follower gets a heartbeat, and has a full timeout to answer."""
         self._heartbeat_elapsed = self._quorum_elapsed = 0
         for node, progress in self.progress.items():
             progress.recent_active = True
             self._send_heartbeat(node)
 
-    def _hears_quorum(self) -> bool:
+    def _reaches_quorum(self) -> bool:
         active = {self._node}
         for node, progress in self.progress.items():
             if progress.recent_active:
@@ -304,7 +304,7 @@ class Leadership:
                 self._send_append(progress)
         elif not progress.answered and progress.state is ProgressState.REPLICATE and progress.has_unanswered():
             progress.answered = True  # once for each heartbeat
-            self._send_append(progress)  # alive but silent about appends: its answer tells whether any was lost
+            self._send_append(progress)  # alive but silent about appends: its answer shows whether any was lost
 
     # ---- reads -------------------------------------------------------------------------------------------------
 
@@ -348,7 +348,7 @@ class Leadership:
     # ---- leadership transfer -----------------------------------------------------------------------------------
 
     def transfer(self, to: int) -> None:
-        """Hand leadership to `to`: bring its log up to date, then tell it to campaign without waiting."""
+        """Hand leadership to `to`: bring its log up to date, then ask it to campaign without waiting."""
         if to not in electors(self._configuration):
             raise ProposalDropped(f"{to} has no vote: leadership cannot be transferred to it")
         if to == self._node:
@@ -382,7 +382,7 @@ class Leadership:
         staying = members(configuration)
         for node in [node for node in self.progress if node not in staying]:
             if self.progress[node].may_send() and node != self._node:
-                self._send_append(self.progress[node])  # tells a removed node that its removal is committed
+                self._send_append(self.progress[node])  # notifies a removed node that its removal is committed
             del self.progress[node]
         for node in staying:
             if node not in self.progress:

@@ -55,7 +55,7 @@ class EntryLog:
         if commit < before or commit > self.last_index:
             raise ProtocolBroken(f"the log spans {before}..{self.last_index}, yet {commit} is known to be committed")
 
-    # ---- looking -----------------------------------------------------------------------------------------------
+    # ---- reading -----------------------------------------------------------------------------------------------
 
     @property
     def first_index(self) -> int:

@@ -49,9 +49,9 @@ class Progress:
         self.match = 0
         self.next = next_index
         self.state = _PROBE
-        self.recent_active = True  # heard from since the last check of the quorum; a new one gets the benefit of doubt
+        self.recent_active = True  # answered since the last check of the quorum; a new one gets the benefit of doubt
         self.probe_sent = False
-        self.sent_commit = 0  # the commit index that it was last told
+        self.sent_commit = 0  # the commit index that it was last sent
         self.acknowledged_reads = 0  # the latest batch of reads for which it has confirmed the leader
         self.answered = False  # it owed no answer at the last regular heartbeat, or has given one since
         self._window = window

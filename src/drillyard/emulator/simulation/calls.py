@@ -35,7 +35,7 @@ class CallFaults(Struct, frozen=True):
     broken: int = 0  # the request does not arrive
     unanswered: int = 0  # it does, and the answer does not
     repeated: int = 0  # the request comes again, at any time up to `latest_ms`
-    late: int = 0  # it arrives at any time up to `latest_ms`, and its caller is told at once that the call has failed
+    late: int = 0  # it arrives at any time up to `latest_ms`, and its caller learns at once that the call has failed
     silent: int = 0  # of the calls that fail: how many are only noticed by the caller's time-out
     cancelled: int = 500  # of the calls that are given up: how many handlers learn it
     latest_ms: int = 30_000
@@ -163,7 +163,7 @@ class _Call:
             return
         task = server.loop.create_task(_awaited(handler(request)))
         if is_ghost:
-            task.add_done_callback(partial(_look_at, server))
+            task.add_done_callback(partial(_on_task_done, server))
             return
         self._handling.append(task)
         self._server_life = server.life
@@ -236,7 +236,7 @@ async def _awaited(handled: Awaitable[Any]) -> Any:
     return await handled
 
 
-def _look_at(server: Server, task: asyncio.Task[Any]) -> None:
+def _on_task_done(server: Server, task: asyncio.Task[Any]) -> None:
     """Nobody takes the answer, but what the handler did not expect is a fault all the same."""
     if not task.cancelled() and task.exception() is not None and not isinstance(task.exception(), RpcError):
         server.fail(task.exception(), "a request without a caller failed")

@@ -89,7 +89,7 @@ class Task(Struct):
         return self.kind in ("get", "scan", "stamp")
 
 
-class Served(Struct):
+class AnswerKinds(Struct):
     """The kinds of answers that a client got since the last check."""
 
     kinds: set[str] = field(default_factory=set)
@@ -100,7 +100,7 @@ class SimulatedClient(SimulatedMember):
         super().__init__(f"client{number}", 30 + number, shared.world)
         self.number = number
         self.calls: list[ClientCall] = []
-        self.served = Served()
+        self.served = AnswerKinds()
         self.count = 0
         self._shared = shared
         self._cache: list[tuple[Region, Peer]] = []
@@ -330,10 +330,10 @@ class SimulatedClient(SimulatedMember):
 
     def _locate(self, task: Task) -> None:
         tries = task.tries
-        task.asked_us = -1  # no store has heard of this try
+        task.asked_us = -1  # no store has received this try
 
         def located(answer: PdReply) -> None:
-            self._hear_pd(answer)
+            self._on_pd_answer(answer)
             if task is not self._task or task.tries != tries:
                 return
             if answer.value is None or answer.value[1] is None:
@@ -349,7 +349,7 @@ class SimulatedClient(SimulatedMember):
         tries = task.tries
 
         def stamped(answer: PdReply) -> None:
-            self._hear_pd(answer)
+            self._on_pd_answer(answer)
             if answer.value is not None:
                 self._shared.witness.received(answer.value)
             if task is not self._task or task.tries != tries:
@@ -363,6 +363,6 @@ class SimulatedClient(SimulatedMember):
         floor = task.floor = self._shared.witness.last_stamp
         self._shared.network.ask(self, pd, lambda reply: pd.timestamp(count, floor, reply), stamped)
 
-    def _hear_pd(self, answer: PdReply) -> None:
+    def _on_pd_answer(self, answer: PdReply) -> None:
         if not answer.term:
             self._pd = answer.leader or self.world.random.pick(sorted(self._shared.pds))

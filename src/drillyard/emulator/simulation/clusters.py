@@ -16,7 +16,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from drillyard.emulator.placement.config import PdOptions
-from drillyard.emulator.placement.settings import Placing
+from drillyard.emulator.placement.settings import PlacementSettings
 from drillyard.emulator.raft.types import ProtocolBroken, RaftOptions
 from drillyard.emulator.simulation.clients import KEYS, ClientCall, SimulatedClient
 from drillyard.emulator.simulation.faults import KINDS, FaultInjector
@@ -171,7 +171,9 @@ class Simulation:
             hibernate=random.happens(500),
             split=random.pick((SplitLimits(), SplitLimits(), SplitLimits(split_keys=2, max_keys=5))),
         )
-        pd_settings = replace(_PD_OPTIONS, placing=Placing(max_store_down_time=random.pick((4, 30, 1800)) * 10**9))
+        pd_settings = replace(
+            _PD_OPTIONS, placing=PlacementSettings(max_store_down_time=random.pick((4, 30, 1800)) * 10**9)
+        )
         pd_raft = RaftOptions(random.pick((4, 6, 10)), 2)
         keys = self.scale.keys or random.pick((2, len(KEYS), len(KEYS)))
         return SimulatedCluster(

@@ -168,7 +168,7 @@ class Process(SimulatedMember):
         super().__init__(name, address, world)
         self.loop = self._create_loop()
         self._failure: Violation | None = None
-        self.past: list[EventLoop] = []  # kept: what hangs on them must not be told of its end while time goes on
+        self.past: list[EventLoop] = []  # kept: what hangs on them must not be notified of its end while time goes on
 
     def begin_life(self) -> None:
         super().begin_life()

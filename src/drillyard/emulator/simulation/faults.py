@@ -131,7 +131,7 @@ class FaultInjector:
             self._cut_around([leader, *self._random_subset(self._clients)])
 
     def _strand_leader(self) -> None:
-        """A region gets another leader, and before the old one hears of it, it is cut off with some clients."""
+        """A region gets another leader, and before the old one learns of it, it is cut off with some clients."""
         store = self._world.random.pick(self._shared.stores)
         led = [each for each in store.store.replicas.values() if each.is_leader] if store.store is not None else []
         if not led:
@@ -147,7 +147,7 @@ class FaultInjector:
     def _cut_one_way(self) -> None:
         one, other = self._world.random.pick(self._servers()), self._world.random.pick(self._servers())
         if one is not other:
-            self._world.log(f"{other} does not hear {one}")
+            self._world.log(f"{other} receives nothing from {one}")
             self._shared.network.cut([one], [other], both_ways=False)
 
     def _reconnect(self) -> None:
@@ -253,7 +253,7 @@ class RandomScheduler:
             world.after((1 + self._random.below(2 * self._every_ms)) * MILLISECOND_US, self.start)
 
     def _act(self) -> None:
-        self._look()
+        self._observe()
         if not self._known:
             return
         recent = self._known[-4:] if self._random.happens(900) else self._known
@@ -272,7 +272,7 @@ class RandomScheduler:
     def _hand_over(store: SimulatedStore, step: RegionStep) -> None:
         store.apply_step(step)
 
-    def _look(self) -> None:
+    def _observe(self) -> None:
         pd_leader = self._shared.pd_leader()
         if pd_leader is None or pd_leader.leader_state is None:
             return

@@ -1,6 +1,6 @@
 """The links between members: each direction may be cut by itself; messages get lost, doubled, late and out of order.
 
-Rules: a message carries a call that happens at the receiver, if that is up and the link still stands. It is told
+Rules: a message carries a call that happens at the receiver, if that is up and the link still stands. It is notified
 nothing of what became of it, except for a transfer (a snapshot's), which like a stream ends well or badly, and the
 sender learns that if it lives. A question is two messages; its asker must live with never being answered.
 """
@@ -64,7 +64,7 @@ class SimulatedNetwork:
         question: Callable[[Callable[[Any], None]], None],
         answered: Callable[[Any], None],
     ) -> None:
-        """`question` is put to the asked member with the way back; an asker that died meanwhile hears nothing."""
+        """`question` is put to the asked member with the way back; an asker that died meanwhile receives nothing."""
         life = asker.life
 
         def settle(answer: Any) -> None:

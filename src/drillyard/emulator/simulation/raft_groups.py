@@ -67,7 +67,7 @@ FAILPOINT_FAULTS = ("crash", "stall", "isolate", "halve", "separate")
 
 
 class RaftScale(Struct, frozen=True):
-    """How large a simulation is, and which kind of trouble it looks for; what is None is drawn by the seed."""
+    """How large a simulation is, and which kind of trouble it searches for; what is None is drawn by the seed."""
 
     voters: int | None = None
     spares: int = 2  # members that the group may take in
@@ -255,7 +255,7 @@ class RaftSimulation:
             world.run(scale.fault_phase_ms * MILLISECOND_US)
             self._heal()
             has_converged = world.run(
-                world.now_us + scale.healing_ms * MILLISECOND_US, self._has_converged, look_every_us=5 * TICK_US
+                world.now_us + scale.healing_ms * MILLISECOND_US, self._has_converged, check_every_us=5 * TICK_US
             )
         except ProtocolBroken as broken:
             raise Violation("a member stopped itself", str(broken)) from broken

@@ -1,4 +1,4 @@
-"""Every promise of Raft that can be checked by looking at all members of a group at once.
+"""Every promise of Raft that can be checked across all members of a group at once.
 
 The witness keeps what any member has ever written, decided, voted or led. It raises a `Violation` as soon as a promise
 is broken, long before a client could notice.
@@ -11,7 +11,7 @@ from drillyard.emulator.simulation.world import Violation
 
 
 class RaftWitness:
-    """Every promise of Raft that can be checked by looking at all nodes at once."""
+    """Every promise of Raft that can be checked across all nodes at once."""
 
     def __init__(self) -> None:
         self._leaders: dict[int, int] = {}  # by term

@@ -35,7 +35,7 @@ from drillyard.emulator.store.messages import (
 from drillyard.emulator.store.new_regions import FIRST_STATE, first_region
 from drillyard.emulator.store.region import Peer, Region, SplitIds, configuration_of, spans_of
 from drillyard.emulator.store.shared_heartbeats import HeartbeatReplies
-from drillyard.emulator.store.split_keys import Survey
+from drillyard.emulator.store.split_keys import RegionSurvey
 from drillyard.emulator.store.state import ColumnFamily, Pair, Span
 from drillyard.emulator.store.steps import RegionStep, Split
 from drillyard.emulator.store.store import RestoredReplica, Store, StoreMessage, StoreReady
@@ -78,7 +78,7 @@ class SimulatedStore(SimulatedMember):
         self._splitting: set[int] = set()
         self._pd = self.world.random.pick(sorted(self._pds))
         self._pd_term = 0  # of the leadership to which all regions were reported
-        self._pd_heard_us = self.world.now_us
+        self._pd_answered_us = self.world.now_us
         self._become(self.disk.record("identity") or 0)
         if self.store_id:
             self._come_up()
@@ -142,7 +142,7 @@ class SimulatedStore(SimulatedMember):
             return
 
         def answered(answer: PdReply) -> None:
-            if answer.refusal:  # perhaps because this store did it itself, and did not hear of it
+            if answer.refusal:  # perhaps because this store did it itself, and got no answer
                 self._ask(lambda pd, reply: pd.locate(b"", reply), compared)
             elif answer.term:
                 self._settle_first_region(region, is_taken=True)
@@ -243,8 +243,8 @@ class SimulatedStore(SimulatedMember):
             if cuts and mine is not None:
                 self.apply_step(RegionStep(region.id, region.epoch, mine.id, Split(cuts)))
 
-    def _survey(self, region: Region) -> Survey:
-        found = Survey(self._shared.store_settings.split)
+    def _survey(self, region: Region) -> RegionSurvey:
+        found = RegionSurvey(self._shared.store_settings.split)
         for key, value in self.pairs_of(region):
             found.pass_by(key, len(key) + len(value))
         return found
@@ -271,8 +271,8 @@ class SimulatedStore(SimulatedMember):
             self._on_term(answer)
             answered(answer)
 
-        if self.world.now_us - self._pd_heard_us > 3 * RETRY_US:  # silence: look for another
-            self._pd_heard_us = self.world.now_us
+        if self.world.now_us - self._pd_answered_us > 3 * RETRY_US:  # silence: try another
+            self._pd_answered_us = self.world.now_us
             self._pd = self.world.random.pick(sorted(self._pds))
         pd = self._pds[self._pd]
         self._shared.network.ask(self, pd, partial(question, pd), on_answer)
@@ -281,7 +281,7 @@ class SimulatedStore(SimulatedMember):
         if not answer.term:
             self._pd = answer.leader or self.world.random.pick(sorted(self._pds))
             return
-        self._pd_heard_us = self.world.now_us
+        self._pd_answered_us = self.world.now_us
         if answer.term > self._pd_term:  # a new leader knows nothing
             self._pd_term = answer.term
             if self.store is not None:
@@ -364,7 +364,7 @@ class SimulatedStore(SimulatedMember):
         self._ask(lambda pd, reply: pd.ask_split(meta, count, reply), given)
 
     def _validate(self) -> None:
-        """Asks PD about replicas that have heard no leader for long."""
+        """Asks PD about replicas that have had no leader for long."""
         self.later(VALIDATE_US, self._validate)
         assert self.store is not None
         for region, peer_id in self.store.leaderless():
@@ -384,7 +384,7 @@ class SimulatedStore(SimulatedMember):
 
     def write(self, context: Context, command: Write | CompareAndSwap, reply: Callable[[object], None]) -> None:
         if self.store is None:
-            return  # nobody listens yet: the client is told nothing
+            return  # nobody listens yet: the client gets no answer
         error = self.store.requests.write(reply, context, command)
         if error is not None:
             reply(error)

@@ -1,7 +1,7 @@
 """Virtual time, random numbers and fault rates of a simulated cluster, and the life cycle of its members.
 
 Rules: no clock and no random numbers but the ones here, so a seed decides everything; events at the same time happen in
-the order in which they were planned. A member that is down hears nothing, and nothing of an earlier life reaches a
+the order in which they were planned. A member that is down receives nothing, and nothing of an earlier life reaches a
 later one. A member that is stalled (a process that was stopped) misses nothing: all of it waits until it wakes, in any
 order, and the member knows nothing of the time that went by.
 
@@ -105,7 +105,7 @@ class World:
         if len(self.log_lines) < LOG_LINES_KEPT:
             self.log_lines.append((self.now_us, text))
 
-    def run(self, until_us: int, is_enough: Callable[[], bool] | None = None, look_every_us: int = 0) -> bool:
+    def run(self, until_us: int, is_enough: Callable[[], bool] | None = None, check_every_us: int = 0) -> bool:
         """Lets time pass, at most until then; True as soon as it is enough."""
         if is_enough is None:
             self._pass(until_us)
@@ -113,7 +113,7 @@ class World:
         while not is_enough():
             if self.now_us >= until_us:
                 return False
-            self._pass(min(self.now_us + look_every_us, until_us))
+            self._pass(min(self.now_us + check_every_us, until_us))
         return True
 
     def _pass(self, until_us: int) -> None:

@@ -1,4 +1,4 @@
-"""Which of the replicas that miss their leader may campaign: as many at once as the stores can hear out. Pure.
+"""Which of the replicas that miss their leader may campaign: as many at once as the stores can answer. Pure.
 
 An election costs each store a millisecond or two. When a thousand regions miss their leaders together, as after a
 restart of all stores, and all of them ask, no answer comes before the one who asked gives up and asks again: more work
@@ -8,7 +8,7 @@ Rules:
 - A campaign is *open* until its region is settled under a leader, whoever that is, or until it would be begun anew. At
   most `window` are open. The window halves when one came to nothing, once in an election timeout; each that is decided
   widens it by one, up to what it began with.
-- Where no quorum of stores is heard nothing can be decided: such campaigns neither wait for the window nor fill it.
+- Where no quorum of stores is reachable nothing can be decided: such campaigns neither wait for the window nor fill it.
 - Each store has an order of its own, so that stores that begin together do not begin with the same regions. Within it
   replicas take turns, so that none waits for ever. Time stands still for those that wait.
 """
@@ -26,11 +26,11 @@ FEWEST = 4
 
 
 class Campaigns:
-    """Of one store. `hears_quorum` says whether the stores of a replica's peers are heard."""
+    """Of one store. `reaches_quorum` says whether the stores of a replica's peers are reachable."""
 
-    def __init__(self, store_id: int, hears_quorum: Callable[[Replica], bool]) -> None:
+    def __init__(self, store_id: int, reaches_quorum: Callable[[Replica], bool]) -> None:
         self._store_id = store_id
-        self._hears_quorum = hears_quorum
+        self._reaches_quorum = reaches_quorum
         self._window = CAMPAIGNS_A_TICK
         self._narrowed = 0  # when the window was halved last
         self._open: dict[int, int] = {}  # region -> since when
@@ -46,7 +46,7 @@ class Campaigns:
         hopeful: list[int] = []
         hopeless: list[int] = []
         for region_id, replica in impatient.items():
-            (hopeful if self._hears_quorum(replica) else hopeless).append(region_id)
+            (hopeful if self._reaches_quorum(replica) else hopeless).append(region_id)
         free = max(0, self._window - len(self._open))
         admitted = self._next(hopeful, free)
         self._open |= dict.fromkeys(admitted, self._ticks)

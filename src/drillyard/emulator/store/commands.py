@@ -1,7 +1,7 @@
 """The commands of a region's log: how they become bytes, and what applying them does to the state.
 
 Rules: applying is a function of the region, the state and the entry alone, so every replica does the same. A command
-carries the epoch under which it was proposed and has no effect under another one: a write looks at `version` (the
+carries the epoch under which it was proposed and has no effect under another one: a write checks `version` (the
 range), a change of peers at `conf_ver`. Writes go through `WritableState`, and a compare-and-swap reads through the
 same `WritableState`, so it sees what the entries before it wrote. Changes of peers and of the log are carried out by
 the replica.
@@ -151,7 +151,7 @@ def unpack_epoch(packed: metapb.RegionEpoch) -> Epoch:
 
 
 def pack_region(region: Region) -> metapb.Region:
-    """As PD and clients know it; what it has absorbed is told to peers only."""
+    """As PD and clients know it; what it has absorbed is sent to peers only."""
     return metapb.Region(
         id=region.id,
         start_key=region.start,
@@ -277,7 +277,7 @@ def judge(
 def _mutate(
     mutations: Iterable[drillpb.Mutation], region: Region, state: WritableState, growth: Growth
 ) -> WriteOutcome:
-    read = [(mutation.key, mutation.kind, mutation) for mutation in mutations]  # once: each look into a message costs
+    read = [(mutation.key, mutation.kind, mutation) for mutation in mutations]  # once: each access to a message costs
     for key, _, _ in read:
         if not region.has_key(key):
             return KeyNotInRegion(key, region)

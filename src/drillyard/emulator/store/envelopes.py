@@ -63,7 +63,7 @@ def _is_hibernation_message(replica: Replica, message: Message) -> bool:
 
 
 def _may_create_replica(replica: Replica, message: Message) -> bool:
-    """Whether the receiver may not have heard of the region yet."""
+    """Whether the receiver may not know of the region yet."""
     if message.kind in RANGED_KINDS:
         return replica.region.is_initialized
     progress = replica.raft.progress().get(message.to)

@@ -1,4 +1,4 @@
-"""The texts of errors as a real store prints them: clients look for the names of errors and for keys in them."""
+"""The texts of errors as a real store prints them: clients search for the names of errors and for keys in them."""
 
 from __future__ import annotations
 

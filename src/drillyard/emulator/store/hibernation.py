@@ -10,11 +10,11 @@ Rules:
   sleeps still needs a round of heartbeats for a read and a quorum for a write, so a deposed one can do no harm.
 - Whatever else comes wakes: a request, a step of PD, and every message that does not itself speak of sleep. A leader
   that wakes sends heartbeats at once, which wake its peers, unless there is no work: then it asks them to sleep on.
-- Nobody sleeps in trust of a store that is not heard (`neighbours`). What it led wakes here and elects: not all
+- Nobody sleeps in trust of a store that is silent (`neighbours`). What it led wakes here and elects: not all
   regions at once, and the peers of one region not against each other.
-- A leader does not wait for peers on a silent store, as long as a quorum sleeps on stores that are heard: else one
-  dead store would keep all regions awake. It wakes when that store is heard again; then too, not all at once. While it
-  sleeps, what PD is told of the silence goes on.
+- A leader does not wait for peers on a silent store, as long as a quorum sleeps on stores that are reachable: else one
+  dead store would keep all regions awake. It wakes when that store is reachable again; then too, not all at once. While
+  it sleeps, it still reports the silence to PD.
 - Time stood still for a sleeper; `pass_time` makes up for it before anybody asks.
 """
 
@@ -42,7 +42,7 @@ def down_ticks_of(settings: StoreSettings) -> int:
 
 
 class Hibernation:
-    """The sleep of one store's replicas. `touch` is told whose replica has something to do."""
+    """The sleep of one store's replicas. `touch` is called with each region whose replica has something to do."""
 
     def __init__(
         self,
@@ -56,7 +56,7 @@ class Hibernation:
         self._touch = touch
         self._neighbours = Neighbours(store_id, settings.raft, down_ticks_of(settings))
         self._pulses: list[Pulse] = []
-        self._leaders_to_wake: dict[int, None] = {}  # leaders of which a peer is heard again, in turn
+        self._leaders_to_wake: dict[int, None] = {}  # leaders of which a peer is reachable again, in turn
         self._waking_leaders: dict[int, int] = {}  # those whose turn it is -> since when
         self.awake: set[int] = set()  # the regions whose replicas tick: a tick costs nothing for those that sleep
 
@@ -95,11 +95,11 @@ class Hibernation:
             replica = self._replicas[region_id]
             self._leave_leader(replica)
         for region_id in alarm.led_here:
-            if not self.hears_quorum(self._replicas[region_id]):
+            if not self.reaches_quorum(self._replicas[region_id]):
                 self.wake(self._replicas[region_id])
 
-    def hears_quorum(self, replica: Replica) -> bool:
-        """Whether the stores of enough of its peers are heard."""
+    def reaches_quorum(self, replica: Replica) -> bool:
+        """Whether the stores of enough of its peers are reachable."""
         others = (peer for peer in replica.region.peers if peer.id != replica.me.id)
         alive = {peer.id for peer in others if not self._neighbours.is_silent(peer.store_id)}
         return has_quorum(replica.raft.configuration, alive | {replica.me.id})
@@ -176,9 +176,9 @@ class Hibernation:
         self._neighbours.suspect(store_id)
 
     def _wake_waiting_leaders(self) -> None:
-        """Wakes leaders of which a peer is heard again, so that it catches up, as others of them sleep again.
+        """Wakes leaders of which a peer is reachable again, so that it catches up, as others of them sleep again.
 
-        A few hundred awake at once have more to say than the stores can hear within an election timeout. Who does not
+        A few hundred awake at once send more than the stores can process within an election timeout. Who does not
         get to sleep in that time is not waited for.
         """
         for region_id, since in tuple(self._waking_leaders.items()):
@@ -191,7 +191,7 @@ class Hibernation:
             self.wake(self._replicas[region_id])
 
     def pass_time(self, replica: Replica) -> None:
-        """Lets a sleeping replica know how much time went by, and when each peer's store was heard."""
+        """Lets a sleeping replica know how much time went by, and how long each peer's store was silent."""
         if not replica.rest.is_asleep:
             return
         neighbours = self._neighbours

@@ -2,14 +2,14 @@
 
 A pessimistic lock that meets another transaction's lock waits on the leader of its region, outside of the log. When
 the lock is released, the oldest transaction that waits for it is woken at once, and the others a moment later, so that
-it comes first. Woken ones are told of a conflict, because what they know of the key may be old, and try again. A wait
+it comes first. Woken ones get a conflict, because what they know of the key may be old, and try again. A wait
 ends as well by its time-out, or because the region is not led here any more.
 
 Two transactions that wait for each other would wait until then. So before a transaction waits, one store, the detector,
-is told; it keeps the graph and refuses the wait that would close a circle. The graph may be lost with its store: those
-who wait tell it again from time to time, and what nobody repeats is forgotten.
+is notified; it keeps the graph and refuses the wait that would close a circle. The graph may be lost with its store:
+those who wait report again from time to time, and what nobody repeats is forgotten.
 
-Pure: time comes in, and the words "wake" and "tell" mean return values.
+Pure: time comes in, and the words "wake" and "notify" mean return values.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ FORGET_AFTER_MS = 3000
 
 
 class LockWaiter(Struct, frozen=True):
-    """One request that waits. `key` is encoded; `number` tells two waits of one transaction apart."""
+    """One request that waits. `key` is encoded; `number` distinguishes two waits of one transaction."""
 
     number: int
     key: bytes
@@ -33,7 +33,7 @@ class LockWaiter(Struct, frozen=True):
     tag: bytes = b""  # with which the client marked the request
 
 
-class Woken(Struct, frozen=True):
+class WokenWaiters(Struct, frozen=True):
     first: LockWaiter | None = None
     later: tuple[LockWaiter, ...] = ()
 
@@ -53,21 +53,21 @@ class WaitQueue:
         self.count += 1
 
     def leave(self, waiter: LockWaiter) -> None:
-        """The wait has ended in some other way, or has been told of its end."""
+        """The wait has ended in some other way, or has been notified of its end."""
         queue = self._waiting.get(waiter.key, {})
         if queue.pop(waiter.number, None) is not None:
             self.count -= 1
         if not queue:
             self._waiting.pop(waiter.key, None)
 
-    def release(self, released: Released) -> Woken:
+    def release(self, released: Released) -> WokenWaiters:
         """Takes those out who wait for this lock; who waits for a later lock on the key stays."""
         queue = self._waiting.get(released.key, {})
         ready = [waiter for waiter in queue.values() if waiter.holder_ts == released.start_ts]
         for waiter in ready:
             self.leave(waiter)
         ready.sort(key=lambda waiter: (waiter.start_ts, waiter.number))
-        return Woken(ready[0], tuple(ready[1:])) if ready else Woken()
+        return WokenWaiters(ready[0], tuple(ready[1:])) if ready else WokenWaiters()
 
 
 class Wait(Struct, frozen=True):
@@ -79,7 +79,7 @@ class Wait(Struct, frozen=True):
     tag: bytes = b""  # with which the client marked the request that waits
 
 
-class Circle(Struct, frozen=True):
+class WaitCycle(Struct, frozen=True):
     """The waits that lead from the transaction that is waited for back to the one that wanted to wait."""
 
     waits: tuple[Wait, ...]
@@ -95,11 +95,11 @@ class WaitForGraph:
     def __len__(self) -> int:
         return sum(map(len, self._waits.values()))
 
-    def detect(self, wait: Wait, now_ms: int) -> Circle | None:
+    def detect(self, wait: Wait, now_ms: int) -> WaitCycle | None:
         """Takes the wait into the graph, unless it would close a circle."""
         path = self._path(wait.holder, wait.txn, now_ms)
         if path is not None:
-            return Circle(path)
+            return WaitCycle(path)
         self._waits.setdefault(wait.txn, {})[wait.holder, wait.key] = now_ms, wait.tag
         return None
 

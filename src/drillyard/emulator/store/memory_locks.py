@@ -1,6 +1,6 @@
 """Which pessimistic locks a real leader would hold only in memory (`pessimistic-txn.in-memory`).
 
-Here every lock is in the region's data. But clients can tell TiKV's two kinds apart: `ResolveLock` without keys does
+Here every lock is in the region's data. But clients can distinguish TiKV's two kinds: `ResolveLock` without keys does
 not find a lock in memory. So the leader keeps their keys.
 
 Rules: a new pessimistic lock is in memory while its region has room. It is stored when another command of its

@@ -35,8 +35,8 @@ Answer = tuple[object, Outcome]
 class Envelope(Struct, frozen=True, array_like=True, tag=1):
     """One Raft message with the address of the group and the two peers.
 
-    No message at all tells `to` that it is not in the region any more, as of `epoch`. With a snapshot comes the
-    region as the snapshot holds it. `range` comes with what may make a replica at the receiver.
+    An envelope without a message notifies `to` that it is not in the region any more, as of `epoch`. With a snapshot
+    comes the region as the snapshot holds it. `range` comes with what may make a replica at the receiver.
     `rest` speaks of sleep: a leader's heartbeat asks for it, a reply agrees.
     """
 

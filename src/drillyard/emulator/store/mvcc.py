@@ -38,7 +38,7 @@ _TS_BYTES = 8
 _VARINT = re.compile(rb"[\x80-\xff]{0,9}[\x00-\x7f]")
 
 
-class Damaged(Exception):
+class MvccDamaged(Exception):
     """The column families have data that transactions did not write, or a part is missing."""
 
 
@@ -134,9 +134,9 @@ def plain_of(key: bytes) -> bytes:
     try:
         plain, rest = keys.decode(key)
     except keys.BadKey as error:
-        raise Damaged(str(error)) from error
+        raise MvccDamaged(str(error)) from error
     if rest:
-        raise Damaged(f"{len(rest)} bytes follow the key {key.hex()}")
+        raise MvccDamaged(f"{len(rest)} bytes follow the key {key.hex()}")
     return plain
 
 
@@ -146,7 +146,7 @@ def versioned(key: bytes, ts: int) -> bytes:
 
 def split_versioned(place: bytes) -> tuple[bytes, int]:
     if len(place) <= _TS_BYTES:
-        raise Damaged(f"a key without a timestamp: {place.hex()}")
+        raise MvccDamaged(f"a key without a timestamp: {place.hex()}")
     return place[:-_TS_BYTES], MAX_TS - int.from_bytes(place[-_TS_BYTES:], "big")
 
 
@@ -219,7 +219,7 @@ class _Bytes:
     def take(self, count: int) -> bytes:
         end = self._place + count
         if end > len(self._record):
-            raise Damaged(f"a record ends early: {self._record[:64].hex()}")
+            raise MvccDamaged(f"a record ends early: {self._record[:64].hex()}")
         taken = self._record[self._place : end]
         self._place = end
         return taken
@@ -227,7 +227,7 @@ class _Bytes:
     def varint(self) -> int:
         found = _VARINT.match(self._record, self._place)
         if found is None or (number := _number_in(found[0])) > MAX_TS:
-            raise Damaged(f"a number ends early or has more than 64 bits: {self._record[:64].hex()}")
+            raise MvccDamaged(f"a number ends early or has more than 64 bits: {self._record[:64].hex()}")
         self._place = found.end()
         return number
 
@@ -241,7 +241,7 @@ class _Bytes:
 def decode_lock(record: bytes) -> Lock:
     source, kind = _Bytes(record), _LOCK_KINDS.get(record[:1])
     if kind is None:
-        raise Damaged(f"no lock: {record[:64].hex()}")
+        raise MvccDamaged(f"no lock: {record[:64].hex()}")
     lock = Lock(kind, source.take(source.varint()), source.varint(), source.varint())
     while letter := source.letter():
         match letter:
@@ -259,14 +259,14 @@ def decode_lock(record: bytes) -> Lock:
             case b"r":
                 lock = replace(lock, rollbacks=tuple(source.fixed() for _ in range(source.varint())))
             case _:
-                raise Damaged(f"a lock with an unknown part {letter!r}")
+                raise MvccDamaged(f"a lock with an unknown part {letter!r}")
     return lock
 
 
 def decode_write(record: bytes) -> WriteRecord:
     source, kind = _Bytes(record), _WRITE_KINDS.get(record[:1])
     if kind is None:
-        raise Damaged(f"no commit record: {record[:64].hex()}")
+        raise MvccDamaged(f"no commit record: {record[:64].hex()}")
     start_ts, short, covers = source.varint(), None, False
     while letter := source.letter():
         match letter:
@@ -275,7 +275,7 @@ def decode_write(record: bytes) -> WriteRecord:
             case b"R":
                 covers = True
             case _:
-                raise Damaged(f"a commit record with an unknown part {letter!r}")
+                raise MvccDamaged(f"a commit record with an unknown part {letter!r}")
     return WriteRecord(kind, start_ts, short, covers)
 
 
@@ -323,7 +323,7 @@ def value_of(reading: ReadableState, key: bytes, write: WriteRecord) -> bytes | 
 def long_value(reading: ReadableState, key: bytes, start_ts: int) -> bytes:
     value = reading.get(versioned(key, start_ts), ColumnFamily.DEFAULT)
     if value is None:
-        raise Damaged(f"default not found: key {key.hex().upper()} of transaction {start_ts}")
+        raise MvccDamaged(f"default not found: key {key.hex().upper()} of transaction {start_ts}")
     return value
 
 
@@ -338,7 +338,7 @@ def has_value_at(reading: ReadableState, key: bytes, at: int) -> bool:
 
 
 def fate_of(reading: ReadableState, key: bytes, start_ts: int) -> TxnRecord:
-    """Commits come after the start, so the records from the newest down to the start are all that can tell."""
+    """Commits come after the start, so the records from the newest down to the start are all that matter."""
     for version in versions(reading, key):
         if version.commit_ts < start_ts:
             break

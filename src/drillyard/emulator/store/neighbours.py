@@ -1,10 +1,10 @@
 """A store's knowledge of the other stores while replicas sleep: which are alive, and whether both agree on who sleeps.
 
-A sleeping replica hears nothing from its group, so its store listens for it. Stores send each other a *pulse* each
+A sleeping replica receives nothing from its group, so its store listens for it. Stores send each other a *pulse* each
 heartbeat interval as long as sleeping replicas connect them: one for all regions together.
 
 Rules:
-- A store that was not heard (no pulse, no message) for an election timeout is *silent*. A connection to it that broke
+- A store that sent nothing (no pulse, no message) for an election timeout is *silent*. A connection to it that broke
   makes it doubtful: it is asked, and taken for silent after two heartbeat intervals without an answer.
 - A pulse carries a digest of the sleeping regions that its sender leads. The receiver has a digest of those whose
   sleep it trusts to the sender. While the two differ, somebody sleeps under a leader that is awake, deposed or
@@ -44,8 +44,8 @@ class Pulse(Struct, frozen=True, array_like=True, tag=2):
 
 
 class StoreFailure(Enum):
-    SILENT = "silent"  # the store is not heard any more
-    DOWN = "down"  # it has been silent for so long that PD is to hear of it
+    SILENT = "silent"  # the store sends nothing any more
+    DOWN = "down"  # it has been silent for so long that it is reported to PD
 
 
 class StoreAlarm(Struct, frozen=True):
@@ -144,7 +144,7 @@ class Neighbours:
             neighbour.is_query_due = True
 
     def silence(self, store_id: int) -> int:
-        """For how many ticks the store has not been heard."""
+        """For how many ticks the store has been silent."""
         return self.ticks - self._neighbour(store_id).last_contact
 
     def is_silent(self, store_id: int) -> bool:
@@ -194,9 +194,9 @@ class Neighbours:
 
     def tick(self) -> list[StoreAlarm]:
         self.ticks += 1
-        return [alarm for neighbour in self._known.values() if (alarm := self._look_at(neighbour)) is not None]
+        return [alarm for neighbour in self._known.values() if (alarm := self._alarm_of(neighbour)) is not None]
 
-    def _look_at(self, neighbour: _Neighbour) -> StoreAlarm | None:
+    def _alarm_of(self, neighbour: _Neighbour) -> StoreAlarm | None:
         silence = self.ticks - neighbour.last_contact
         if neighbour.is_silent:
             if silence != self._down_ticks:

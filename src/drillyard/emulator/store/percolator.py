@@ -4,7 +4,7 @@ The protocol in short. A client takes a timestamp from PD, reads as of it, and g
 one key as the *primary* and *prewrites* every key: the value goes in, under a lock that names the primary. When all
 locks are held it takes a second timestamp and *commits the primary*: its lock is replaced by a record of the commit.
 That is the moment at which the transaction is decided; the other keys are committed afterwards, by the client or by
-anybody who meets their locks. A client that meets a lock looks at its primary. If there is a record of the commit, the
+anybody who meets their locks. A client that meets a lock checks its primary. If there is a record of the commit, the
 lock is committed too. If the primary's lock is older than its time to live, the transaction is rolled back there, and
 a rollback record is written, so that a late prewrite or commit of the same transaction fails. Otherwise it waits.
 `prewrite` explains the two shorter ways to commit.

@@ -3,7 +3,7 @@
 A lock that is asked for with a timestamp older than the newest commit is a conflict, unless the request takes it by
 force (`accepts_conflict`): then the answer has the newest value and its timestamp. Such a request may come late, after
 its transaction was committed, and lock the key again. So a pessimistic lock alone never says that a transaction is
-alive: `resolution` looks at the records first.
+alive: `resolution` checks the records first.
 """
 
 from __future__ import annotations

@@ -82,7 +82,7 @@ class AssertionLevel(Enum):
     STRICT = 2
 
 
-class Way(Enum):
+class CommitProtocol(Enum):
     """How the transaction is committed."""
 
     TWO_PHASES = "two phases"
@@ -101,7 +101,7 @@ class Prewrite(Struct, frozen=True):
     skips_checks: bool = False
     is_retry: bool = False
     assertion_level: AssertionLevel = AssertionLevel.OFF
-    way: Way = Way.TWO_PHASES
+    way: CommitProtocol = CommitProtocol.TWO_PHASES
     is_async: bool = False  # may be set with ONE_PHASE, too
     secondaries: tuple[bytes, ...] = ()
     max_commit_ts: int = 0  # 0: no limit
@@ -185,7 +185,7 @@ def _committed_before(draft: Draft, txn: Prewrite, key: bytes) -> Prewritten | N
 
 
 def _prewritten(txn: Prewrite, commit_ts: int) -> Prewritten:
-    return Prewritten(commit_ts if txn.is_async else 0, commit_ts if txn.way is Way.ONE_PHASE else 0)
+    return Prewritten(commit_ts if txn.is_async else 0, commit_ts if txn.way is CommitProtocol.ONE_PHASE else 0)
 
 
 # ---- one key ----
@@ -283,7 +283,7 @@ def check_absence(draft: Draft, key: bytes, newest: Version) -> None:
 
 
 def _check_assertion(draft: Draft, txn: Prewrite, mutation: Mutation, read: tuple[Version | None, ...]) -> None:
-    """`read` has the newest record if it was looked for."""
+    """`read` has the newest record if it was searched for."""
     level = txn.assertion_level
     if mutation.must_exist is None or level is AssertionLevel.OFF or (level is AssertionLevel.FAST and not read):
         return
@@ -333,14 +333,14 @@ def _lock_for(draft: Draft, txn: Prewrite, mutation: Mutation, present: Lock | N
 
 
 def _finish(draft: Draft, txn: Prewrite, checked: _Checked) -> Prewritten:
-    if txn.way is Way.TWO_PHASES:
+    if txn.way is CommitProtocol.TWO_PHASES:
         return _put_locks(draft, checked)
     for mutation, lock, _ in checked.writes:
         if txn.max_commit_ts and _least_commit_ts(draft, txn, lock) > txn.max_commit_ts:
             return _committed_before(draft, txn, mutation.key) or _put_locks(draft, checked)
     if not all(lock.is_async for lock in checked.repeated):
         return _put_locks(draft, checked)  # an earlier try fell back
-    if txn.way is Way.ONE_PHASE:
+    if txn.way is CommitProtocol.ONE_PHASE:
         if checked.repeated and draft.rules < 1:
             return _put_locks(draft, checked)
         return _commit_at_once(draft, txn, checked)

@@ -87,7 +87,7 @@ def _would_work(replica: Replica, configuration: Configuration) -> bool:
 
 
 def _split(replica: Replica, keys: tuple[bytes, ...], parts: tuple[SplitIds, ...]) -> str:
-    """Proposes to cut the region at the keys. Without parts it only tells whether it would."""
+    """Proposes to cut the region at the keys. Without parts it only checks whether it would."""
     if replica.merging is not None:
         return "the region is being merged"
     try:

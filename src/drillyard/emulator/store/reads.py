@@ -1,4 +1,4 @@
-"""Reading as of a timestamp, and looking through a range in slices.
+"""Reading as of a timestamp, and scanning a range in slices.
 
 A reader at T sees of each key the newest put or delete that was committed at or before T. A lock of a transaction that
 began at or before T may become a commit at or before T, so it stands in the way, unless it changes nothing (a lock or a
@@ -7,7 +7,7 @@ back or will commit later than T (`resolved`). A lock in the way whose transacti
 read through. A reader of the newest version (`MAX_TS`) passes the lock of a primary, which is not committed yet; but
 not that of an asynchronous commit, which may be.
 
-Isolation level RC looks at no lock at all. RCCheckTS reads like RC, but refuses when there is anything newer than T.
+Isolation level RC checks no lock at all. RCCheckTS reads like RC, but refuses when there is anything newer than T.
 
 A scan is cut into slices by the caller: each call reads a bounded number of records and says where to go on, so that
 the caller can do something else in between. What is found depends on the state alone, not on where it is cut, as long
@@ -177,7 +177,7 @@ def scan_slice(reader: Reader, span: Span, wanted: ScanOptions) -> Slice:
     found: list[FoundPair] = []
     size = 0
     for key in sorted({*window.records, *locks}, reverse=wanted.reverse):
-        one = _look_at(reader, key, locks.get(key), window)
+        one = _read_key(reader, key, locks.get(key), window)
         if one is None:
             continue
         found.append(replace(one, value=b"") if wanted.key_only else one)
@@ -208,7 +208,7 @@ def _joined(covered: Span, rest: Span, reverse: bool) -> Span:
     return replace(covered, start=rest.start) if reverse else replace(covered, end=rest.end)
 
 
-def _look_at(reader: Reader, key: bytes, lock: Lock | None, window: _Window) -> FoundPair | None:
+def _read_key(reader: Reader, key: bytes, lock: Lock | None, window: _Window) -> FoundPair | None:
     obstacle = None if lock is None else obstacle_of(reader, key, lock)
     if lock is not None and obstacle is not None:
         if lock.start_ts in reader.committed:
@@ -234,7 +234,7 @@ def _newest_change_in(records: tuple[Version, ...], at: int) -> Version | None:
     return next((record for record in records if record.commit_ts <= at and record.write.kind in changing), None)
 
 
-# ---- what resolving and garbage collection look for ----
+# ---- what resolving and garbage collection scan for ----
 
 
 class Locks(Struct, frozen=True):

@@ -1,4 +1,4 @@
-"""Why the command of a transaction is refused: one value for each kind of error that clients tell apart."""
+"""Why the command of a transaction is refused: one value for each kind of error that clients distinguish."""
 
 from __future__ import annotations
 

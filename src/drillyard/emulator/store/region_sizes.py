@@ -18,7 +18,7 @@ def unmeasured(here: Mapping[int, Replica]) -> list[Region]:
 
 
 def _is_unmeasured(replica: Replica) -> bool:
-    """A region that seems too large is looked at after every bit of growth."""
+    """A region that seems too large is measured after every bit of growth."""
     growth = replica.growth
     is_large = replica.settings.split.is_exceeded(growth.size, growth.keys)
     return growth.is_stale or (is_large and growth.drift > 0)

@@ -208,7 +208,7 @@ class Replica:
     def _contact_peers(self) -> None:
         """Without a leader for long: it may have been removed and not know it, and whoever does know will say so.
 
-        A voter is told when it asks for votes. A learner never asks, so all send an answer to a heartbeat that nobody
+        A voter finds out when it asks for votes. A learner never asks, so all send an answer to a heartbeat that nobody
         sent, in a term long past: Raft makes nothing of it.
         """
         others = {peer.id: peer for peer in (*self.region.peers, *self.known_peers.values()) if peer.id != self.me.id}

@@ -137,7 +137,7 @@ class Requests:
         return replica
 
     def with_neighbours(self, outcome: Result) -> Result | EpochNotMatch:
-        """A client whose region changed its range is told of all regions here that took part of it over."""
+        """A client whose region changed its range gets all regions here that took part of it over."""
         if not isinstance(outcome, EpochNotMatch):
             return outcome
         known = {region.id for region in outcome.regions}

@@ -16,7 +16,7 @@ from msgspec import Struct
 KEPT_S = 300.0  # after the last stale read
 
 
-class _Known(Struct):
+class _RegionTimestamps(Struct):
     version: int  # of the region's range
     used_s: float
     ts: int = 0  # in effect
@@ -26,13 +26,13 @@ class _Known(Struct):
 
 class SafeTimestamps:
     def __init__(self) -> None:
-        self._regions: dict[int, _Known] = {}
+        self._regions: dict[int, _RegionTimestamps] = {}
 
     def use(self, region_id: int, version: int, now_s: float) -> bool:
         """Somebody reads the region; whether its timestamp has to be asked for now."""
         known = self._regions.get(region_id)
         if known is None or known.version != version:
-            self._regions[region_id] = _Known(version, now_s)
+            self._regions[region_id] = _RegionTimestamps(version, now_s)
             return True
         known.used_s = now_s
         return False

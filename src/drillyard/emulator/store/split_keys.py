@@ -3,7 +3,7 @@
 Rules, as TiKV's: a region is cut when it holds more than `max_bytes` or `max_keys`, into parts of `split_bytes` or
 `split_keys`, into at most `new_regions` new ones at a time, and the last part is not made smaller than it has to be.
 On PD's wish it is cut in the middle by size. A key with a version behind it is cut to the key alone, so that the
-versions of one key stay together; a plain key that happens to look like one is cut too, which does no harm.
+versions of one key stay together; a plain key that happens to resemble one is cut too, which does no harm.
 Unlike TiKV's, the middle is found in small regions as well: any two keys can be parted.
 """
 
@@ -51,7 +51,7 @@ class SplitMeasure:
         return self._keys if self._so_far + self._part >= self._limit else self._keys[:-1]
 
 
-class Middle:
+class MiddleKeyFinder:
     """Remembers keys at equal distances, wider ones as the region turns out larger."""
 
     __slots__ = ("_distance", "_marks", "_size")
@@ -77,7 +77,7 @@ class Middle:
         return next((key for at, key in self._marks[1:] if at >= half), self._marks[-1][1])
 
 
-class Survey:
+class RegionSurvey:
     """One walk over a region: what it holds, and where it is to be cut."""
 
     __slots__ = ("_middle", "_of_bytes", "_of_keys", "count", "size")
@@ -86,7 +86,7 @@ class Survey:
         self.size = self.count = 0
         self._of_bytes = SplitMeasure(limits.split_bytes, limits.max_bytes, limits.new_regions)
         self._of_keys = SplitMeasure(limits.split_keys, limits.max_keys, limits.new_regions)
-        self._middle = Middle()
+        self._middle = MiddleKeyFinder()
 
     def pass_by(self, key: bytes, size: int) -> None:
         """The families come one after the other; only keys of the same one are in order."""

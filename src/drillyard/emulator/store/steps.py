@@ -64,7 +64,7 @@ class RegionStep(Struct, frozen=True):
 
 
 class PeerValidity(Enum):
-    """On a peer that has heard no leader for long; the words are those of TiKV's metric."""
+    """On a peer that has had no leader for long; the words are those of TiKV's metric."""
 
     VALID = "peer valid"
     STALE = "peer stale"

@@ -98,7 +98,7 @@ class Store:
         self._box = Outbox(tombstones=dict(tombstones or {}))
         self._touched: dict[int, None] = {}
         self._hibernation = Hibernation((store_id, settings), self.replicas, self._touch)
-        self._campaigns = Campaigns(store_id, self._hibernation.hears_quorum)
+        self._campaigns = Campaigns(store_id, self._hibernation.reaches_quorum)
         self._pending_votes = PendingVotes()
         self._merges = MergeProgress(self.replicas, self._hibernation, self._touched, random_below)
         self.requests = Requests(store_id, self.replicas, self._hibernation, self._touched, self._mark_if_due)
@@ -255,7 +255,7 @@ class Store:
     def _create_replica(self, envelope: Envelope) -> Replica:
         """A replica that holds nothing yet; the leader will send it a snapshot.
 
-        It carries the epoch of who spoke to it, under which it is in the region: a peer that has not heard of it yet
+        It carries the epoch of the sender, under which it is in the region: a peer that does not know of it yet
         has an older one, and must not take it for removed. By the range that was spoken of it learns what became of
         the region when nobody speaks to it any more.
         """
@@ -297,7 +297,7 @@ class Store:
         return replica is not None and replica.is_leader
 
     def announce(self, region_id: int, index: int) -> None:
-        """A follower waits until it may apply this entry; its leader here tells it at once."""
+        """A follower waits until it may apply this entry; its leader here notifies it at once."""
         replica = self.replicas.get(region_id)
         if replica is not None:
             replica.raft.announce(index)
@@ -323,7 +323,7 @@ class Store:
         return reason
 
     def reports_due(self) -> set[int]:
-        """The regions of which PD is to hear at once."""
+        """The regions that are to be reported to PD at once."""
         due, self._box.reports_due = self._box.reports_due, set()
         return due
 

@@ -6,7 +6,7 @@ is nearly all the concurrency control between commands. Two things belong to the
 waiting for locks (`lock_waiting`), and which timestamps have been read (`concurrency`). The highest of these travels in
 the command, because asynchronous and one-phase commits have to be later.
 
-Rules: keys travel plain and are encoded here, before anything looks at them. A command belongs to its region with all
+Rules: keys travel plain and are encoded here, before anything reads them. A command belongs to its region with all
 its keys or not at all, and takes effect with all of them or not at all. A long one is judged in slices, so that others
 get the processor; nothing else is applied to its region meanwhile. A malformed request or damaged data on disk is an
 answer, never a failure of the store.
@@ -25,7 +25,7 @@ from drillyard.emulator.store import percolator, resolution
 from drillyard.emulator.store.draft import RULES, Draft, Released
 from drillyard.emulator.store.error_texts import txn_error
 from drillyard.emulator.store.key_errors import key_error, lock_info, refuse
-from drillyard.emulator.store.mvcc import Damaged
+from drillyard.emulator.store.mvcc import MvccDamaged
 from drillyard.emulator.store.pessimistic_locks import (
     Locked,
     PessimisticLock,
@@ -35,11 +35,11 @@ from drillyard.emulator.store.pessimistic_locks import (
 from drillyard.emulator.store.prewrite import (
     SLICE_KEYS,
     AssertionLevel,
+    CommitProtocol,
     Mutation,
     Op,
     PessimisticCheck,
     Prewrite,
-    Way,
     prewrite,
 )
 from drillyard.emulator.store.refusals import Aborted, KeyIsLocked, Reason, TxnRefused
@@ -116,7 +116,7 @@ class TxnExecution:
         except TxnRefused as refused:
             blocked = refused.reason if isinstance(refused.reason, KeyIsLocked) else None
             return Transacted(_refusal(self._response, refused.reason), blocked=blocked)
-        except Damaged as damaged:
+        except MvccDamaged as damaged:
             return Transacted(_refusal(self._response, Aborted(f"damaged data: {damaged}")))
         except (ValueError, OverflowError) as error:  # meaningless numbers, such as an unknown op or a time before 0
             return Transacted(_refusal(self._response, Aborted(f"malformed request: {error}")))
@@ -139,7 +139,7 @@ class TxnExecution:
 
 def _collect(draft: Draft, encoded: tuple[bytes, ...], safe_point: int) -> Steps:
     for number, key in enumerate(encoded, 1):
-        with contextlib.suppress(Damaged):  # bytes that are no version are no garbage either
+        with contextlib.suppress(MvccDamaged):  # bytes that are no version are no garbage either
             resolution.collect_garbage(draft, key, safe_point)
         if number % SLICE_KEYS == 0:
             yield None
@@ -147,9 +147,15 @@ def _collect(draft: Draft, encoded: tuple[bytes, ...], safe_point: int) -> Steps
 
 
 def _prewrite(draft: Draft, request: kvrpcpb.PrewriteRequest) -> Steps:
-    way = Way.TWO_PHASES
+    way = CommitProtocol.TWO_PHASES
     if draft.read_ts:
-        way = Way.ONE_PHASE if request.try_one_pc else Way.ASYNC if request.use_async_commit else way
+        way = (
+            CommitProtocol.ONE_PHASE
+            if request.try_one_pc
+            else CommitProtocol.ASYNC
+            if request.use_async_commit
+            else way
+        )
     txn = Prewrite(
         request.primary_lock,
         request.lock_ttl,

@@ -1,9 +1,9 @@
 """A leader's knowledge of the other peers, and its conclusions: who is recent, down or pending, and how much of
 the log may be forgotten.
 
-Rules: time is counted in this replica's own ticks. A peer is *recent* when it was heard within an election timeout and
+Rules: time is counted in this replica's own ticks. A peer is *recent* when it answered within an election timeout and
 the log can bring it up to date; *pending* when only a snapshot can; *down* when it has been silent for long. The log
-is kept for every peer that lacks some of it, until it has grown long: then only for peers that are heard, and when it
+is kept for every peer that lacks some of it, until it has grown long: then only for peers that answer, and when it
 is much too long for none. Nothing here changes a replica.
 """
 
@@ -22,7 +22,7 @@ FORGET_AT_ONCE = 2000  # entries; the rest follows when they are gone
 
 
 class PeerWatch:
-    """When each other peer was heard last."""
+    """When each other peer last sent a message."""
 
     __slots__ = ("_last_contact", "ticks")
 
@@ -38,11 +38,11 @@ class PeerWatch:
         self._last_contact.setdefault(peer_id, self.ticks)
 
     def expect_all(self, peers: Iterable[Peer]) -> None:
-        """Leadership begins: whatever was heard before says nothing."""
+        """Leadership begins: earlier messages do not count."""
         self._last_contact = {peer.id: self.ticks for peer in peers}
 
     def pass_time(self, ticks: int, silences: Mapping[int, int]) -> None:
-        """So much time went by unnoticed, and each peer's store was heard so long ago."""
+        """So much time went by unnoticed, and each peer's store has been silent for so long."""
         self.ticks += ticks
         for peer_id, silence in silences.items():
             self._last_contact[peer_id] = max(self._last_contact.get(peer_id, 0), self.ticks - silence)

@@ -91,7 +91,7 @@ class FrozenReading:
 
 
 class Rejected(Exception):
-    """A region error: the client has to look elsewhere, or later."""
+    """A region error: the client has to retry elsewhere, or later."""
 
     def __init__(self, error: errorpb.Error) -> None:
         super().__init__(error.message)
@@ -112,7 +112,7 @@ def context_of(context: kvrpcpb.Context) -> Context:
 
 
 class ReadSet(Struct, frozen=True):
-    """The encoded keys that a transactional read looks at: some keys, or a range. RawKV has no timestamps."""
+    """The encoded keys that a transactional read covers: some keys, or a range. RawKV has no timestamps."""
 
     at: int = 0
     keys: tuple[bytes, ...] = ()
@@ -291,7 +291,7 @@ class Access:
     def check_end(self, context: kvrpcpb.Context, end: bytes) -> None:
         """Raises `Rejected` for a range to be deleted that reaches beyond the region.
 
-        A region that has changed since the client looked is left to the engine, which says how it is now.
+        A region that has changed since the client located it is left to the engine, which says how it is now.
         """
         replica, epoch = self._engine.store.replicas.get(context.region_id), context.region_epoch
         if replica is None or replica.region.epoch.version != epoch.version or not replica.region.end:

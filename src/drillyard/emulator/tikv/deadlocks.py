@@ -1,8 +1,8 @@
 """Which store keeps the graph of waiting transactions, and how the others ask it.
 
 The detector is the store that leads the region at the start of the key space, as with TiKV. When it changes, the new
-one begins with an empty graph, also when it was the detector before (it has not heard which waits ended meanwhile), and
-those who still wait tell it again. A detector that cannot be asked says nothing: the wait then ends by its time-out at
+one begins with an empty graph, also when it was the detector before (it does not know which waits ended meanwhile), and
+those who still wait report again. A detector that cannot be asked says nothing: the wait then ends by its time-out at
 the latest.
 """
 
@@ -13,7 +13,7 @@ import contextlib
 from collections.abc import Awaitable, Callable
 
 from drillyard.emulator.host.peers import Transport
-from drillyard.emulator.store.lock_waiting import Circle, Wait, WaitForGraph
+from drillyard.emulator.store.lock_waiting import Wait, WaitCycle, WaitForGraph
 from drillyard.emulator.tikv.engine import Engine
 from drillyard.wire import drillpb
 from drillyard.wire.rpc import Channel, Handlers, RpcError, Status
@@ -42,16 +42,16 @@ class Deadlocks:
             task.cancel()
         self._forget_detector()
 
-    async def detect(self, wait: Wait) -> Circle | None:
+    async def detect(self, wait: Wait) -> WaitCycle | None:
         """The circle that the wait would close."""
         graph = self._own_graph()
         if graph is not None:
             return graph.detect(wait, self._now_ms())
         answer = await self._ask(drillpb.DetectRequest(cluster_id=self._engine.identity.cluster_id, wait=_pack(wait)))
-        return Circle(tuple(map(_unpack, answer.circle))) if answer is not None and answer.circle else None
+        return WaitCycle(tuple(map(_unpack, answer.circle))) if answer is not None and answer.circle else None
 
-    def leave(self, wait: Wait, asked: asyncio.Task[Circle | None] | None = None) -> None:
-        """The wait is over. Nobody waits for this to be heard. A question about it that is under way (`asked`) comes
+    def leave(self, wait: Wait, asked: asyncio.Task[WaitCycle | None] | None = None) -> None:
+        """The wait is over. Nobody waits for this to arrive. A question about it that is under way (`asked`) comes
         first, or the detector would keep what it asks about."""
         graph = self._own_graph()
         if graph is not None and (asked is None or asked.done()):
@@ -61,7 +61,7 @@ class Deadlocks:
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
 
-    async def _report_end(self, wait: Wait, asked: asyncio.Task[Circle | None] | None) -> None:
+    async def _report_end(self, wait: Wait, asked: asyncio.Task[WaitCycle | None] | None) -> None:
         if asked is not None:
             await asyncio.wait((asked,))
         graph = self._own_graph()

@@ -146,7 +146,7 @@ class Engine:
             await asyncio.sleep(0)
 
     async def write_first_region(self, region: Region) -> None:
-        """Writes the first region down, durably, before PD is told of it."""
+        """Writes the first region down, durably, before it is reported to PD."""
         mine = region.peer_on(self.identity.store_id)
         assert mine is not None
         begin_region(self._batch, NewReplica(region, mine.id, FIRST_STATE))

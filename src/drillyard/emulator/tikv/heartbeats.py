@@ -184,7 +184,7 @@ class Heartbeats:
             )
 
     async def _report_sleepers(self) -> None:
-        """One that sleeps has nothing new to tell for long. They take turns in the order in which they came here."""
+        """One that sleeps has nothing new to report for long. They take turns in the order in which they came here."""
         moment = 0
         while True:
             await asyncio.sleep(SLEEPERS_STEP_S)

@@ -2,8 +2,8 @@
 
 Rules: a wait begins in the same turn in which the lock was met, so that no release can fall in between. It ends by the
 first of: the release of the lock, its time-out, a deadlock, a region that is not led here any more under the epoch of
-the request. The detector hears of a wait when it begins, again now and then, and of its end; a wait goes on while the
-detector is asked, and ends no later for one that does not answer.
+the request. The detector is notified of a wait when it begins, again now and then, and of its end; a wait goes on while
+the detector is asked, and ends no later for one that does not answer.
 """
 
 from __future__ import annotations
@@ -15,17 +15,17 @@ from typing import Any
 from msgspec import Struct
 
 from drillyard.emulator.store.draft import Released
-from drillyard.emulator.store.lock_waiting import Circle, LockWaiter, Wait, WaitQueue
+from drillyard.emulator.store.lock_waiting import LockWaiter, Wait, WaitCycle, WaitQueue
 from drillyard.emulator.store.mvcc import plain_of
 from drillyard.emulator.store.refusals import KeyIsLocked
 from drillyard.emulator.tikv.access import Access
 from drillyard.emulator.tikv.deadlocks import Deadlocks
 from drillyard.wire import kvrpcpb
 
-LOOK_S = 0.1  # at whether the region is still led here
+CHECK_S = 0.1  # between checks whether the region is still led here
 REPORT_AGAIN_S = 1.0
 
-End = Released | Circle | None  # None: timed out
+End = Released | WaitCycle | None  # None: timed out
 
 
 class LockWait(Struct, frozen=True):
@@ -97,7 +97,7 @@ class LockWaits:
         wait = Wait(waiter.start_ts, waiter.holder_ts, plain_of(waiter.key), waiter.tag)
         began = self._loop.time()
         report_at = began if may_deadlock else waiting.deadline_s
-        asked: asyncio.Task[Circle | None] | None = None
+        asked: asyncio.Task[WaitCycle | None] | None = None
         try:
             while True:
                 now = self._loop.time()
@@ -106,7 +106,7 @@ class LockWaits:
                     report_at = now + REPORT_AGAIN_S
                 left_s = max(0.0, waiting.deadline_s - now)
                 awaited: tuple[asyncio.Future[Any], ...] = (waiting.ended, asked) if asked else (waiting.ended,)
-                await asyncio.wait(awaited, timeout=min(left_s, LOOK_S), return_when=asyncio.FIRST_COMPLETED)
+                await asyncio.wait(awaited, timeout=min(left_s, CHECK_S), return_when=asyncio.FIRST_COMPLETED)
                 if waiting.ended.done():
                     return waiting.ended.result()
                 if asked is not None and asked.done():

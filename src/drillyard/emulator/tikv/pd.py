@@ -74,7 +74,7 @@ class PdLeaderClient:
 
     async def connect(self) -> None:
         """Returns when a leader is known."""
-        while self.leader is None and not await self.discover():  # noqa: ASYNC110  # only asking can tell
+        while self.leader is None and not await self.discover():  # noqa: ASYNC110  # there is no event for it
             await asyncio.sleep(RETRY_S)
 
     async def call(

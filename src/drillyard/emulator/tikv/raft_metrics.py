@@ -28,7 +28,7 @@ STATUSES: dict[type[object], str] = {
 }
 
 
-class Passage:
+class RequestOutcomes:
     """One kind of request: how long those took that succeeded, and what became of the others."""
 
     def __init__(self, done: Histogram) -> None:
@@ -48,7 +48,10 @@ class RaftMetrics:
             ("type",),
             SHORT,
         )
-        self.write, self.snapshot = Passage(durations.labels("write")), Passage(durations.labels("snapshot"))
+        self.write, self.snapshot = (
+            RequestOutcomes(durations.labels("write")),
+            RequestOutcomes(durations.labels("snapshot")),
+        )
         self._requests = metrics.counter(
             "tikv_storage_engine_async_request_total", "Writes and reads by their outcome.", ("type", "status")
         )

@@ -128,7 +128,7 @@ def _span(region: Region) -> str:
 
 
 def pack_error(error: RegionError) -> errorpb.Error:
-    """The region error as clients know it. The message is for people; clients look at the field that is set."""
+    """The region error as clients know it. The message is for people; clients read the field that is set."""
     match error:
         case NotLeader(region_id, leader):
             packed = errorpb.Error(message=f"peer is not leader for region {region_id}")

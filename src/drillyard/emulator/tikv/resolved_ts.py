@@ -12,7 +12,7 @@ from collections.abc import Callable
 
 from drillyard.emulator.host.logs import Logger
 from drillyard.emulator.host.peers import Transport
-from drillyard.emulator.store.mvcc import Damaged, LockKind, decode_lock
+from drillyard.emulator.store.mvcc import LockKind, MvccDamaged, decode_lock
 from drillyard.emulator.store.replica import Replica
 from drillyard.emulator.store.resolved import needed_index, position_of
 from drillyard.emulator.store.state import ColumnFamily, Span
@@ -99,7 +99,7 @@ class ResolvedTs:
         start, end = data_range(Span(b"", b"", ColumnFamily.LOCK))
         while pairs := storage.scan(start, end, SLICE, may_stop=not storage.is_almost_full()):  # compacting needs room
             for _, record in pairs:
-                with contextlib.suppress(Damaged):  # RawKV can write anything into this column family
+                with contextlib.suppress(MvccDamaged):  # RawKV can write anything into this column family
                     lock = decode_lock(record)
                     if lock.kind in CHANGES:
                         ts = min(ts, lock.start_ts)

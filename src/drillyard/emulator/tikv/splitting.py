@@ -1,7 +1,7 @@
 """Measures the regions that this store leads, and has those cut that are too large, or that somebody wants cut.
 
 Rules: a region is walked over in slices, on a view, and only when the estimate of its size says that it should be. The
-ids of the new regions come from PD; a split that PD does not answer is given up, and comes up again at the next look.
+ids of the new regions come from PD; a split that PD does not answer is given up, and comes up again at the next check.
 One split of a region is under way at a time. Who asked is answered when the split was applied here.
 """
 
@@ -21,7 +21,7 @@ from drillyard.emulator.store import region_sizes
 from drillyard.emulator.store.errors import EpochNotMatch, KeyNotInRegion, RegionError, ServerIsBusy
 from drillyard.emulator.store.messages import Context
 from drillyard.emulator.store.region import Region, SplitIds, spans_of
-from drillyard.emulator.store.split_keys import SplitLimits, Survey, valid_keys
+from drillyard.emulator.store.split_keys import RegionSurvey, SplitLimits, valid_keys
 from drillyard.emulator.store.steps import RegionStep, Split
 from drillyard.emulator.tikv.api_version import ApiVersion
 from drillyard.emulator.tikv.engine import Engine
@@ -32,18 +32,18 @@ from drillyard.wire import errorpb, keys, kvrpcpb, pdpb, services
 SLICE = 500  # pairs
 SLICE_BYTES = 256 << 10
 APPLY_TIMEOUT_S = 10.0
-KEYSPACES_S = 1.0  # between two looks at their bounds
+KEYSPACES_S = 1.0  # between two checks of their bounds
 KEYSPACE_BOUNDS = (b"r\0\0\0", b"r\0\0\1", b"x\0\0\0", b"x\0\0\1")
 NO_KEY = "no valid key found for split."
 
 
-async def survey(storage: Storage, region: Region, limits: SplitLimits) -> Survey:
+async def survey(storage: Storage, region: Region, limits: SplitLimits) -> RegionSurvey:
     """Walks over what the region holds now, the families side by side, in the order of the keys."""
     return await storage.past_marks(_survey, storage, region, limits)
 
 
-async def _survey(storage: Storage, region: Region, limits: SplitLimits) -> Survey:
-    found, pause_at = Survey(limits), 0
+async def _survey(storage: Storage, region: Region, limits: SplitLimits) -> RegionSurvey:
+    found, pause_at = RegionSurvey(limits), 0
     with ExitStack() as views:
         walks = [
             views.enter_context(closing(storage.view(high, may_stop=True))).walk(low, high)
@@ -77,20 +77,20 @@ class Splitting:
         while True:
             await asyncio.sleep(self.check_s())
             for region in region_sizes.unmeasured(self._engine.store.replicas):
-                await self._look_at(region)
+                await self._check_size(region)
 
-    async def _look_at(self, region: Region) -> None:
+    async def _check_size(self, region: Region) -> None:
         limits = self._engine.store.settings.split
         found = await survey(self._engine.storage, region, limits)
         store = self._engine.store
         replica = store.replicas.get(region.id)
         if replica is None or replica.region != region:
-            return  # it has changed meanwhile, and is looked at again
+            return  # it has changed meanwhile, and is checked again
         region_sizes.measured(store.replicas, region.id, found.size, found.count)
         self.on_measured(found.size, found.count)
         cuts = found.oversize_keys(region) if limits.is_exceeded(found.size, found.count) else ()
         if cuts:
-            replica.growth.drift = 1  # until it is cut, it is looked at again
+            replica.growth.drift = 1  # until it is cut, it is checked again
             self.begin(RegionStep(region.id, region.epoch, replica.me.id, Split(cuts)), pdpb.SplitReason.SIZE)
 
     async def keep_keyspaces_apart(self) -> None:
@@ -183,7 +183,7 @@ class Splitting:
         return tuple(SplitIds(given.new_region_id, tuple(given.new_peer_ids)) for given in answer.ids)
 
     def _applied(self, regions: tuple[Region, ...], leads: bool) -> None:
-        """A split was applied on this store, whoever asked for it; who leads tells PD."""
+        """A split was applied on this store, whoever asked for it; the leader reports it to PD."""
         waiting = self._waiting.get(regions[-1].id)
         if waiting is not None and not waiting.done():
             waiting.set_result(regions)

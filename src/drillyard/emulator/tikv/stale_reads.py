@@ -2,7 +2,7 @@
 
 Rules:
 - A region's leader finds the safe timestamp so: it gets a timestamp from PD, registers it as read, waits for the
-  prewrites in flight that it meets, confirms its place, and looks at the region's locks. Whatever is committed later
+  prewrites in flight that it meets, confirms its place, and checks the region's locks. Whatever is committed later
   gets a later timestamp, unless its lock is there already; so the timestamp must not be later than the oldest lock.
 - A follower asks for it every second for the regions that somebody reads so, and for no others. Those have the store's
   resolved timestamp (`resolved_ts`).

@@ -1,7 +1,7 @@
 """Deletes what has expired, on a store whose values carry their expiry (`storage.enable-ttl`).
 
 Rules: nothing depends on it but the disk's space, since what has expired is shown to nobody. The leader of a region
-looks through it in slices and proposes to delete what it found; the entry carries the time, and a key that was written
+scans it in slices and proposes to delete what it found; the entry carries the time, and a key that was written
 anew meanwhile stays. So all replicas hold the same pairs. TiKV does it below its log instead, as it compacts, and its
 replicas differ until each has compacted. A proposal that is refused is not repeated: the next round finds its keys
 again.

@@ -1,4 +1,4 @@
-"""Requests of tools to a store: TiDB's clean-up after dropped tables, looks at versions and locks, and its health.
+"""Requests of tools to a store: TiDB's clean-up after dropped tables, reads of versions and locks, and its health.
 
 Rules:
 - `UnsafeDestroyRange` deletes on this store alone, below the regions' logs: its callers ask every store, and know that
@@ -24,8 +24,8 @@ from drillyard.emulator.store.farm_hash import fingerprint64
 from drillyard.emulator.store.key_errors import lock_info
 from drillyard.emulator.store.mvcc import (
     MAX_TS,
-    Damaged,
     LockKind,
+    MvccDamaged,
     WriteKind,
     decode_lock,
     decode_write,
@@ -188,7 +188,7 @@ async def _answered(answer: Answer, work: Callable[[Any], Awaitable[None]]) -> A
     except Rejected as rejected:
         answer.Clear()
         answer.region_error.CopyFrom(rejected.error)  # type: ignore[attr-defined]
-    except Damaged as damaged:
+    except MvccDamaged as damaged:
         answer.Clear()
         answer.error = str(damaged)  # type: ignore[attr-defined]
     return answer

@@ -9,7 +9,7 @@ from google.protobuf.message import Message
 
 from drillyard.emulator.store.error_texts import engine_error, outside_region, storage_error
 from drillyard.emulator.store.key_errors import refuse
-from drillyard.emulator.store.mvcc import Damaged
+from drillyard.emulator.store.mvcc import MvccDamaged
 from drillyard.emulator.store.refusals import Aborted, TxnRefused
 from drillyard.emulator.store.region import Region
 from drillyard.emulator.store.state import Span
@@ -38,11 +38,11 @@ class TxnAnswers:
         except TxnRefused as refused:
             answer.Clear()
             refuse(answer, refused.reason)
-        except Damaged as damaged:
+        except MvccDamaged as damaged:
             answer.Clear()
             refuse(answer, Aborted(f"damaged data: {damaged}"))
         if isinstance(answer, kvrpcpb.ScanResponse | kvrpcpb.BatchGetResponse) and answer.HasField("error"):
-            answer.pairs.add(error=answer.error)  # where older clients look
+            answer.pairs.add(error=answer.error)  # where older clients expect it
         return answer
 
     def check_version(self, request: Any) -> None:

@@ -12,7 +12,7 @@ from collections.abc import Awaitable, Callable
 
 from drillyard.emulator.store.farm_hash import fingerprint64
 from drillyard.emulator.store.key_errors import key_error
-from drillyard.emulator.store.lock_waiting import Circle, Wait
+from drillyard.emulator.store.lock_waiting import Wait, WaitCycle
 from drillyard.emulator.store.messages import Outcome
 from drillyard.emulator.store.refusals import ConflictReason, WriteConflict
 from drillyard.emulator.store.transactions import Transacted, is_forced
@@ -75,7 +75,7 @@ class TxnLocks:
         end = await self._waits.end(waiting, request.context, may_deadlock=not request.is_first_lock)
         if end is None:
             return False  # the lock that is still in the way is the answer
-        if isinstance(end, Circle):
+        if isinstance(end, WaitCycle):
             answer.Clear()
             answer.errors.append(_deadlock_error(end, waiting))
             return False
@@ -94,7 +94,7 @@ class TxnLocks:
         return False
 
 
-def _deadlock_error(circle: Circle, waiting: LockWait) -> kvrpcpb.KeyError:
+def _deadlock_error(circle: WaitCycle, waiting: LockWait) -> kvrpcpb.KeyError:
     waiter = waiting.waiter
     plain = keys.decode(waiter.key)[0]
     error = kvrpcpb.KeyError()

@@ -1,10 +1,10 @@
 """Transactional reads: one key, many keys, a range, and the locks of a range.
 
 Rules:
-- Keys travel plain, and are encoded before they are compared with the bounds of regions or looked for on disk.
+- Keys travel plain, and are encoded before they are compared with the bounds of regions or searched on disk.
 - A key outside of the region gets a final error, as from TiKV. So does a scan that begins or ends outside of it.
 - A read is registered with the concurrency manager first, and then gets its view.
-- Long reads run in slices, and the loop runs between two slices. Those of the newest version, and those that look at no
+- Long reads run in slices, and the loop runs between two slices. Those of the newest version, and those that check no
   locks, have one view for all slices: otherwise they could see half of a transaction.
 """
 
@@ -116,7 +116,7 @@ class TxnReads:
     def _reading(
         self, context: kvrpcpb.Context, reads: ReadSet, *, reverse: bool = False
     ) -> AbstractAsyncContextManager[tuple[Region, ReadableState]]:
-        """A read as of a timestamp sees the same at any moment, unless it looks at no locks."""
+        """A read as of a timestamp sees the same at any moment, unless it checks no locks."""
         if reads.at == MAX_TS or context.isolation_level == kvrpcpb.IsolationLevel.RC:
             return self._access.frozen(context, reads, reverse=reverse)
         return self._access.reading(context, reads)

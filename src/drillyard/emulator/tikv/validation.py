@@ -1,7 +1,7 @@
-"""Asks PD about replicas that have heard no leader for long: they may have been removed, and nobody is left to say so.
+"""Asks PD about replicas that have had no leader for long: they may have been removed, and nobody is left to say so.
 
 Rules: a question for each such replica, one after the other, and only when PD answers at once; what is not answered is
-asked again at the next look. The store decides what the answer means. As in TiKV, a voter counts as missing its leader
+asked again at the next check. The store decides what the answer means. As in TiKV, a voter counts as missing its leader
 only when these checks have found it without one for `abnormal_s`.
 """
 
@@ -34,7 +34,7 @@ class Validation:
         self._engine = engine
         self._log = log
         self._verdicts = metrics.counter(
-            "tikv_pd_validate_peer_total", "What PD said of peers that hear no leader.", ("type",)
+            "tikv_pd_validate_peer_total", "What PD said of peers that have no leader.", ("type",)
         )
         for verdict in PeerValidity:
             self._verdicts.labels(verdict.value)

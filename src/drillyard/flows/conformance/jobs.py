@@ -83,7 +83,7 @@ async def _printed_version(executable: str) -> str:
     return ran.out.strip().removeprefix("juicefs version ")
 
 
-def _checks_from(ran: programs.Ran) -> tuple[Check, ...]:
+def _checks_from(ran: programs.ProgramResult) -> tuple[Check, ...]:
     """The checks that a program printed, and one more if it did not end well."""
     checks = []
     for line in ran.out.splitlines():
@@ -167,7 +167,7 @@ async def _pd_ctl() -> str:
     return found[1] if found else "unknown"
 
 
-async def _control(subject: TargetCluster, words: str) -> programs.Ran:
+async def _control(subject: TargetCluster, words: str) -> programs.ProgramResult:
     command: list[str | Path] = [programs.executable("pd-ctl"), "-u", subject.url, *shlex.split(words)]
     return await programs.run(command, COMMAND_S)
 

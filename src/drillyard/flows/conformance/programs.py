@@ -43,7 +43,7 @@ MENDS: Mapping[str, str] = {
 
 
 @dataclass(frozen=True, slots=True)
-class Ran:
+class ProgramResult:
     """How a process ended, and what it wrote."""
 
     code: int | None  # None: it was still running when its time was over
@@ -88,7 +88,7 @@ def package_version(name: str) -> str:
 
 async def run(
     command: Sequence[str | Path], within_s: float = PROGRAM_S, variables: Mapping[str, str] | None = None
-) -> Ran:
+) -> ProgramResult:
     """Run it to its end; it is killed when its time is over or the run is interrupted."""
     process = await asyncio.create_subprocess_exec(
         *map(str, command),
@@ -109,7 +109,7 @@ async def run(
             with contextlib.suppress(ProcessLookupError):
                 process.kill()
         reading.cancel()
-    return Ran(code, out.decode("utf-8", "replace"), errors.decode("utf-8", "replace"))
+    return ProgramResult(code, out.decode("utf-8", "replace"), errors.decode("utf-8", "replace"))
 
 
 @contextlib.asynccontextmanager

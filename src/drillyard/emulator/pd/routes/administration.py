@@ -24,7 +24,7 @@ from drillyard.emulator.pd.routes.answers import (
 )
 from drillyard.emulator.pd.routes.go import NoJson, json_of, wrong_kind
 from drillyard.emulator.placement import config, etcd_keys
-from drillyard.emulator.placement.sections import Item, SettingRefused, read_duration
+from drillyard.emulator.placement.sections import SettingLocation, SettingRefused, read_duration
 from drillyard.emulator.placement.settings import LEGAL_LEVELS
 from drillyard.emulator.placement.timestamps import LOGICAL_BITS, LOGICAL_END, Stamp
 from drillyard.emulator.placement.views import Json
@@ -35,7 +35,7 @@ UNSUPPORTED = "unsafe recovery is not supported by the emulator: nothing was cha
 NO_METRICS = "metric storage doesn't set"
 NO_PLUGINS = "{} plugin is disabled, please `PLUGIN=1 $(MAKE) pd-server` first"
 MOST_MS = 1 << 62
-SWITCH = Item("", "", "flag")
+SWITCH = SettingLocation("", "", "flag")
 MIDDLEWARE: Json = {  # no request is limited
     "audit": {"enable-audit": "true"},
     "rate-limit": {"enable-rate-limit": "true", "limiter-config": {}},

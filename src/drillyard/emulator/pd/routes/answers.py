@@ -162,7 +162,7 @@ def read_texts(request: HttpRequest) -> list[str]:
 
 
 def _refused_kind(request: HttpRequest, value: Json, wanted: str) -> HttpRefused:
-    """JSON of another kind than the one that is wanted, as Go's decoder tells it."""
+    """JSON of another kind than the one that is wanted, as Go's decoder reports it."""
     text = request.body.decode("utf-8", "replace").rstrip()
     offset = 1 + len(text) - len(text.lstrip()) if isinstance(value, list | dict) else len(text)
     data = {"Value": json_kind(value), "Type": {}, "Offset": offset, "Struct": "", "Field": ""}
@@ -176,7 +176,7 @@ def bad_input(message: str, data: Json = None) -> HttpResponse:
 
 
 def refused_field(request: HttpRequest, given: Json, refused: SettingRefused, structure: str) -> HttpRefused:
-    """A field of a body whose value has another type, as Go's decoder tells it."""
+    """A field of a body whose value has another type, as Go's decoder reports it."""
     if not refused.kind:
         return HttpRefused(internal_error(str(refused)))
     data = wrong_field(request.body, refused.name, given.get(refused.name), refused.kind, structure)

@@ -31,7 +31,7 @@ from drillyard.emulator.placement import config, views
 from drillyard.emulator.placement.cluster import ClusterState
 from drillyard.emulator.placement.rules import KEPT_AS, RuleBook, default_rule, following, replication_mistake
 from drillyard.emulator.placement.sections import ITEMS, SettingRefused, may_be_temporary, mistake_in
-from drillyard.emulator.placement.settings import LEGAL_LEVELS, READERS, SECOND_NS, Placing, changed_placing
+from drillyard.emulator.placement.settings import LEGAL_LEVELS, READERS, SECOND_NS, PlacementSettings, changed_placing
 from drillyard.emulator.placement.stores import parse_version
 from drillyard.emulator.placement.views import Json
 from drillyard.wire import drillpb, metapb
@@ -232,7 +232,7 @@ class ConfigRoutes(Routes):
         book = RuleBook.of(self._cluster.settings, before)
         return replication_mistake(book, before, self._after(before, changes))
 
-    def _after(self, before: Placing, changes: Mapping[str, Json]) -> Placing:
+    def _after(self, before: PlacementSettings, changes: Mapping[str, Json]) -> PlacementSettings:
         return changed_placing(
             before, {name: READERS[name](value) for name, value in changes.items() if name in READERS}
         )

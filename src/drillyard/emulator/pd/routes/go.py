@@ -15,7 +15,7 @@ from drillyard.inputs.limits import DEPTH
 
 Json = Any
 
-# What Go's decoder says it was looking for where Python's stopped.
+# What Go's decoder expected where Python's stopped.
 _EXPECTED = (
     ("Expecting value", "looking for beginning of value"),
     ("Unexpected UTF-8 BOM", "looking for beginning of value"),
@@ -95,17 +95,17 @@ def _refuse_constant(name: str) -> None:
 
 def mistake_of(error: json.JSONDecodeError) -> JsonMistake:
     text, place = error.doc, error.pos
-    looked_for = next((words for start, words in _EXPECTED if error.msg.startswith(start)), "in JSON input")
-    if (literal := _LITERALS.get(text[place : place + 1])) and looked_for == _EXPECTED[0][1]:
+    expected = next((words for start, words in _EXPECTED if error.msg.startswith(start)), "in JSON input")
+    if (literal := _LITERALS.get(text[place : place + 1])) and expected == _EXPECTED[0][1]:
         known = next(
             count for count in range(len(literal)) if text[place + count : place + count + 1] != literal[count]
         )
         place += known
-        looked_for = f"in literal {literal} (expecting '{literal[known]}')"
+        expected = f"in literal {literal} (expecting '{literal[known]}')"
     if place >= len(text.rstrip()) or error.msg.startswith("Unterminated"):
         return JsonMistake("unexpected end of JSON input", len(text.encode()))
     first_byte = chr(text[place].encode()[0])
-    return JsonMistake(f"invalid character {quoted(first_byte)} {looked_for}", len(text[:place].encode()) + 1)
+    return JsonMistake(f"invalid character {quoted(first_byte)} {expected}", len(text[:place].encode()) + 1)
 
 
 def wrong_kind(value: Json, wanted: str = "map[string]interface {}") -> str:

@@ -1,4 +1,4 @@
-"""Keyspaces over HTTP: made, looked at, configured and switched off.
+"""Keyspaces over HTTP: made, read, configured and switched off.
 
 These paths are of PD's second HTTP interface, whose answers are laid out in another way than those of the first. A new
 keyspace can be used at once; no region is cut for it.

@@ -13,7 +13,7 @@ from drillyard.emulator.host.http import HttpRequest, HttpResponse
 from drillyard.emulator.pd.leadership import PdLeadership
 from drillyard.emulator.pd.routes.answers import V1, HttpRoute, Routes, answer_json, bad_number, number, read_object
 from drillyard.emulator.placement import views
-from drillyard.emulator.placement.operators import OperatorKind, Reason
+from drillyard.emulator.placement.operators import CancelReason, OperatorKind
 from drillyard.emulator.placement.requests import OperatorApi, OperatorRefused
 
 NO_OPERATOR = "[PD:operator:ErrOperatorNotFound]operator not found"
@@ -68,11 +68,13 @@ class OperatorRoutes(Routes):
         region_id = number(request.params["id"])
         if region_id is None:
             return bad_number(request.params["id"])
-        is_removed = leadership.placement.controller.cancel(region_id, Reason.ADMIN_STOP, leadership.clock.now_ns())
+        is_removed = leadership.placement.controller.cancel(
+            region_id, CancelReason.ADMIN_STOP, leadership.clock.now_ns()
+        )
         leadership.carry_out()
         return answer_json("The pending operator is canceled.") if is_removed else answer_json(NO_OPERATOR, 500)
 
     def _remove_all(self, request: HttpRequest, leadership: PdLeadership) -> HttpResponse:
-        leadership.placement.controller.cancel_all(Reason.ADMIN_STOP, leadership.clock.now_ns())
+        leadership.placement.controller.cancel_all(CancelReason.ADMIN_STOP, leadership.clock.now_ns())
         leadership.carry_out()
         return answer_json("All pending operators are canceled.")

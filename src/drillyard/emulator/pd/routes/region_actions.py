@@ -1,6 +1,6 @@
-"""What clients have done to many regions at once over HTTP: split at keys, scattered, looked at sooner.
+"""What clients have done to many regions at once over HTTP: split at keys, scattered, checked sooner.
 
-Rules: keys come in hex. The patrol looks at every region often enough, so the last is checked and answered only.
+Rules: keys come in hex. The patrol checks every region often enough, so the last is checked and answered only.
 """
 
 from __future__ import annotations
@@ -82,7 +82,7 @@ class RegionActionRoutes(Routes):
     def _accelerate_many(self, request: HttpRequest, leadership: PdLeadership) -> HttpResponse:
         wanted = read_objects(request)
         _check_limit(request)
-        told = []
+        ranges_shown = []
         for each in wanted:
             for name in ("start_key", "end_key"):
                 if name not in each:
@@ -90,8 +90,8 @@ class RegionActionRoutes(Routes):
                 if not isinstance(each[name], str):
                     return answer_json(f"bad format {name}", 400)
                 _key(each[name], 400)
-            told.append(f"[{each['start_key']},{each['end_key']}), ")
-        return answer_text(f"Accelerate regions scheduling in given ranges: {''.join(told)}")
+            ranges_shown.append(f"[{each['start_key']},{each['end_key']}), ")
+        return answer_text(f"Accelerate regions scheduling in given ranges: {''.join(ranges_shown)}")
 
 
 def _key(text: str, status: int = 500) -> bytes:

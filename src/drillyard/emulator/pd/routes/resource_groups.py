@@ -15,7 +15,7 @@ from drillyard.emulator.pd.routes.answers import HttpRefused, HttpRoute, Routes
 from drillyard.emulator.pd.routes.go import NoJson, json_of, wrong_kind
 from drillyard.emulator.placement import etcd_keys
 from drillyard.emulator.placement.etcd.store import EtcdRange
-from drillyard.emulator.placement.sections import Item, SettingRefused
+from drillyard.emulator.placement.sections import SettingLocation, SettingRefused
 from drillyard.emulator.placement.views import Json, go_json
 from drillyard.wire import drillpb, etcdserverpb
 
@@ -27,9 +27,9 @@ TYPE = "application/json; charset=utf-8"
 DONE = "Success!"
 NOT_FOUND = "resource group not found"
 CONTROLLER = {
-    "degraded-mode-wait-duration": Item("ControllerConfig", "degraded-mode-wait-duration", "duration"),
-    "ltb-max-wait-duration": Item("ControllerConfig", "ltb-max-wait-duration", "duration"),
-    "enable-controller-trace-log": Item("ControllerConfig", "enable-controller-trace-log", "flag"),
+    "degraded-mode-wait-duration": SettingLocation("ControllerConfig", "degraded-mode-wait-duration", "duration"),
+    "ltb-max-wait-duration": SettingLocation("ControllerConfig", "ltb-max-wait-duration", "duration"),
+    "enable-controller-trace-log": SettingLocation("ControllerConfig", "enable-controller-trace-log", "flag"),
 }
 
 
@@ -122,7 +122,7 @@ class ResourceGroupRoutes(Routes):
             for key, value in _object(request, "map[string]interface {}").items():
                 name = key.rpartition(".")[2]
                 if name in config["request-unit"]:
-                    config["request-unit"][name] = Item("RequestUnitConfig", name, "float64").read(value)
+                    config["request-unit"][name] = SettingLocation("RequestUnitConfig", name, "float64").read(value)
                 elif name in CONTROLLER:
                     config[name] = CONTROLLER[name].read(value)
                 else:

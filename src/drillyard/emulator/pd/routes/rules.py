@@ -47,7 +47,7 @@ from drillyard.emulator.placement.rules import (
     read_rule,
     replication_mistake,
 )
-from drillyard.emulator.placement.sections import Item, SettingRefused
+from drillyard.emulator.placement.sections import SettingLocation, SettingRefused
 from drillyard.emulator.placement.settings import SECOND_NS
 from drillyard.emulator.placement.views import Json
 from drillyard.wire import drillpb, metapb
@@ -326,7 +326,7 @@ def _group_of(request: HttpRequest, given: Json, prefix: str) -> tuple[str, int,
     wanted = {f"{prefix}id": "string", f"{prefix}index": "int", f"{prefix}override": "bool"}
     try:
         read = {
-            name: Item(structure, name, kind).read(given[name])
+            name: SettingLocation(structure, name, kind).read(given[name])
             for name, kind in wanted.items()
             if given.get(name) is not None
         }

@@ -63,7 +63,7 @@ Json = Any
 NOT_FOUND = "[PD:scheduler:ErrSchedulerNotFound]scheduler not found"
 APPLIED = "The scheduler has been applied to the store."
 NO_CHECKER = "[PD:checker:ErrCheckerNotFound]checker not found"
-LONGEST_PAUSE_S = 10**9  # thirty years; a time must be told that a calendar has
+LONGEST_PAUSE_S = 10**9  # thirty years; the end must be a valid date
 PLAIN_TYPE = "text/plain; charset=utf-8"
 DIAGNOSED = ("balance-region-scheduler", "balance-leader-scheduler")
 
@@ -250,8 +250,8 @@ class SchedulerRoutes(Routes):
 
     def _get_config(self, request: HttpRequest, leadership: PdLeadership) -> HttpResponse:
         name = request.params["name"]
-        told = shown(name, self._state_of(name))
-        return answer_json(told) if told is not None else HttpResponse(200, b"not implements", PLAIN_TYPE)
+        settings = shown(name, self._state_of(name))
+        return answer_json(settings) if settings is not None else HttpResponse(200, b"not implements", PLAIN_TYPE)
 
     async def _set_config(self, request: HttpRequest, leadership: PdLeadership) -> HttpResponse:
         name = request.params["name"]

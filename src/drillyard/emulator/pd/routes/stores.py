@@ -33,7 +33,7 @@ from drillyard.emulator.pd.routes.go import regexp_mistake, wrong_field
 from drillyard.emulator.placement import config, views
 from drillyard.emulator.placement.departures import FOREVER_S
 from drillyard.emulator.placement.outcomes import CommandOutcome
-from drillyard.emulator.placement.sections import Item, SettingRefused
+from drillyard.emulator.placement.sections import SettingLocation, SettingRefused
 from drillyard.emulator.placement.settings import SECOND_NS
 from drillyard.emulator.placement.stores import label_mistake, merged_labels, strict_mistake
 from drillyard.emulator.placement.views import Json
@@ -248,7 +248,7 @@ class StoreRoutes(Routes):
             if not name or value is None:
                 continue
             try:
-                changed[name] = Item("Scene", name, "int").read(value)
+                changed[name] = SettingLocation("Scene", name, "int").read(value)
             except SettingRefused as refused:
                 data = wrong_field(request.body, key, value, refused.kind, "Scene") | {"Field": name}
                 return bad_input(str(refused), data)

@@ -173,7 +173,7 @@ class EtcdService:
 
     async def keep_alive(self, stream: KeepAliveStream) -> None:
         async for request in stream:
-            header = self.header()  # of before: a lease that has ended since is not to look alive at its end
+            header = self.header()  # of before: a lease that has ended since is not to seem alive at its end
             left_s = await self._left_s(request.ID, renew=True)
             lease = self._etcd.leases.get(request.ID)
             ttl_s = 0 if left_s is None or lease is None else lease.ttl_s

@@ -74,10 +74,10 @@ async def answer(handlers: Handlers, name: str, request: HttpRequest) -> HttpRes
     except (NoJson, json_format.ParseError, AttributeError, TypeError) as error:
         return _refusal(Status.INVALID_ARGUMENT, str(error))
     try:
-        told = await handlers[method](message)
+        answer = await handlers[method](message)
     except RpcError as error:
         return _refusal(error.status, error.message)
-    return HttpResponse(200, _json(told), JSON_TYPE)
+    return HttpResponse(200, _json(answer), JSON_TYPE)
 
 
 def _json(message: Message) -> bytes:

@@ -2,7 +2,7 @@
 
 Rules: the stream is read and written at the same time. What a watch is to be sent is read from the history when the
 client has taken what was sent before, so a slow client costs no memory. A client that wants a leader (metadata
-`hasleader`) loses its stream when the member has known none for a while, and looks for another member.
+`hasleader`) loses its stream when the member has known none for a while, and tries another member.
 """
 
 from __future__ import annotations

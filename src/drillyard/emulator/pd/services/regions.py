@@ -38,7 +38,7 @@ class RegionService(PdService):
             LATEPD.SyncRegions: self.sync,
         }
 
-    # ---- looking for regions ----
+    # ---- finding regions ----
 
     async def query(self, stream: QueryStream) -> None:
         """Regions by keys, by the keys that they end before, and by their ids, many at once."""
@@ -51,12 +51,12 @@ class RegionService(PdService):
 
     def _find(self, leadership: PdLeadership, request: pb.QueryRegionRequest, response: pb.QueryRegionResponse) -> None:
         regions = self._cluster.regions
-        for look, keys, ids in (
+        for find, keys, ids in (
             (regions.find, request.keys, response.key_id_map),
             (regions.before, request.prev_keys, response.prev_key_id_map),
         ):
             for key in keys:
-                meta = look(key)
+                meta = find(key)
                 ids.append(0 if meta is None else meta.id)
                 if meta is not None:
                     self._add(leadership, meta, response)
@@ -143,7 +143,7 @@ class RegionService(PdService):
     # ---- reports ----
 
     async def report_buckets(self, stream: BucketStream) -> None:
-        """Taken, and not kept: nothing here looks at the parts of a region."""
+        """Taken, and not kept: nothing here reads the parts of a region."""
         async for request in stream:
             self._leadership(request)
         await stream.send(pb.ReportBucketsResponse(header=self._header()))

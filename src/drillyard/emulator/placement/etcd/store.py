@@ -232,11 +232,11 @@ class EtcdStore:
 
     @property
     def has_leftovers(self) -> bool:
-        """Whether `sweep` has something to look at."""
+        """Whether `sweep` has something to examine."""
         return self._swept < self.compacted
 
     def sweep(self, limit: int) -> None:
-        """Forgets what no read needs any more, looking at so many versions."""
+        """Forgets what no read needs any more, examining so many versions."""
         end = bisect_left(self._log, self.compacted, hi=min(limit + 1, len(self._log)), key=_revision_of)
         if end <= limit:
             last = bisect_right(self._log, self.compacted, lo=end, key=_revision_of)
