@@ -61,6 +61,7 @@ nav:
       - Topology files: topology.md
       - Load: load.md
       - Faults: faults.md
+      - Actions: actions.md
       - Drills: drills.md
       - Prometheus and Grafana: monitoring.md
       - Measuring an outage: outage.md

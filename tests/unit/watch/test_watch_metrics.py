@@ -37,12 +37,9 @@ def test_incidents_are_there_while_they_are_open() -> None:
     away = Finding(Symptom.STORE_DOWN, "away", 'a"\\\nb')
     failing = Finding(Symptom.WRITES_FAIL, "a write failed")
     seen = Seen("default").after_event(event(Change.OPENED, away)).after_event(event(Change.OPENED, failing))
-    assert samples(seen, "drillyard_incident_open") == {
-        ("store-down", 'a"\\\nb', "store-down"): 1,
-        ("writes-fail", "", "writes-fail"): 1,
-    }
+    assert samples(seen, "drillyard_incident_open") == {("store-down", 'a"\\\nb'): 1, ("writes-fail", ""): 1}
     seen = seen.after_event(event(Change.CLOSED, away))
-    assert samples(seen, "drillyard_incident_open") == {("writes-fail", "", "writes-fail"): 1}
+    assert samples(seen, "drillyard_incident_open") == {("writes-fail", ""): 1}
 
 
 def test_a_fault_is_there_once() -> None:
