@@ -287,7 +287,7 @@ def _saw(trial: _Trial) -> Html:
         el("summary", f"looked something up {len(reads)} times"),
         _bounded(heads, read, ""),
     )
-    pages = _bounded(("", "after the fault", "incident", "what the pager said", "key"), rows, "The pager never rang.")
+    pages = _bounded(("", "after the fault", "incident", "message", "key"), rows, "The operator was never paged.")
     return el("div", pages, more if reads else "")
 
 

@@ -125,7 +125,7 @@ WATCHER = (
         "Incidents and faults",
         "Open incidents, and faults that were added on purpose.",
         {
-            "{{symptom}} {{member}}": 'drillyard_incident_open{tidb_cluster=~"$cluster"}',
+            "{{cause}} {{member}}": 'drillyard_incident_open{tidb_cluster=~"$cluster"}',
             "fault: {{kind}} {{member}}": 'drillyard_fault_active{tidb_cluster=~"$cluster"}',
         },
         states={1: ("open", ORANGE)},
@@ -138,6 +138,6 @@ WATCHER = (
     ),
 )
 ANNOTATIONS = (
-    Annotation("Incidents", 'drillyard_incident_open{tidb_cluster=~"$cluster"}', "{{symptom}} {{member}}", RED),
+    Annotation("Incidents", 'drillyard_incident_open{tidb_cluster=~"$cluster"}', "{{cause}} {{member}}", RED),
     Annotation("Faults", 'drillyard_fault_active{tidb_cluster=~"$cluster"}', "fault: {{kind}} {{member}}", ORANGE),
 )

@@ -1,4 +1,4 @@
-"""An operator that is a program: it starts with the trial, and finds its session's address in `DRILLYARD_DESK`.
+"""An operator that is a program: it starts with the trial, and finds its session's address in `DRILLYARD_SESSION`.
 
 It may be written in any language: the session speaks JSON over HTTP (`endpoint`). A program that fails is on the tape.
 When the trial is over and the program still runs, it is told to end, and killed if it does not.
@@ -19,7 +19,7 @@ from drillyard.model.tape import (
 from drillyard.operators.endpoint import serving
 from drillyard.operators.session import OperatorSession
 
-VARIABLE = "DRILLYARD_DESK"
+VARIABLES = ("DRILLYARD_SESSION", "DRILLYARD_DESK")  # the second is the released name
 GRACE_S = 3.0
 
 
@@ -41,7 +41,9 @@ def operator(command: str, notify: Callable[[str], None]) -> Callable[[OperatorS
     async def operate(session: OperatorSession) -> None:
         async with serving(session) as address:
             try:
-                process = await asyncio.create_subprocess_exec(*words, env=os.environ | {VARIABLE: address})
+                process = await asyncio.create_subprocess_exec(
+                    *words, env=os.environ | dict.fromkeys(VARIABLES, address)
+                )
             except OSError as error:
                 session.record(CrashEvent(error=f"{words[0]} cannot be started: {error.strerror}"))
                 return

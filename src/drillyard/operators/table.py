@@ -17,7 +17,7 @@ NAMES = {
     "none": "no operator: shows which faults heal by themselves",
     "random": "any action, by chance",
     "human": "you: see the incidents here, use any tool, answer with `drillyard drill answer`",
-    "exec:COMMAND": "a program of yours; it finds its pager and its tools at the address in DRILLYARD_DESK",
+    "exec:COMMAND": "a program of yours; it finds its pager and its tools at the address in DRILLYARD_SESSION",
     "mcp": "any MCP client; its address is printed",
 }
 

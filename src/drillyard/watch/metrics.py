@@ -40,10 +40,7 @@ class Seen:
         """`faults` are the kinds and targets of those that are in effect."""
         gates = [({"gate": gate}, self.gates.get(gate)) for gate in Gate]
         known = [(labels, float(status is Status.HOLDS)) for labels, status in gates if status in _KNOWN]
-        found = [  # `cause` is the released name of `symptom`
-            ({"cause": one.symptom, "member": one.member, "symptom": one.symptom}, 1.0)
-            for one in self.incidents.values()
-        ]
+        found = [({"cause": one.symptom, "member": one.member}, 1.0) for one in self.incidents.values()]
         active = [({"kind": kind, "member": target}, 1.0) for kind, target in sorted(set(faults))]
         lines = [
             *self._family("gate_open", "gauge", "Whether the gate is open; absent when not known.", known),

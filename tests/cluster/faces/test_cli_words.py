@@ -146,7 +146,17 @@ def test_help_imports_nothing_of_ours_but_the_command_line() -> None:
             for name in ([node.module] if isinstance(node, ast.ImportFrom) else [alias.name for alias in node.names])
         }
         ours = {name for name in imported if name and name.startswith("drillyard")}
-        assert ours <= tables | {"drillyard.flows.actions"}, path
+        assert ours <= tables | {"drillyard.actions.table", "drillyard.actions.parameters"}, path
+
+
+def test_help_loads_no_heavy_library() -> None:
+    """The table of actions is read for the help, so its modules must import what they work with when they run."""
+    code = (
+        "import sys; from drillyard.faces import cli; cli.app(['--help'], standalone_mode=False); print(*sys.modules)"
+    )
+    loaded = set(subprocess.check_output([sys.executable, "-c", code], text=True).splitlines()[-1].split())
+    assert "drillyard.actions.members" in loaded
+    assert not loaded & {"asyncio", "msgspec", "psutil", "google.protobuf", "drillyard.access", "drillyard.judge"}
 
 
 def test_each_line_of_help_fits_80_columns_and_is_whole(capsys: pytest.CaptureFixture[str]) -> None:

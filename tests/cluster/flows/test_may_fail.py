@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 from stub_cluster import PDS, TIKVS, Heard, StubCluster, World
 
+from drillyard import access
 from drillyard.flows import inspect
 from drillyard.flows.inspect import Standing
 from drillyard.flows.up import verify
@@ -17,7 +18,6 @@ from drillyard.judge.report import Ending, Picture, Report
 from drillyard.model.deployment import Network
 from drillyard.model.member import Exit
 from drillyard.model.observation import Probe
-from drillyard.watch import observer
 
 Change = Callable[[StubCluster], object]
 ANY_ONE = ("tolerates 1 PD failure and 1 TiKV failure",)
@@ -27,7 +27,7 @@ REGIONS = "/pd/api/v1/regions/key"
 @pytest.fixture(autouse=True)
 def _patience(monkeypatch: pytest.MonkeyPatch) -> None:
     """Enough for a busy machine: who does not hang has answered by then."""
-    monkeypatch.setattr(observer, "QUICK_LOOK_S", 20.0)
+    monkeypatch.setattr(access, "QUICK_S", 20.0)
 
 
 def stand(directory: Path, change: Change = lambda stub: None) -> Standing:
@@ -114,7 +114,7 @@ def test_status_tells_the_members_whoever_hangs(tmp_path: Path, monkeypatch: pyt
 
 
 def test_one_pd_that_hangs_hides_nothing_of_the_others(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(observer, "QUICK_LOOK_S", 4.0)
+    monkeypatch.setattr(access, "QUICK_S", 4.0)
     first, second = text_of(stand(tmp_path, lambda stub: stub.world.hanging.add("pd2")))
     assert first.startswith("unknown for PD: pd2: ")
     assert second == "tolerates 1 TiKV failure"
@@ -126,7 +126,7 @@ def test_containers_out_of_reach_are_not_asked_and_no_relay_is_started(
     async def never(dials: object) -> bool:
         return False
 
-    monkeypatch.setattr(observer, "is_reachable", never)
+    monkeypatch.setattr("drillyard.runtimes.compose.runtime.is_reachable", never)
     (text,) = text_of(stand(tmp_path, lambda stub: setattr(stub.runtime, "network", Network("net"))))
     assert text.startswith("unknown: no PD answers (pd0: not reached from here without a relay")
 
@@ -196,6 +196,6 @@ def test_verify_writes_once_at_each_leader_and_status_never(tmp_path: Path, regi
 
 
 def test_status_asks_the_leader_how_far_its_replicas_are(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(observer, "QUICK_LOOK_S", 2.5)
+    monkeypatch.setattr(access, "QUICK_S", 2.5)
     text = text_of(stand(tmp_path, lambda stub: stub.world.behind.add(3)))
     assert "without tikv0 or tikv1, region 2 would lose its quorum (tikv2 still catches up)" in text

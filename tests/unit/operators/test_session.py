@@ -73,7 +73,7 @@ def test_a_program_of_any_language() -> None:
     async def scenario() -> None:
         trial = Trial()
         async with serving(trial.session) as address:
-            process = await asyncio.create_subprocess_exec(sys.executable, PROGRAM, env={"DRILLYARD_DESK": address})
+            process = await asyncio.create_subprocess_exec(sys.executable, PROGRAM, env={"DRILLYARD_SESSION": address})
             await trial.session.notify("opened", "store-down/tikv1", "tikv1 is away")
             while not trial.cluster.asked:  # noqa: ASYNC110
                 await asyncio.sleep(0.01)

@@ -76,7 +76,7 @@ def run(name: str | None, is_all: bool, **wanted: Any) -> int:
     DRILL is a name of `drill list`, or a file (TOML).
 
     Operators: rules (a good one), none, random, human (you), exec:COMMAND (your
-    program finds its pager and tools at the address in DRILLYARD_DESK), mcp (any
+    program finds its pager and tools at the address in DRILLYARD_SESSION), mcp (any
     MCP client).
 
     Each of several trials has a fresh cluster. A table at the end sums them up.
@@ -194,12 +194,12 @@ def answer(cause: str | None, members: tuple[str, ...], is_done: bool, deploymen
     if (cause is None) == (not is_done):
         raise click.UsageError("give --cause CAUSE with its members, or --done")
     from drillyard.faces import console, exits
-    from drillyard.operators.person import answer as answer_desk
+    from drillyard.operators.person import answer as send_answer
 
     command, yard = begin("drill answer", as_json=False)
 
     async def work() -> int:
-        await answer_desk(yard.home, cause, members, deployment)
+        await send_answer(yard.home, cause, members, deployment)
         told = "the incident is over" if is_done else f"{cause}, {', '.join(members) or 'no member'}"
         return command.end(exits.OK, lambda: console.say(f"recorded: {told}"))
 

@@ -1,6 +1,6 @@
 """The state of the live page, as one JSON document in a few parts, made of what is known of a cluster. Pure.
 
-Rules: verdicts, causes, costs and what operators may do come from the judge and the door's table; here they are only
+Rules: verdicts, causes, costs and what operators may do come from the judge and the action table; here they are only
 put together. A part that did not change is equal to what it was, so that only changes need to be sent.
 """
 

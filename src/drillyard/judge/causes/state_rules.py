@@ -176,7 +176,7 @@ STATE_RULES: tuple[StateRule, ...] = (
         members.too_few_stores,
         "PD is to keep {found}",
         f"{KEPT}, but regions have fewer replicas than they should: fewer failures are survived",
-        "keep fewer: `drillyard act set setting=replication.max-replicas value={number}{option}`; or start more TiKV",
+        "keep fewer: `drillyard act set setting=replication.max-replicas value={number} --yes{option}`; or add TiKV",
     ),
     StateRule(
         UNKNOWN,

@@ -1,0 +1,63 @@
+"""One function is all that a new action needs. The table is read once, so each face is tried in a new process."""
+
+import subprocess
+import sys
+from pathlib import Path
+
+PROGRAM = """
+import asyncio, inspect, json
+from typing import Annotated
+
+from drillyard.actions import pd
+from drillyard.actions.parameters import StoreName
+from drillyard.actions.table import action
+
+
+@action()
+async def compact_store(cluster, member: StoreName, level: Annotated[int, "down to which"] = 2) -> str:
+    '''Compact a store.'''
+    return f"{member} to {level}"
+
+
+pd.compact_store = compact_store
+
+import httpx
+from fake_cluster import FakeCluster
+from mcp import Client
+
+import drillyard
+from drillyard.faces import cli
+from drillyard.faces.web import state
+from drillyard.operators import endpoint, mcp
+
+
+async def main():
+    session = drillyard.OperatorSession(drillyard.ActionExecutor(FakeCluster()), {})
+    async with endpoint.serving(session) as address, httpx.AsyncClient(trust_env=False) as http:
+        print("http:", (await http.post(f"{address}act/compact-store", json={"member": "tikv1"})).json()["answer"])
+    async with Client(mcp.server_for(session)) as client:
+        answer = await client.call_tool("compact_store", {"member": "tikv2", "level": 3})
+        print("mcp:", json.loads(answer.content[0].text)["answer"])
+
+
+asyncio.run(main())
+cli.app(["act"], standalone_mode=False)
+print("method:", inspect.signature(drillyard.SyncCluster.compact_store))
+for role in ("pd", "tikv"):
+    print("button:", role, "compact-store" in state._can(SimpleNamespace(role=role, state="running")))
+"""
+
+
+def test_a_new_action_is_in_every_face():
+    tests = Path(__file__).parents[1]
+    setup = f"import sys; from types import SimpleNamespace; sys.path += {[str(tests), str(tests / 'judge')]!r}"
+    lines = subprocess.check_output([sys.executable, "-c", setup + PROGRAM], text=True).splitlines()
+    found = {" ".join(line.replace('"', "").split()) for line in lines}
+    assert found >= {
+        "http: tikv1 to 2",
+        "mcp: tikv2 to 3",
+        "compact-store member=… [level=2] Compact a store.",
+        "method: (self, member: 'str', level: 'int' = 2) -> str",
+        "button: pd False",
+        "button: tikv True",
+    }
