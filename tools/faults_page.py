@@ -5,7 +5,7 @@ from __future__ import annotations
 from drillyard.faults.fault import FaultKind, FaultOption
 from drillyard.faults.kinds import KINDS
 from drillyard.model.member import EMULATED, REAL
-from drillyard.runtimes.registry import RUNTIMES
+from drillyard.runtimes.registry import RUNTIMES, RuntimeEntry
 
 INTRODUCTION = """\
 # Faults
@@ -42,22 +42,56 @@ fault belongs to nobody: it stays until its time is over (`--for`) or it is heal
   `drillyard down` heals the faults of its deployment first.
 """
 
+MECHANISMS = """\
+## How they are made
+
+No fault needs root, or changes the firewall or a setting of your machine.
+
+| | local, emulated | local, real | containers |
+| --- | --- | --- | --- |
+| `cut`, `latency`, `packet-loss` | the member holds bytes back | a relay holds bytes back | packets are delayed or \
+dropped |
+| `stutter` | signals | signals | ptrace |
+| `low-space` | a limit in the store | a sparse file | a sparse file |
+
+- **Relays.** `drillyard up --tikv-binary FILE --relays` puts a small process at the ports of each real server, which
+  then listens on another loopback address. All traffic passes it, so leave it out for benchmarks. A drill that needs
+  relays starts them by itself.
+- **Bytes or packets.** Local members lose no byte: after a cut they go on at once, and a lost packet is a wait of
+  200 ms or more. Containers lose packets, so after a long cut TCP needs a while to try again. A new connection to a
+  container takes a latency twice.
+- **Side containers.** A member's image needs no tools. A side container shares its network (with `NET_ADMIN`), its
+  processes (with `SYS_PTRACE`) or its volume. It runs `python:3-alpine`, or the image in `DRILLYARD_RELAY_IMAGE`.
+  Faults of links need Linux 5.12 with nf_tables and nfnetlink_queue under Docker.
+- **A member that starts again** has its faults back within a few seconds.
+- **If the guard is killed,** faults of links and the stutter of a container end by themselves. The next command starts
+  another guard, which continues each fault or undoes it.
+- **The sparse file** is `snap/del_range_placeholder` in the store's data. TiKV counts its length as used, and it takes
+  no space on the disk.
+- **A full store refuses writes** only within its `storage.reserve-space`. That is 64 MiB for a local emulated store,
+  and 0 for all others. Set it in a [topology](topology.md), with a small `raftstore.capacity`: a real store
+  reserves at least 5 % of its capacity. A drill with `low-space` sets both by itself.
+
+All of this was run on Linux, with PD 8.1 and TiKV 8.1. It was not run on macOS, under Docker Desktop or OrbStack, with
+the vendor's images, or with `python:3-alpine`.
+"""
+
 
 def text() -> str:
-    places = {
-        f"{name}, {server}": entry.abilities[server] for name, entry in RUNTIMES.items() for server in (EMULATED, REAL)
-    }
+    places = {f"{name}, {server}": (entry, server) for name, entry in RUNTIMES.items() for server in (EMULATED, REAL)}
     rows = [
-        [
-            f"[`{kind.name}`](#{kind.name})",
-            kind.about,
-            *("yes" if kind.needs <= has else "no" for has in places.values()),
-        ]
+        [f"[`{kind.name}`](#{kind.name})", kind.about, *(_works(kind, *place) for place in places.values())]
         for kind in KINDS.values()
     ]
     lines = [["kind", "what it does", *places], ["---"] * (2 + len(places)), *rows]
     table = "".join(f"| {' | '.join(line)} |\n" for line in lines)
-    return "\n".join([INTRODUCTION, "## Kinds", "", table, *map(_section, KINDS.values())])
+    return "\n".join([INTRODUCTION, "## Kinds", "", table, *map(_section, KINDS.values()), MECHANISMS])
+
+
+def _works(kind: FaultKind, entry: RuntimeEntry, server: str) -> str:
+    if kind.needs <= entry.abilities_of(server, has_relays=False):
+        return "yes"
+    return "with `--relays`" if kind.needs <= entry.abilities_of(server, has_relays=True) else "no"
 
 
 def _section(kind: FaultKind) -> str:

@@ -39,7 +39,6 @@ from drillyard.model.tape import (
     LoadEvent,
     PageEvent,
 )
-from drillyard.model.topology import Topology
 from drillyard.runtimes.contract import UpRequest
 from drillyard.system.waiting import Deadline, to_its_end, until
 from drillyard.watch.watcher import Health, Watcher, watching
@@ -53,10 +52,10 @@ LEDGER_S = 1.0  # between two checks for changes of PD
 class ClusterParts:
     """One trial's. `history` is where the load keeps what clients did."""
 
-    def __init__(self, cluster: ClusterAccess, history: Path, runtime: str | None = None) -> None:
+    def __init__(self, cluster: ClusterAccess, history: Path, request: UpRequest) -> None:
         self._cluster = cluster
         self._history = history
-        self._runtime = runtime
+        self._request = request
         self._executor = ActionExecutor(cluster)
         self._faults: list[int] = []
         self._planned: Sequence[PlannedFault] = ()
@@ -64,11 +63,10 @@ class ClusterParts:
     @asynccontextmanager
     async def cluster(self, drill: Drill) -> AsyncIterator[None]:
         cluster, runtime, name = self._cluster, self._cluster.runtime, self._cluster.name
-        request = UpRequest(name, Topology.of(drill.pd, drill.tikv), runtime=self._runtime)
         self._planned = drill.faults
         with runtime.own(name):
             try:
-                report = await up(cluster, request)
+                report = await up(cluster, self._request)
                 if report.ending is not Ending.OK:
                     raise TrialBroken(f"the cluster did not become ready: {report.trouble and report.trouble.text}")
                 if drill.leader:

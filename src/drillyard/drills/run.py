@@ -5,7 +5,7 @@ from __future__ import annotations
 import random
 from collections.abc import Callable
 from contextlib import closing, suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from itertools import chain, count
 from pathlib import Path
 
@@ -21,16 +21,17 @@ from drillyard.faults.fault import check_abilities, options_of
 from drillyard.faults.kinds import kind_of
 from drillyard.flows import operate
 from drillyard.model.member import EMULATED
+from drillyard.model.resize import has_same_members
 from drillyard.model.tape import (
     TapeEvent,
     TrialEvent,
     trial_of,
 )
+from drillyard.model.topology import Role, Topology
 from drillyard.operators.table import Operator
+from drillyard.runtimes.contract import UpRequest
 from drillyard.runtimes.registry import entry_named
 from drillyard.system.waiting import CLOCK
-
-NAME = "drill"  # of the cluster
 
 
 @dataclass(frozen=True, slots=True)
@@ -40,8 +41,7 @@ class TrialOrder:
     drill: str
     operator: Operator
     seed: int
-    name: str = NAME
-    runtime: str | None = None
+    cluster: UpRequest  # the drill adds what it needs
     tapes: Path | None = None  # the folder for the tape; None: the home's
 
 
@@ -63,29 +63,50 @@ def fresh_seed() -> int:
     return random.randrange(1, 10**6)  # noqa: S311  # it is to be written down and given again
 
 
-def check_faults(drill: drills.Drill, runtime: str | None) -> None:
-    """Raises FaultRefused when there is no such fault, or the members of this runtime cannot have it."""
-    for fault in drill.faults:
-        kind = kind_of(fault.kind)
+def request_for(drill: drills.Drill, asked: UpRequest) -> UpRequest:
+    """The cluster that the drill needs. Raises FaultRefused when there is no such fault or the members cannot have it,
+    and Misuse for a topology with other members."""
+    entry, kinds = entry_named(asked.runtime), [kind_of(fault.kind) for fault in drill.faults]
+    servers = entry.servers_of(asked.pd_binary), entry.servers_of(asked.tikv_binary)
+    abilities = frozenset.intersection(*(entry.abilities_of(one, has_relays=True) for one in servers))
+    for fault, kind in zip(drill.faults, kinds, strict=True):
         options_of(kind, fault.options)
-        check_abilities(kind, fault.target, entry_named(runtime).abilities[EMULATED])
+        check_abilities(kind, fault.target, abilities)
+    topology = _topology_of(drill, asked.topology)
+    if servers[1] != EMULATED:
+        config = {key: value for kind in kinds for key, value in kind.store_config.items()}
+        members = (replace(m, config={**config, **m.config}) if m.role is Role.TIKV else m for m in topology.members)
+        topology = replace(topology, members=tuple(members))
+    return replace(asked, topology=topology, relays=any(kind.needs & entry.by_relays for kind in kinds))
+
+
+def _topology_of(drill: drills.Drill, given: Topology | None) -> Topology:
+    """A drill's truth holds only for its own members."""
+    own = Topology.of(drill.pd, drill.tikv)
+    if given is not None and not has_same_members(given, own):
+        names = ", ".join(member.name for member in own.members)
+        fix = "give the topology these members, or change `[cluster]` in a copy of the drill"
+        raise Misuse(f"drill {drill.name} needs exactly the members {names}", fix)
+    return given or own
 
 
 async def run_drill(scope: Scope, order: TrialOrder, hear: Callable[[TapeEvent], None] | None = None) -> GradedTrial:
     """`hear` is called with each event as it comes."""
     drill = drills.load(order.drill, order.seed)
-    check_faults(drill, order.runtime)
+    request = request_for(drill, order.cluster)
+    if any(kind_of(fault.kind).needs for fault in drill.faults):
+        await scope.runtime.prepare_faults(request.runtime)
     await operate.down_orphans(scope)
-    if scope.runtime.remembered(order.name) is not None:
+    if scope.runtime.remembered(request.name) is not None:
         fix = "let it end, or give this one another name with --name"
-        raise Misuse(f"deployment {order.name!r} exists, and a drill makes its own", fix)
-    left = await inject.active(scope, order.name)
+        raise Misuse(f"deployment {request.name!r} exists, and a drill makes its own", fix)
+    left = await inject.active(scope, request.name)
     if left:
         raise Misuse(f"{len(left)} faults of an earlier drill are not undone", "see `drillyard fault list`")
     path = _new_tape(order.tapes or tapes_of(scope.home), drill.name)
     with closing(path.open("a", encoding="utf-8")) as out:
         recorder = Recorder(out, hear)
-        parts = ClusterParts(scope.access(order.name), path.with_suffix(".history"), order.runtime)
+        parts = ClusterParts(scope.access(request.name), path.with_suffix(".history"), request)
         found = await run(parts, TrialPlan(drill, order.operator, order.seed), recorder, scope.clock.monotonic)
     return GradedTrial(found, path, recorder.events)
 

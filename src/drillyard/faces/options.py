@@ -12,7 +12,7 @@ from typing import NamedTuple
 class Option(NamedTuple):
     name: str
     type: type
-    metavar: str
+    metavar: str | None  # None: a flag without a value
     about: str
     default: float | None = None
     is_file: bool = False
@@ -37,6 +37,7 @@ WANTED = (
     Option("port", int, "PORT", "Client port of the first PD; the others follow."),
     Option("pd_binary", str, "FILE", "Run this real pd-server.", is_file=True),
     Option("tikv_binary", str, "FILE", "Run this real tikv-server.", is_file=True),
+    Option("relays", bool, None, "Put relays before real servers, for link faults.", default=False),
     Option("runtime", str, "NAME", "What runs it: local or compose."),
     Option("version", str, "TAG", "compose: version of both images."),
     Option("pd_image", str, "IMAGE", "compose: the image of PD."),

@@ -41,6 +41,10 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     group = parser.getgroup("drillyard", "TiKV clusters for tests (drillyard)")
     for one in WANTED:
         flag = f"--{_ini(one.name).replace('_', '-')}"
+        if one.metavar is None:
+            group.addoption(flag, dest=_ini(one.name), action="store_true", default=None, help=one.about)
+            parser.addini(_ini(one.name), one.about, type="bool", default=False)
+            continue
         type_ = str if one.is_duration else one.type
         group.addoption(flag, dest=_ini(one.name), type=type_, default=None, metavar=one.metavar, help=one.about)
         parser.addini(_ini(one.name), one.about, default="")

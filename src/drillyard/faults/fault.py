@@ -24,12 +24,15 @@ from drillyard.inputs.documents import storable
 from drillyard.inputs.limits import BadInput, quoted
 from drillyard.inputs.quantities import has_unit, in_unit_of
 from drillyard.model.member import Ability
+from drillyard.model.topology import Config
 
 if TYPE_CHECKING:
     from drillyard.access import ClusterAccess
 
 Value = str | float | bool
 Undo = Mapping[str, Any]
+
+_WAY_TO = {Ability.LINK_RULES: "take the cluster down, and bring it up with `--relays`"}
 
 
 @dataclass(frozen=True, slots=True)
@@ -114,13 +117,14 @@ class FaultKind:
     is_in_data: bool = False  # it outlives a stop of the cluster
     is_undone_by_start: bool = False  # of its target
     needs: frozenset[Ability] = frozenset()  # of its target
+    store_config: Config = field(default_factory=dict)  # without it, it does less to a real store than `seen` says
 
 
 def check_abilities(kind: FaultKind, member: str, abilities: frozenset[Ability]) -> None:
     """Raises FaultRefused when a member with these abilities cannot have such a fault."""
     for missing in sorted(kind.needs - abilities):
         wrong = f"{member} cannot {missing}, which the fault {kind.name} needs"
-        raise FaultRefused(wrong, "use emulated members with `--runtime local`")
+        raise FaultRefused(wrong, _WAY_TO.get(missing, "see in docs/faults.md where it works"))
 
 
 def open_faults(cluster: ClusterAccess) -> tuple[Fault, ...]:

@@ -46,6 +46,7 @@ class FaultGuard:
         self._clock = self._scope.clock
         self._ledger = Ledger(home)
         self._left: dict[int, float] = {}  # faults that cannot be undone now -> when they are tried again
+        self._unheld: dict[int, Exception] = {}  # faults whose latest hold failed -> why
 
     async def run(self) -> None:
         """Until nothing is open, or nothing that can be undone now."""
@@ -123,7 +124,10 @@ class FaultGuard:
             return
         holding = asyncio.create_task(self._hold(entry, kind, fault))
         try:
-            self._ledger.take_effect(entry.id, since, await self._effect(entry, kind, fault))
+            effect = await self._effect(entry, kind, fault)
+            if not effect and entry.id in self._unheld:
+                raise self._unheld[entry.id]
+            self._ledger.take_effect(entry.id, since, effect)
             await holding
         finally:
             holding.cancel()
@@ -146,12 +150,15 @@ class FaultGuard:
         """Repeat what must be repeated, until somebody else has undone it."""
         undo, every_s = entry.intent.undo, kind.hold_every_s
         while True:
-            with contextlib.suppress(*Troubles):  # it is tried again
+            try:
                 async with self._visit(entry) as cluster:
                     every_s = max(every_s, cluster.runs.poll_s)
                     is_over = await (kind.hold(cluster, fault, undo) if kind.hold else kind.is_undone(cluster, undo))
+                self._unheld.pop(entry.id, None)
                 if is_over:
                     return
+            except Troubles as trouble:  # it is tried again
+                self._unheld[entry.id] = trouble
             await asyncio.sleep(every_s)
 
     # --- undoing it --------------------------------------------------------------------------------------------------

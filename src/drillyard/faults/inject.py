@@ -202,6 +202,7 @@ async def _checked(ledger: Ledger, cluster: ClusterAccess, kind: FaultKind, faul
         )
     if kind.needs:
         check_abilities(kind, fault.target, cluster.member(fault.target).abilities)
+        await cluster.runtime.prepare_faults(cluster.deployment.runtime)
     check_release(cluster.deployment)
     await _check_guard(cluster.scope, ledger)
     try:

@@ -1,20 +1,15 @@
 """Faults of the network: what is sent between two members, or a member and its clients, arrives late or not at all.
 
-Emulated members take rules over HTTP and apply them to connections that were made to them (emulator/host/links.py), so
-each end of a link gets its half. The rules of a member replace each other, and end by themselves after a while. So they
-are always computed from all open faults of the deployment, and sent again and again, also because members that are
-started again have other processes. When nobody sends them any more, they end.
+The conditions of a deployment's links replace each other, and end by themselves. So they are always computed from all
+its open faults, and given to the runtime again and again, also because members that are started again have none.
 """
 
 from __future__ import annotations
 
-import asyncio
-from collections import defaultdict
-from collections.abc import Iterable, Mapping
-from dataclasses import dataclass
+from collections.abc import Collection, Iterable, Mapping
 from typing import Any
 
-from drillyard.access import ANSWER_S, ClusterAccess
+from drillyard.access import ClusterAccess
 from drillyard.clients.calls import CallFailed
 from drillyard.faults.fault import (
     Fault,
@@ -27,21 +22,16 @@ from drillyard.faults.fault import (
     open_faults,
 )
 from drillyard.model.deployment import name_option
+from drillyard.model.links import CLIENTS, Conditions, LinkCondition, Way
 from drillyard.model.member import Ability, DeployedMember
 
-PATH = "/drillyard/links"
-TTL_S = 6.0
-RENEW_S = TTL_S / 3
-CLIENTS, MEMBERS, ALL = "clients", "members", "all"
+MEMBERS, ALL = "members", "all"
 BOTH, TO, FROM = "both", "to", "from"
 CUT_S = 0.5  # bytes that are late by so much are held back
 SILENT_S = 1.0  # a member that takes longer does not answer
 
-Way = tuple[str, str]  # from whom, to whom
-Rules = list[dict[str, Any]]
 
-
-# ---- pure: from faults to rules ----
+# ---- pure: from faults to conditions ----
 
 
 def ways_of(target: str, options: Mapping[str, Value], members: Iterable[str]) -> tuple[Way, ...]:
@@ -58,101 +48,39 @@ def ways_of(target: str, options: Mapping[str, Value], members: Iterable[str]) -
     return tuple(ways)
 
 
-def condition_of(kind: str, options: Mapping[str, Value]) -> dict[str, Any]:
-    """Delay or cut of the bytes on each way. A delay is of a round trip: both directions share it."""
+def condition_of(kind: str, options: Mapping[str, Value]) -> LinkCondition:
+    """Of each way. A delay is of a round trip: both directions share it."""
     if kind == "cut":
-        return {"is_cut": True}
+        return LinkCondition(is_cut=True)
+    if kind == "packet-loss":
+        return LinkCondition(loss=float(options["percent"]) / 100)
     share = 2 if options["direction"] == BOTH else 1
-    return {name: float(options[name]) / share for name in ("delay_ms", "jitter_ms")}
+    return LinkCondition(float(options["delay_ms"]) / share, float(options["jitter_ms"]) / share)
 
 
-def _both(one: Mapping[str, Any] | None, other: Mapping[str, Any]) -> dict[str, Any]:
-    """Two conditions on one way: delays add up."""
-    if one is None:
-        return dict(other)
-    if one.get("is_cut") or other.get("is_cut"):
-        return {"is_cut": True}
-    return {name: one[name] + other[name] for name in other}
-
-
-def rules_of(faults: Iterable[Fault], pids: Mapping[str, int | None]) -> dict[str, Rules]:
-    """The rules that each member needs, by the processes that the members have now."""
-    conditions: dict[Way, dict[str, Any]] = {}
+def conditions_of(faults: Iterable[Fault], members: Collection[str]) -> Conditions:
+    conditions: dict[Way, LinkCondition] = {}
     for fault in faults:
-        for way in ways_of(fault.target, fault.options, pids):
-            conditions[way] = _both(conditions.get(way), condition_of(fault.kind, fault.options))
-    rules: dict[str, Rules] = defaultdict(list)
-    running = [pid for pid in pids.values() if pid is not None]
-    for name in pids:
-        for peer in (*pids, CLIENTS):
-            incoming, outgoing = conditions.get((peer, name)), conditions.get((name, peer))
-            pid = pids.get(peer)
-            if (incoming is None and outgoing is None) or (peer != CLIENTS and pid is None):
-                continue
-            of_whom = {"pids": running, "is_inverted": True} if peer == CLIENTS else {"pids": [pid]}
-            rules[name].append({**of_whom, "incoming": incoming, "outgoing": outgoing})
-    return rules
+        for way in ways_of(fault.target, fault.options, members):
+            conditions[way] = condition_of(fault.kind, fault.options).combined(conditions.get(way, LinkCondition()))
+    return conditions
 
 
 # ---- members ----
 
 
-@dataclass(slots=True)
-class _Sent:
-    rules: Rules
-    at: float
-
-
-class _Rig:
-    """The rules that this process gave to the members of all deployments; one at a time changes a deployment's
-    rules."""
-
-    def __init__(self) -> None:
-        self.locks: dict[str, asyncio.Lock] = defaultdict(asyncio.Lock)
-        self.sent: dict[tuple[int | None, str], _Sent] = {}  # by pid and identity
-        self.silent_since: dict[tuple[int | None, str], float] = {}
-
-
-_rig = _Rig()
-
-
 async def _apply(cluster: ClusterAccess, *, is_all: bool = False) -> bool:
-    """Bring every member's rules up to date, or only those that need it. False: one did not answer, and may still have
-    older ones."""
-    async with _rig.locks[str(cluster.deployment.directory)]:
-        members = cluster.deployment.members
-        faults = [fault for fault in open_faults(cluster) if fault.kind in ("cut", "latency")]
-        wanted = rules_of(faults, {one.name: one.pid for one in members})
-        now = cluster.clock.monotonic()
-        running = [one for one in members if one.running and Ability.LINK_RULES in one.abilities]
-        asked = [
-            _send(cluster, one, wanted.get(one.name, [])) for one in running if is_all or _is_due(one, wanted, now)
-        ]
-        return all(await asyncio.gather(*asked))
-
-
-def _is_due(member: DeployedMember, wanted: Mapping[str, Rules], now: float) -> bool:
-    sent, rules = _rig.sent.get((member.pid, member.identity)), wanted.get(member.name, [])
-    if sent is None or sent.rules != rules:
-        return bool(rules or sent)
-    return bool(rules) and now - sent.at >= RENEW_S
-
-
-async def _send(cluster: ClusterAccess, member: DeployedMember, rules: Rules) -> bool:
-    """Whether the member has no other rules than these. Those of one that is silent end by themselves."""
-    now = cluster.clock.monotonic()
-    orders = {"rules": rules, "ttl_s": TTL_S, "not_after": cluster.clock.now() + ANSWER_S}
-    try:
-        (await cluster.ask(member, "PUT", PATH, orders)).success()
-    except CallFailed:
-        return now - _rig.silent_since.setdefault((member.pid, member.identity), now) > TTL_S + ANSWER_S
-    _rig.silent_since.pop((member.pid, member.identity), None)
-    _rig.sent[member.pid, member.identity] = _Sent(rules, now)
-    return True
+    """False: older conditions may be left."""
+    async with cluster.links.lock:
+        deployment = cluster.deployment
+        faults = [fault for fault in open_faults(cluster) if any(fault.kind == kind.name for kind in KINDS)]
+        conditions = conditions_of(faults, [one.name for one in deployment.members])
+        return await cluster.links.apply(deployment, conditions, is_all=is_all)
 
 
 async def _round_trip_ms(cluster: ClusterAccess, member: DeployedMember) -> float | None:
     """How long the member takes to answer a client; None: it does not."""
+    await cluster.connect()
     began = cluster.clock.monotonic()
     try:
         await cluster.ask(member, "GET", "/status", timeout_s=SILENT_S)
@@ -173,6 +101,8 @@ async def _plan(cluster: ClusterAccess, fault: Fault) -> Undo:
         raise FaultRefused(f"{peer} has no link to itself", f"give another member, or {CLIENTS}, {MEMBERS} or {ALL}")
     if fault.kind == "latency" and not float(fault.options["delay_ms"]) + float(fault.options["jitter_ms"]):
         raise FaultRefused("a latency of 0 ms changes nothing", "give delay_ms or jitter_ms")
+    if fault.kind == "packet-loss" and not 0 < float(fault.options["percent"]) < 100:
+        raise FaultRefused("a loss is above 0 and below 100 percent", "use `cut` to lose everything")
     ends = {name for way in _ways(cluster, fault) for name in way}
     kind = next(one for one in KINDS if one.name == fault.kind)
     for end in (one for one in members if one.name in ends):
@@ -182,7 +112,7 @@ async def _plan(cluster: ClusterAccess, fault: Fault) -> Undo:
             f"{target.name} does not run",
             f"start it first (`drillyard start {target.name}{name_option(cluster.name)}`)",
         )
-    return {"members": sorted(ends - {CLIENTS}), "before_ms": await _round_trip_ms(cluster, target)}
+    return {"before_ms": await _round_trip_ms(cluster, target)}
 
 
 def _ways(cluster: ClusterAccess, fault: Fault) -> tuple[Way, ...]:
@@ -216,28 +146,24 @@ async def _is_undone(cluster: ClusterAccess, undo: Undo) -> bool:
 
 
 async def _effect(cluster: ClusterAccess, fault: Fault, undo: Undo) -> str:
-    """To clients by a round trip; between members by how long bytes wait, which the members measure."""
+    """To clients by a round trip; between members as the runtime measures it."""
     is_cut, target = fault.kind == "cut", cluster.member(fault.target)
     condition = condition_of(fault.kind, fault.options)
-    least_ms = CUT_S * 1000 if is_cut else (condition["delay_ms"] + condition["jitter_ms"] / 4) / 2
+    least_ms = CUT_S * 1000 if is_cut else (condition.delay_ms + condition.jitter_ms / 4) / 2
     if fault.options["peer"] in (ALL, CLIENTS):
-        before_ms, now_ms = undo["before_ms"], await _round_trip_ms(cluster, target)
+        before_ms, now_ms = undo["before_ms"], await _round_trip_ms(cluster, target)  # for a loss, it makes packets
         before = "" if before_ms is None else f" ({before_ms:.0f} ms before)"
         if is_cut:
             return f"{target.name} does not answer clients{before}" if now_ms is None else ""
-        now_ms = SILENT_S * 1000 if now_ms is None else now_ms
-        is_slower = now_ms - (before_ms or 0.0) > min(least_ms, SILENT_S * 500)
-        return f"{target.name} answers clients after {now_ms:.0f} ms{before}" if is_slower else ""
-    waited_ms = max(await asyncio.gather(*(_longest_wait_ms(cluster, name) for name in undo["members"])))
-    return f"bytes have waited for {waited_ms:.0f} ms on the way" if waited_ms > least_ms else ""
-
-
-async def _longest_wait_ms(cluster: ClusterAccess, name: str) -> float:
-    member = cluster.member(name)
-    if not member.running:
-        return 0.0
-    shown = (await cluster.ask(member, "GET", PATH)).success()
-    return max((float(rule["longest_wait_ms"]) for rule in shown["rules"]), default=0.0)
+        if not condition.loss:
+            after = f"more than {SILENT_S * 1000:.0f}" if now_ms is None else f"{now_ms:.0f}"
+            is_slower = now_ms is None or now_ms - (before_ms or 0.0) > min(least_ms, SILENT_S * 500)
+            return f"{target.name} answers clients after {after} ms{before}" if is_slower else ""
+    measure = await cluster.links.measure(cluster.deployment, _ways(cluster, fault))
+    if measure.lost and fault.kind != "latency":
+        return f"{measure.lost} of {measure.packets} packets were lost"
+    has_waited = measure.longest_wait_ms > least_ms and not condition.loss
+    return f"bytes have waited for {measure.longest_wait_ms:.0f} ms on the way" if has_waited else ""
 
 
 _PEER = FaultOption("peer", ALL, f"The other end: a member, or {CLIENTS}, {MEMBERS}, or {ALL} of them.")
@@ -258,7 +184,7 @@ _FUNCTIONS: dict[str, Any] = {
 KINDS = (
     FaultKind(
         name="cut",
-        about="Cut the network between a member and others: bytes wait, and nothing arrives.",
+        about="Cut the network between a member and others: nothing arrives.",
         seen="The member runs, and its peers or clients get no answer. Connections stay open.",
         undone_by="The bytes that waited arrive, as after a repaired cable. A restart does not help.",
         unavailable=_cut_off,
@@ -276,6 +202,15 @@ KINDS = (
             FaultOption("delay_ms", 100.0, "How much longer a round trip takes."),
             FaultOption("jitter_ms", 0.0, "Up to so much more, at random."),
         ),
+        **_FUNCTIONS,
+    ),
+    FaultKind(
+        name="packet-loss",
+        about="Lose some of the packets between a member and others.",
+        seen="Most answers come in time, and some take 200 ms or much longer: TCP sends lost packets again.",
+        undone_by="No packet is lost any more. A restart does not help.",
+        options=(_PEER, _DIRECTION, FaultOption("percent", 10.0, "How many of 100 packets are lost, each way.")),
+        effect_within_s=15.0,
         **_FUNCTIONS,
     ),
 )

@@ -6,17 +6,13 @@ the undo.
 
 from __future__ import annotations
 
-import asyncio
-
 from drillyard.access import ClusterAccess
 from drillyard.faults.fault import Fault, FaultFailed, FaultKind, FaultOption, FaultRefused, Undo
 from drillyard.model.deployment import Operation, name_option
 from drillyard.model.member import Ability, DeployedMember
 from drillyard.runtimes.contract import Run, RunState
 
-STUTTER_S = 2.0  # then the member's process is asked for anew
 MOST_STOP_MS = 200.0  # a process that is stopped for longer is shown as paused
-SAMPLES, SAMPLE_S = 50, 0.007
 
 
 def _is(cluster: ClusterAccess, run: Run, state: RunState) -> bool:
@@ -129,25 +125,15 @@ async def _stutter(cluster: ClusterAccess, fault: Fault, undo: Undo) -> bool:
     """The member's process of the moment: a slow disk does not get faster by a restart."""
     member = cluster.member(fault.target)
     stop_s, run_s = (float(fault.options[name]) / 1000 for name in ("stop_ms", "run_ms"))
-    over = cluster.clock.monotonic() + STUTTER_S
-    while member.running and cluster.clock.monotonic() < over:
-        if not await _send(cluster, cluster.runs.of(member), Operation.PAUSE):
-            break
-        try:
-            await asyncio.sleep(stop_s)
-        finally:
-            await _send(cluster, cluster.runs.of(member), Operation.RESUME)
-        await asyncio.sleep(run_s)
+    if member.running:
+        await cluster.runs.stutter(cluster.runs.of(member), stop_s, run_s)
     return False
 
 
 async def _is_slow(cluster: ClusterAccess, fault: Fault, undo: Undo) -> str:
     run = cluster.runs.of(cluster.member(fault.target))
-    stopped = 0
-    for _ in range(SAMPLES):
-        stopped += _is(cluster, run, RunState.PAUSED)
-        await asyncio.sleep(SAMPLE_S)
-    return f"{cluster.runs.title(run)} is stopped {100 * stopped // SAMPLES} % of the time" if stopped else ""
+    share = await cluster.runs.stopped_share(run)
+    return f"{cluster.runs.title(run)} is stopped {100 * share:.0f} % of the time" if share else ""
 
 
 async def _continue_member(cluster: ClusterAccess, undo: Undo) -> None:
@@ -207,7 +193,8 @@ KINDS = (
         is_undone=_member_goes_on,
         resources=_resources,
         hold=_stutter,
-        hold_every_s=0.0,
+        hold_every_s=0.1,
+        effect_within_s=15.0,
         needs=frozenset({Ability.STUTTER}),
         options=(
             FaultOption("stop_ms", 90.0, "How long it is stopped each time.", least=1.0),

@@ -1,22 +1,19 @@
-"""A store whose disk is nearly full, without filling the user's.
-
-An emulated store takes a limit over HTTP (emulator/space.py), which ends by itself unless it is sent again: so it is
-also there after a restart, and gone when nobody sends it any more.
-"""
+"""A store whose disk is nearly full, without filling the user's. How that is done is up to the runtime."""
 
 from __future__ import annotations
 
-from drillyard.access import ANSWER_S, ClusterAccess
-from drillyard.clients.calls import CallFailed
+import re
+from collections import Counter
+
+from drillyard.access import ClusterAccess
 from drillyard.faults.fault import Fault, FaultKind, FaultOption, FaultRefused, Undo
 from drillyard.model.member import Ability
 from drillyard.model.topology import Role
 
-PATH = "/drillyard/space"
-TTL_S = 6.0
 MIB = 1 << 20
-
-_silent_since: dict[tuple[int | None, str], float] = {}  # by pid and identity
+SLACK_BYTES = MIB // 2  # a store's files also shrink
+METRICS_S = 10.0
+_SIZE = re.compile(rb'^tikv_store_size_bytes\{type="(\w+)"\} (\d+(?:\.\d+)?(?:e\+?\d\d?)?)$', re.MULTILINE)
 
 
 async def _plan(cluster: ClusterAccess, fault: Fault) -> Undo:
@@ -25,32 +22,31 @@ async def _plan(cluster: ClusterAccess, fault: Fault) -> Undo:
         raise FaultRefused(f"{member.name} is a PD", "only stores report their space: name a TiKV member")
     if not member.running or member.paused:
         raise FaultRefused(f"{member.name} does not run, or is paused", "see `drillyard status`")
-    space, left = (await cluster.ask(member, "GET", PATH)).success(), int(float(fault.options["left_mb"]) * MIB)
-    if space["available_bytes"] <= left:
-        there = f"{space['available_bytes'] // MIB} MiB"
+    metrics = (await cluster.ask(member, "GET", "/metrics", timeout_s=METRICS_S)).body
+    sizes = Counter({name.decode(): int(float(size)) for name, size in _SIZE.findall(metrics)})
+    if not sizes["capacity"]:
+        raise FaultRefused(f"{member.name} has not measured its disk yet", "wait for it: `drillyard verify --wait`")
+    # A real store's figures are one heartbeat old. Among its snapshots they may count a placeholder that is gone.
+    used, available = sizes["used"] - sizes["snap_size"], sizes["available"] + sizes["snap_size"]
+    left = int(float(fault.options["left_mb"]) * MIB)
+    if available <= left:
+        there = f"{available // MIB} MiB"
         raise FaultRefused(f"{member.name} has no more than {there} left already", "leave it less (left_mb)")
-    return {"member": member.name, "limit_bytes": space["used_bytes"] + left, "before_bytes": space["available_bytes"]}
-
-
-async def _limit(cluster: ClusterAccess, name: str, limit: int | None) -> None:
-    orders = {"limit_bytes": limit, "ttl_s": TTL_S, "not_after": cluster.clock.now() + ANSWER_S}
-    (await cluster.ask(cluster.member(name), "PUT", PATH, orders)).success()
+    return {"member": member.name, "limit_bytes": used + left, "capacity_bytes": sizes["capacity"]}
 
 
 async def _inject(cluster: ClusterAccess, fault: Fault, undo: Undo) -> None:
-    await _limit(cluster, undo["member"], undo["limit_bytes"])
+    await cluster.disks.limit(cluster.member(undo["member"]), undo["limit_bytes"], undo.get("capacity_bytes", 0))
 
 
 async def _hold(cluster: ClusterAccess, fault: Fault, undo: Undo) -> bool:
-    if cluster.member(undo["member"]).running:
-        await _inject(cluster, fault, undo)
-    return False
+    return not await cluster.disks.renew(cluster.member(undo["member"]), undo["limit_bytes"])
 
 
 async def _effect(cluster: ClusterAccess, fault: Fault, undo: Undo) -> str:
     """As reported to PD."""
     store = await cluster.store_of(undo["member"])
-    if not store.capacity or store.available > float(fault.options["left_mb"]) * MIB:
+    if not store.capacity or store.available > float(fault.options["left_mb"]) * MIB + SLACK_BYTES:
         return ""
     return f"PD reports {store.available // MIB} MiB of {store.capacity // MIB} MiB available"
 
@@ -60,15 +56,7 @@ async def _undo(cluster: ClusterAccess, undo: Undo) -> None:
 
 
 async def _is_undone(cluster: ClusterAccess, undo: Undo) -> bool:
-    member = cluster.member(undo["member"])
-    if not member.running:
-        return True
-    try:
-        await _limit(cluster, member.name, None)
-    except CallFailed:
-        now = cluster.clock.monotonic()
-        return now - _silent_since.setdefault((member.pid, member.identity), now) > TTL_S + ANSWER_S
-    return True
+    return await cluster.disks.free(cluster.member(undo["member"]))
 
 
 KINDS = (
@@ -76,7 +64,7 @@ KINDS = (
         name="low-space",
         about="Leave a store only a little space on its disk.",
         target="a TiKV member",
-        seen="PD reports the store as low on space and moves replicas away; below 64 MiB the store refuses writes.",
+        seen="PD reports the store as low on space and moves replicas away; within its reserve it refuses writes.",
         undone_by="The store has the whole disk again. A restart does not help.",
         plan=_plan,
         inject=_inject,
@@ -88,6 +76,7 @@ KINDS = (
         hold_every_s=1.0,
         needs=frozenset({Ability.SPACE_LIMIT}),
         options=(FaultOption("left_mb", 512.0, "How much the store finds free, in MiB."),),
-        effect_within_s=15.0,
+        effect_within_s=25.0,
+        store_config={"raftstore.capacity": "1280MB", "storage.reserve-space": "64MB"},  # it reserves at least 5 %
     ),
 )

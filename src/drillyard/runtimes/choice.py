@@ -15,7 +15,18 @@ from drillyard.errors import PlanDiffers, RuntimeRefusal
 from drillyard.model.deployment import Deployment, LogTail, MemberEvent, Operation, StopReport, removal_of
 from drillyard.model.member import DeployedMember
 from drillyard.runtimes import registry
-from drillyard.runtimes.contract import Adopting, Notify, Reach, Resizing, Runs, Runtime, StoredPlan, UpRequest
+from drillyard.runtimes.contract import (
+    Adopting,
+    Disks,
+    Links,
+    Notify,
+    Reach,
+    Resizing,
+    Runs,
+    Runtime,
+    StoredPlan,
+    UpRequest,
+)
 from drillyard.runtimes.home import Home
 from drillyard.runtimes.owners import Orphan
 from drillyard.runtimes.registry import RuntimeEntry
@@ -60,6 +71,9 @@ class Runtimes:
     async def start(self, plan: StoredPlan, notify: Notify = lambda _: None) -> Deployment:
         self.home.keep(plan.name)
         return await self._of(plan.name).start(plan, notify)
+
+    async def prepare_faults(self, runtime: str | None = None) -> None:
+        await self._runtime(registry.entry_named(runtime)).prepare_faults()
 
     async def adopt(self, project: str, name: str) -> Deployment:
         entry = next(entry for entry in registry.RUNTIMES.values() if entry.can_adopt)
@@ -113,3 +127,9 @@ class Runtimes:
 
     def runs(self, name: str) -> Runs:
         return self._of(name).runs(name)
+
+    def links(self, name: str) -> Links:
+        return self._of(name).links(name)
+
+    def disks(self, name: str) -> Disks:
+        return self._of(name).disks(name)

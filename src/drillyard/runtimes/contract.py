@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Callable, Mapping
+from collections.abc import AsyncIterator, Callable, Collection, Mapping
 from contextlib import AbstractAsyncContextManager, AbstractContextManager
 from dataclasses import dataclass
 from enum import Enum
@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import Any, Protocol
 
 from drillyard.model.deployment import DEFAULT_NAME, Deployment, LogTail, MemberEvent, Operation, StopReport
+from drillyard.model.links import Conditions, LinkMeasure, Way
 from drillyard.model.member import DeployedMember
 from drillyard.model.topology import Role, Topology
 
@@ -39,6 +40,7 @@ class UpRequest:
     runtime: str | None = None
     images: Images | None = None
     port: int | None = None  # of the first PD, for clients
+    relays: bool = False  # real servers get what they need for `Ability.LINK_RULES`
 
 
 class StoredPlan(Protocol):
@@ -113,7 +115,15 @@ class Runtime(Protocol):
     async def direct_reach(self, deployment: Deployment) -> Reach | None:
         """The way that starts nothing; None when this machine does not reach the members so."""
 
+    async def prepare_faults(self) -> None:
+        """Fetch what `Links`, `Disks` and `Runs.stutter` need. It may take long the first time."""
+
     def runs(self, name: str) -> Runs: ...
+
+    def links(self, name: str) -> Links:
+        """The same object for each call."""
+
+    def disks(self, name: str) -> Disks: ...
 
     async def has_data(self, name: str) -> bool:
         """Whether members of an earlier start have left data."""
@@ -149,6 +159,40 @@ class Runs(Protocol):
 
     async def send(self, deployment: Deployment, run: Run, operation: Operation) -> bool:
         """Kill, pause or resume it. False: it was over."""
+
+    async def stutter(self, run: Run, stop_s: float, run_s: float) -> None:
+        """Stop and continue it in turn, until it is over or this is cancelled. Needs `Ability.STUTTER`."""
+
+    async def stopped_share(self, run: Run) -> float:
+        """For how much of the time it is stopped while it stutters, as measured: from 0 to 1."""
+
+
+class Links(Protocol):
+    """The network between the members of one deployment, and to their clients. Needs `Ability.LINK_RULES`."""
+
+    @property
+    def lock(self) -> AbstractAsyncContextManager[None]:
+        """Hold it from reading the conditions until they are applied."""
+
+    async def apply(self, deployment: Deployment, conditions: Conditions, *, is_all: bool = False) -> bool:
+        """In the place of all conditions before. Call it again about every second: conditions end when nobody does or
+        this process ends, and a member that starts has none. `is_all` does not rely on what was sent before. False:
+        older conditions may be left."""
+
+    async def measure(self, deployment: Deployment, ways: Collection[Way]) -> LinkMeasure: ...
+
+
+class Disks(Protocol):
+    """The space that stores find, without filling a disk. Needs `Ability.SPACE_LIMIT`."""
+
+    async def limit(self, member: DeployedMember, limit_bytes: int, capacity_bytes: int) -> None:
+        """Of its capacity the store has only `limit_bytes` for its data."""
+
+    async def renew(self, member: DeployedMember, limit_bytes: int) -> bool:
+        """Call it about every second, or the limit may end. False: somebody has removed it."""
+
+    async def free(self, member: DeployedMember) -> bool:
+        """Remove the limit. False: it may be left."""
 
 
 class Resizing(Protocol):

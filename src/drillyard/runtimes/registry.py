@@ -26,6 +26,15 @@ class RuntimeEntry:
     profile: Profile  # the timings of a cluster that asks for none
     abilities: Mapping[str, frozenset[Ability]]  # of its members, by their kind of server
     can_adopt: bool = False  # it is also a `contract.Adopting`
+    by_relays: frozenset[Ability] = frozenset()  # what real servers have only with `UpRequest.relays`
+    usual_server: str = EMULATED
+
+    def servers_of(self, binary: str | None) -> str:
+        """The kind of server that is expected before a start, with this executable or none."""
+        return self.usual_server if binary is None else REAL
+
+    def abilities_of(self, kind: str, *, has_relays: bool) -> frozenset[Ability]:
+        return self.abilities.get(kind, frozenset()) | (self.by_relays if has_relays else frozenset())
 
     def module(self, name: str) -> ModuleType:
         return import_module(f"{__package__}.{self.name}.{name}")
@@ -35,10 +44,16 @@ LOCAL = RuntimeEntry(
     "local",
     "plan.json",
     Profile.LAPTOP,
-    {EMULATED: frozenset(Ability), REAL: frozenset({Ability.STUTTER, Ability.REPLACE})},
+    {EMULATED: frozenset(Ability), REAL: frozenset(Ability) - {Ability.LINK_RULES}},
+    by_relays=frozenset({Ability.LINK_RULES}),
 )
 COMPOSE = RuntimeEntry(
-    "compose", "compose.json", Profile.UPSTREAM, {EMULATED: frozenset(), REAL: frozenset()}, can_adopt=True
+    "compose",
+    "compose.json",
+    Profile.UPSTREAM,
+    dict.fromkeys((EMULATED, REAL), frozenset(Ability) - {Ability.REPLACE}),
+    can_adopt=True,
+    usual_server=REAL,
 )
 RUNTIMES = {entry.name: entry for entry in (LOCAL, COMPOSE)}
 DEFAULT = LOCAL

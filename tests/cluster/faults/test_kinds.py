@@ -85,6 +85,18 @@ def test_latency_to_clients(faults: Faults) -> None:
     assert faults.get("tikv1", "/drillyard/links")["rules"] == []
 
 
+def test_packet_loss(faults: Faults) -> None:
+    fault = faults.add("packet-loss", "tikv1", percent=30, peer="clients")
+    assert "packets were lost" in fault.effect
+
+    def is_late() -> bool:
+        began = time.monotonic()
+        faults.get("tikv1", "/status")
+        return time.monotonic() - began >= 0.2
+
+    eventually(is_late, "an answer waits for a retransmission")
+
+
 def test_cut_from_clients_also_after_a_restart(faults: Faults) -> None:
     fault = faults.add("cut", "tikv2", peer="clients", direction="from")
     with pytest.raises(OSError, match="timed out"):
@@ -165,5 +177,5 @@ def lock_at(faults: Faults, key: bytes) -> kvrpcpb.LockInfo:
 
 
 def test_every_kind_has_a_test() -> None:
-    tested = {"kill", "pause", "stutter", "latency", "cut", "low-space", "evict-leaders", "lock-left"}
+    tested = {"kill", "pause", "stutter", "latency", "cut", "packet-loss", "low-space", "evict-leaders", "lock-left"}
     assert set(KINDS) == tested

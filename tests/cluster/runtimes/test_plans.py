@@ -17,9 +17,10 @@ from drillyard.errors import ExecutableUnusable, Misuse, PlanDiffers, PlanUnread
 from drillyard.model.deployment import Operation
 from drillyard.model.topology import PREFERRED_PORTS, Member, Profile, Purpose, Role, Topology
 from drillyard.runtimes.home import default_home
-from drillyard.runtimes.local import keeper_link, plans
+from drillyard.runtimes.local import plans
 from drillyard.runtimes.local.plans import Executable, Executables
 from drillyard.runtimes.local.runtime import LocalRuntime
+from drillyard.runtimes.local.sockets import keeper_socket
 from drillyard.system import ports
 
 
@@ -242,7 +243,7 @@ def test_a_long_home_still_has_a_socket(tmp_path: Path) -> None:
 
     async def scenario() -> None:
         deployment = await up(runtime)
-        socket_path = keeper_link.socket_path(deployment.directory)
+        socket_path = keeper_socket(deployment.directory)
         assert len(os.fsencode(socket_path)) < 104
         assert socket_path.stat().st_mode & 0o077 == 0
         assert socket_path.parent.stat().st_mode & 0o077 == 0

@@ -21,6 +21,7 @@ from drillyard.model.topology import Role, Topology
 from drillyard.runtimes import journal
 from drillyard.runtimes.local import keeper_link, plans
 from drillyard.runtimes.local.runtime import LocalRuntime
+from drillyard.runtimes.local.sockets import keeper_socket
 from drillyard.system.locks import command_lock
 from drillyard.system.processes import identity, signal_if_same
 
@@ -57,7 +58,7 @@ def test_a_lost_keeper_can_be_followed_by_another_on_the_same_plan(runtime: Loca
     async def scenario() -> None:
         before = await up(runtime)
         kill_keeper(before)
-        assert keeper_link.socket_path(before.directory).exists()  # stale
+        assert keeper_socket(before.directory).exists()  # stale
         after = await runtime.start(await runtime.plan(name="a"))
         assert after.is_up
         assert [m.addresses for m in after.members] == [m.addresses for m in before.members]
@@ -75,7 +76,7 @@ def test_down_after_a_lost_keeper_proves_that_its_members_are_gone(runtime: Loca
         report = await runtime.stop("a")
         assert report.is_clean
         assert {pid for pid, _ in known} < set(report.checked_pids)
-        assert not keeper_link.socket_path(deployment.directory).exists()
+        assert not keeper_socket(deployment.directory).exists()
 
     run(scenario())
 
@@ -195,7 +196,7 @@ def is_unlocked(directory: Path) -> bool:
 def test_a_keeper_that_nobody_waits_for_any_more_serves(runtime: LocalRuntime) -> None:
     async def scenario() -> None:
         plan = await runtime.plan(Topology.of(1, 1), "a", STAND_INS)
-        plan.write_files(keeper_link.socket_path(plan.directory), "pdeathsig")
+        plan.write_files(keeper_socket(plan.directory), "pdeathsig")
         reader, writer = os.pipe()
         os.close(reader)
         with command_lock(plan.directory, "start") as lock:
@@ -210,7 +211,7 @@ def test_a_keeper_that_nobody_waits_for_any_more_serves(runtime: LocalRuntime) -
             ]
             await asyncio.to_thread(subprocess.run, command, pass_fds=handles, check=True, timeout=30)
         os.close(writer)
-        await until(lambda: keeper_link.socket_path(plan.directory).exists())
+        await until(lambda: keeper_socket(plan.directory).exists())
         await until(lambda: has_served(plan.out_path("tikv0"), 1))
         assert (await runtime.deployment("a")).is_up
 
@@ -224,7 +225,7 @@ def test_a_keeper_without_its_socket_is_named_and_down_ends_it_gently(
 
     async def scenario() -> None:
         deployment = await up(runtime)
-        keeper_link.socket_path(deployment.directory).unlink()
+        keeper_socket(deployment.directory).unlink()
         with pytest.raises(KeeperFailed, match="has no socket; `drillyard down --name a` ends it"):
             await runtime.deployment("a")
         report = await runtime.stop("a")
@@ -369,7 +370,7 @@ def test_a_start_after_an_abandoned_stop_waits_for_it(runtime: LocalRuntime, mon
 
     async def scenario() -> None:
         first = await up(runtime, behaviours={"tikv0": "ignore-term"})
-        _, writer = await asyncio.open_unix_connection(keeper_link.socket_path(first.directory))
+        _, writer = await asyncio.open_unix_connection(keeper_socket(first.directory))
         writer.write(json.dumps({"id": 1, "do": "stop-all"}).encode() + b"\n")
         writer.close()
         await until(lambda: "stopping" in (first.directory / "journal.jsonl").read_text())
@@ -387,7 +388,7 @@ def test_a_start_after_an_abandoned_stop_waits_for_it(runtime: LocalRuntime, mon
 def test_garbage_on_the_socket_is_answered_and_harms_nobody(runtime: LocalRuntime) -> None:
     async def scenario() -> None:
         deployment = await up(runtime)
-        reader, writer = await asyncio.open_unix_connection(keeper_link.socket_path(deployment.directory))
+        reader, writer = await asyncio.open_unix_connection(keeper_socket(deployment.directory))
         writer.write(b'garbage\n[]\n{"id": 1}\n{"id": 2, "do": "fly"}\n{"id": 3, "do": "fly", "member": "pd0"}\n')
         answers = [json.loads(await reader.readline()) for _ in range(5)]
         assert [(a["id"], a["ok"]) for a in answers] == [(None, False)] * 3 + [(2, False), (3, False)]
@@ -402,7 +403,7 @@ def test_garbage_on_the_socket_is_answered_and_harms_nobody(runtime: LocalRuntim
 def test_a_reader_that_sleeps_does_not_hold_the_keeper_up(runtime: LocalRuntime) -> None:
     async def scenario() -> None:
         deployment = await up(runtime)
-        _, writer = await asyncio.open_unix_connection(keeper_link.socket_path(deployment.directory), limit=1024)
+        _, writer = await asyncio.open_unix_connection(keeper_socket(deployment.directory), limit=1024)
         writer.write(b'{"id": 1, "do": "subscribe"}\n')
         request = b'{"id": 2, "do": "status"}\n'
         for _ in range(3000):  # far more answers than the socket holds

@@ -19,6 +19,7 @@ from drillyard.faces.api import Wanted, Yard
 from drillyard.inputs.topology_file import parse_topology
 from drillyard.runtimes.local import keeper_link
 from drillyard.runtimes.local.runtime import LocalRuntime
+from drillyard.runtimes.local.sockets import keeper_socket
 from drillyard.system import release
 
 REFUSED = (
@@ -55,7 +56,7 @@ def test_after_an_upgrade_commands_work_or_name_down_and_up(drillyard: Shell, tm
         assert "`drillyard down`, then `drillyard up`" in " ".join((ran.out + ran.err).split()), ran
     assert {name: (directory / name).read_text() for name in before} == before
 
-    asyncio.run(keeper_link.ask(keeper_link.socket_path(directory), "start", "tikv2"))  # as an old program does
+    asyncio.run(keeper_link.ask(keeper_socket(directory), "start", "tikv2"))  # as an old program does
     wait_until("tikv2 refuses to run", lambda: "cause: other-release" in drillyard("verify").err)
 
     for command in ("down", "up", "restart tikv1"):

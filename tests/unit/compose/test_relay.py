@@ -18,7 +18,7 @@ from fake_docker import FakeDocker, container, is_gone
 
 from drillyard.errors import Misuse
 from drillyard.model.deployment import Deployment, Network
-from drillyard.runtimes.compose import compose_file, reach, records
+from drillyard.runtimes.compose import compose_file, reach, records, side
 from drillyard.runtimes.compose.docker import Docker, DockerRefused
 from drillyard.runtimes.compose.exits import JournalSummary
 from drillyard.runtimes.compose.plans import ComposePlan
@@ -353,9 +353,9 @@ def test_a_relay_runs_as_long_as_it_is_used(tmp_path: Path, monkeypatch: pytest.
 
     asyncio.run(run())
     call = next(one for one in fake.calls if one.startswith("run "))
-    assert call.startswith("run --rm -i --name drillyard-relay-x-")
+    assert call.startswith("run --rm -i --label drillyard.relay=x --name drillyard-relay-x-")
     assert f"-p 127.0.0.1::{first} -p 127.0.0.1::{first + 1} --entrypoint python3 mine:1 -c" in call
-    assert "--network net --label drillyard.relay=x" in call
+    assert "--network net " in call
 
 
 def refusal_of_a_relay(docker: Docker) -> DockerRefused:
@@ -396,8 +396,8 @@ def test_a_relay_that_ends_before_it_is_ready_is_refused_with_its_words(tmp_path
 def test_a_relay_that_says_nothing_is_not_waited_for_and_is_ended(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(reach, "RELAY_START_S", 2.0)
-    monkeypatch.setattr(reach, "RELAY_END_S", 0.2)
+    monkeypatch.setattr(side, "START_S", 2.0)
+    monkeypatch.setattr(side, "END_S", 0.2)
     fake = FakeDocker(tmp_path)
     fake.says("image inspect *", [{"Id": "sha256:0f3c"}])
     fake.does("run *", 'echo $$ >"$(dirname "$0")/pid"; echo hm; exec sleep 600')

@@ -2,7 +2,8 @@
 
 A test rig sets rules over HTTP (`/drillyard/links`). Each names processes by pid, because every member has connections
 of its own to every other one, and says what happens to the bytes that come from them and to those that go to them.
-Bytes are held back and never lost or reordered, as TCP does it: a cut link that is repaired goes on where it was.
+Bytes are held back and never lost or reordered, as TCP does it: a cut link that is repaired goes on where it was. A
+lost packet therefore is a delay: it and all behind it wait for TCP's retransmission timeout.
 
 Rules: while there is no rule, no connection is touched. Rules end by themselves after their time to live, so that
 nothing stays behind if whoever set them is gone. Requests about the rules themselves always pass.
@@ -18,7 +19,7 @@ import random
 import time
 from collections import deque
 from collections.abc import Callable, Iterable, Sequence
-from typing import Any, Protocol, cast
+from typing import Any, NamedTuple, Protocol, cast
 
 from msgspec import Struct, ValidationError, convert, to_builtins
 
@@ -28,18 +29,22 @@ from drillyard.inputs.documents import parse_json
 PATH = "/drillyard/links"
 HELD_BYTES = 4 << 20  # of a connection, before its sender has to wait
 MAX_TTL_S = 3600.0
+RETRANSMIT_MS, MOST_RETRANSMITS = 200.0, 6  # the shortest timeout of Linux; it doubles each time
 
 
 class LinkCondition(Struct, frozen=True, forbid_unknown_fields=True):
-    """Delay or cut of bytes in one direction."""
+    """Delay, loss or cut of bytes in one direction."""
 
     delay_ms: float = 0.0
     jitter_ms: float = 0.0  # up to so much more, at random
     is_cut: bool = False
+    loss: float = 0.0  # the share of packets that are lost; each write counts as one
 
     def __post_init__(self) -> None:
         if self.delay_ms < 0 or self.jitter_ms < 0:
             raise ValueError("a delay is at least 0 ms")
+        if not 0 <= self.loss <= 1:
+            raise ValueError("a loss is from 0 to 1")
 
 
 class Rule(Struct, frozen=True, forbid_unknown_fields=True):
@@ -55,6 +60,17 @@ class LinkRules(Struct, frozen=True, forbid_unknown_fields=True):
     rules: tuple[Rule, ...]
     ttl_s: float
     not_after: float = math.inf  # seconds since the epoch: a member that was paused may read old requests first
+
+
+class _Measure(NamedTuple):
+    longest_wait_ms: float = 0.0
+    packets: int = 0
+    lost: int = 0
+
+
+def _total(parts: Iterable[_Measure]) -> _Measure:
+    waits, packets, lost = zip(_Measure(), *parts, strict=True)
+    return _Measure(max(waits), sum(packets), sum(lost))
 
 
 class ServerProtocol(Protocol):
@@ -73,7 +89,7 @@ class _Queue:
     """The bytes of one direction, in order, each with the time at which it is due, and the one at which it came."""
 
     def __init__(self, deliver: Callable[[bytes], None]) -> None:
-        self.size = 0
+        self.size = self.packets = self.lost = 0
         self._longest_s = 0.0
         self.condition = LinkCondition()
         self._deliver = deliver
@@ -84,6 +100,12 @@ class _Queue:
 
     def push(self, data: bytes) -> None:
         late_ms = self.condition.delay_ms + random.random() * self.condition.jitter_ms  # noqa: S311  # not a secret
+        lost = 0
+        while lost < MOST_RETRANSMITS and random.random() < self.condition.loss:  # noqa: S311
+            lost += 1
+        late_ms += RETRANSMIT_MS * (2**lost - 1)
+        self.packets += 1 + lost
+        self.lost += lost
         now = self._loop.time()
         due = now + late_ms / 1000
         if self._held:
@@ -94,9 +116,9 @@ class _Queue:
 
     def change(self, condition: LinkCondition) -> None:
         """Set the condition; data that is held goes on as soon as the new one lets it."""
-        if condition != self.condition:
-            self._longest_s = 0.0
-        self.condition = condition
+        if condition == self.condition:
+            return
+        self.condition, self._longest_s, self.packets, self.lost = condition, 0.0, 0, 0
         if not condition.delay_ms:
             self._held = deque((0.0, came, data) for _, came, data in self._held)
         self._go_on()
@@ -131,7 +153,7 @@ class _Queue:
 
     def drop(self) -> None:
         self._endings.clear()
-        self.change(LinkCondition(is_cut=True))
+        self.condition = LinkCondition(is_cut=True)
         self._held.clear()
         self.size = 0
 
@@ -172,8 +194,9 @@ class Link(asyncio.Transport, asyncio.Protocol):
         return self._incoming.size + self._outgoing.size
 
     @property
-    def longest_wait_s(self) -> float:
-        return max(self._incoming.longest_s, self._outgoing.longest_s)
+    def measure(self) -> _Measure:
+        both = (self._incoming, self._outgoing)
+        return _total(_Measure(1000 * one.longest_s, one.packets, one.lost) for one in both)
 
     def _arrive(self, data: bytes) -> None:
         self._protocol.data_received(data)
@@ -277,6 +300,7 @@ class Links:
             ServerProtocol, int | None
         ] = {}  # with the number of the far socket, once it was asked for
         self._links: dict[ServerProtocol, Link] = {}
+        self._closed: dict[Rule, _Measure] = {}  # of connections that have ended
         self._orders = LinkRules((), 0.0)
         self._timer: asyncio.TimerHandle | None = None
 
@@ -294,7 +318,8 @@ class Links:
 
     def forget(self, protocol: ServerProtocol) -> None:
         self._protocols.pop(protocol, None)
-        self._links.pop(protocol, None)
+        if (link := self._links.pop(protocol, None)) is not None:
+            self._closed[link.rule] = _total((self._closed.get(link.rule, _Measure()), link.measure))
 
     # ---- rules ----
 
@@ -303,6 +328,7 @@ class Links:
         if self._timer is not None:
             self._timer.cancel()
         self._orders = orders
+        self._closed = {rule: measure for rule, measure in self._closed.items() if rule in orders.rules}
         self._apply(tuple(self._protocols))
         if orders.rules:
             self._timer = asyncio.get_running_loop().call_later(orders.ttl_s, self.order, LinkRules((), 0.0))
@@ -329,15 +355,20 @@ class Links:
             number = self._protocols[protocol] = _far_socket_of(protocol.transport)
         return next((rule for rule, numbers in known if (number in numbers) != rule.is_inverted), None)
 
+    def state(self) -> dict[str, Any]:
+        """The rules, each with what was measured of it."""
+        held = sum(link.held_bytes for link in self._links.values())
+        rules = [to_builtins(rule) | self._measure_of(rule)._asdict() for rule in self._orders.rules]
+        return {"rules": rules, "connections": len(self._links), "held_bytes": held}
+
+    def _measure_of(self, rule: Rule) -> _Measure:
+        present = (link.measure for link in self._links.values() if link.rule == rule)
+        return _total((self._closed.get(rule, _Measure()), *present))
+
     # ---- over HTTP ----
 
     async def _show(self, request: HttpRequest) -> HttpResponse:
-        held = sum(link.held_bytes for link in self._links.values())
-        rules = [to_builtins(rule) | {"longest_wait_ms": self._longest_wait_ms(rule)} for rule in self._orders.rules]
-        return json_response({"rules": rules, "connections": len(self._links), "held_bytes": held})
-
-    def _longest_wait_ms(self, rule: Rule) -> float:
-        return 1000 * max((link.longest_wait_s for link in self._links.values() if link.rule == rule), default=0.0)
+        return json_response(self.state())
 
     async def _take(self, request: HttpRequest) -> HttpResponse:
         try:

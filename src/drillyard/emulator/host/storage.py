@@ -69,6 +69,7 @@ __all__ = [
 
 SLOW_SYNC_S = 1.0  # etcd complains of its own syncs from here on
 _DATABASE = "db"
+_SNAPSHOTS = "snap"  # a real TiKV counts all files there against its capacity
 _MIB = 1 << 20
 _FEW_MARKS = 64
 _MOST_MARKS = 16_384  # deletion marks in a row that a reader on the loop steps over: 2 to 6 ms
@@ -333,7 +334,9 @@ class Storage:
         """Free space, asked for anew when the last answer is older than an instant."""
         now = time.monotonic()
         if now - self._available[1] > _SPACE_AGE_S:
-            limits = [limit for limit in (self._options.capacity_bytes or None, self._limit_bytes) if limit is not None]
+            taken = _bytes_in(self._directory.path / _SNAPSHOTS)
+            capacity = self.capacity - taken if taken or self._options.capacity_bytes else None
+            limits = [limit for limit in (capacity, self._limit_bytes) if limit is not None]
             free = free_bytes(self._directory.path)
             self._available = (min(free, max(0, min(limits) - self.used_bytes)) if limits else free, now)
         return self._available[0]
@@ -350,11 +353,7 @@ class Storage:
 
     @property
     def used_bytes(self) -> int:
-        used = 0
-        for file in os.scandir(self._directory.path / _DATABASE):
-            with contextlib.suppress(FileNotFoundError):  # RocksDB drops files as it likes
-                used += file.stat().st_size
-        return used
+        return _bytes_in(self._directory.path / _DATABASE)
 
     def is_full(self) -> bool:
         """Whether nothing may be written any more: half of the low water is left."""
@@ -680,3 +679,12 @@ def _database_options(options: StorageOptions) -> Any:
     if options.has_statistics:
         database.enable_statistics()
     return database
+
+
+def _bytes_in(directory: Path) -> int:
+    used = 0
+    with contextlib.suppress(FileNotFoundError), os.scandir(directory) as files:
+        for file in files:
+            with contextlib.suppress(FileNotFoundError):  # RocksDB drops files as it likes
+                used += file.stat().st_size
+    return used

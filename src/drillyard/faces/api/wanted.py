@@ -33,6 +33,7 @@ class Wanted:
     pd_image: str | None = None
     tikv_image: str | None = None
     port: int | None = None
+    relays: bool = False
 
     def request(self, name: str) -> UpRequest:
         try:
@@ -51,6 +52,7 @@ class Wanted:
             runtime=self.runtime,
             images=self._images(),
             port=self.port,
+            relays=self.relays,
         )
 
     def _images(self) -> Images | None:
@@ -86,6 +88,7 @@ class WantedOptions(TypedDict, total=False):
     port: int | None
     pd_binary: str | None
     tikv_binary: str | None
+    relays: bool
     timeout_s: Duration
     runtime: str | None
     version: str | None

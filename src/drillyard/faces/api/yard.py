@@ -22,6 +22,7 @@ from drillyard.flows.scale import up_to_size
 from drillyard.inputs.quantities import Duration, timeout
 from drillyard.judge.report import DownReport, Listener, ProofReport, Report
 from drillyard.model.deployment import DEFAULT_NAME
+from drillyard.model.topology import Topology
 
 if TYPE_CHECKING:  # what few programs ask for is imported when they do: every command pays for imports
     from drillyard.drills.run import GradedTrial
@@ -83,10 +84,14 @@ class Yard:
         runtime: str | None = None,
         hear: Callable[[TapeEvent], None] | None = None,
         tapes: Path | None = None,
+        topology: Topology | str | os.PathLike[str] | None = None,
+        pd_binary: str | None = None,
+        tikv_binary: str | None = None,
     ) -> GradedTrial:
         """Test an operator on a cluster made for it, and grade it. `drill` is a name of the catalogue or a file;
         `operator` one of the command line's, or a function of yours that is called with its `OperatorSession`.
-        `hear` is called with each event of the tape, which is written to the folder `tapes`."""
+        `hear` is called with each event of the tape, which is written to the folder `tapes`. A `topology` has the
+        drill's members, with settings of your own."""
         from drillyard.drills.run import TrialOrder, fresh_seed, run_drill
         from drillyard.operators.table import Operator, operator_of
 
@@ -95,7 +100,8 @@ class Yard:
             operator = operator_of(operator, seed, self.home, print, name)
         elif not isinstance(operator, Operator):
             operator = Operator(getattr(operator, "__name__", "function"), operator)
-        return await run_drill(self._scope, TrialOrder(drill, operator, seed, name, runtime, tapes), hear)
+        wanted = Wanted(topology=topology, pd_binary=pd_binary, tikv_binary=tikv_binary, runtime=runtime)
+        return await run_drill(self._scope, TrialOrder(drill, operator, seed, wanted.request(name), tapes), hear)
 
     async def conformance(
         self,

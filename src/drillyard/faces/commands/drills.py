@@ -6,7 +6,8 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from drillyard.faces.commands.common import begin, finish, json_option, option
+from drillyard.faces.commands.common import begin, finish, flags_of, json_option, option
+from drillyard.faces.options import WANTED
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -15,6 +16,7 @@ if TYPE_CHECKING:
     from drillyard.faces.runner import CommandRun
 
 
+CLUSTER_OPTIONS = ("topology", "pd_binary", "tikv_binary", "runtime")
 ON_CALL = """You are on call for the cluster {name!r}. Its incidents appear here.
 Use any command with --name {name}.
 Name the cause (`drillyard drill causes`): `drillyard drill answer --cause CAUSE MEMBER`
@@ -68,7 +70,7 @@ def show(name: str) -> int:
 @option("--all", "is_all", help="Run every drill of `drill list`.")
 @option("--seed", help="Decides what the drill leaves to chance.", metavar="N", type=click.IntRange(min=0))
 @option("--name", "-n", "deployment", help="Name of the cluster.", metavar="NAME", default="drill")
-@option("--runtime", help="What runs it: local or compose.", metavar="NAME")
+@flags_of(one for one in WANTED if one.name in CLUSTER_OPTIONS)
 @json_option
 def run(name: str | None, is_all: bool, **wanted: Any) -> int:
     """Run a drill on a cluster made for it, and grade the operator.
@@ -91,10 +93,11 @@ def run(name: str | None, is_all: bool, **wanted: Any) -> int:
     from drillyard.operators.table import operator_of
 
     as_json, trials = wanted["as_json"], wanted["trials"]
+    cluster = {option: wanted[option] for option in CLUSTER_OPTIONS}
     command, yard = begin("drill run", as_json)
 
     async def work() -> int:
-        names = [name] if name is not None else _all_drills(wanted["runtime"])
+        names = [name] if name is not None else _all_drills(cluster)
         first = wanted["seed"] if wanted["seed"] is not None else fresh_seed()
         planned = [(one, first + number) for one in names for number in range(trials)]
         is_one = len(planned) == 1
@@ -118,9 +121,9 @@ def run(name: str | None, is_all: bool, **wanted: Any) -> int:
                     operator,
                     seed=seed,
                     name=wanted["deployment"],
-                    runtime=wanted["runtime"],
                     hear=hear,
                     tapes=folder,
+                    **cluster,
                 )
             except asyncio.CancelledError:
                 if done:
@@ -222,20 +225,23 @@ def causes(as_json: bool) -> int:
     return command.end(exits.OK, show, causes=dict(CAUSES))
 
 
-def _all_drills(runtime: str | None) -> list[str]:
-    """Those whose faults this runtime can have; the others are named."""
+def _all_drills(cluster: dict[str, Any]) -> list[str]:
+    """Those that such a cluster can have; the others are named."""
     from drillyard.drills import drill as drills
-    from drillyard.drills.run import check_faults
+    from drillyard.drills.run import request_for
+    from drillyard.errors import Misuse
     from drillyard.faces import console
-    from drillyard.faults.fault import FaultRefused
+    from drillyard.faces.api import Wanted
 
-    found = []
+    found, asked = [], Wanted(**cluster).request("drill")
     for name in drills.names():
         try:
-            check_faults(drills.load(name, 1), runtime)
+            request_for(drills.load(name, 1), asked)
             found.append(name)
-        except FaultRefused as refused:
+        except Misuse as refused:
             console.complain(f"{name} is left out: {refused.problem}")
+    if not found:
+        raise Misuse("no drill runs on such a cluster", "the lines above say why")
     return found
 
 

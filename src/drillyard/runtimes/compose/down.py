@@ -16,13 +16,12 @@ from drillyard.errors import PlanUnreadable
 from drillyard.model.deployment import StopReport
 from drillyard.model.topology import LOOPBACK, Role
 from drillyard.runtimes import journal, store_settings
-from drillyard.runtimes.compose import compose_file
+from drillyard.runtimes.compose import compose_file, side
 from drillyard.runtimes.compose import exits as compose_exits
 from drillyard.runtimes.compose import plans as compose_plans
 from drillyard.runtimes.compose.checks import owner_of
 from drillyard.runtimes.compose.docker import KILLED_CODE, PROJECT, Container, Docker, DockerRefused
 from drillyard.runtimes.compose.plans import ComposePlan, project_of, refuse_strangers
-from drillyard.runtimes.compose.reach import RELAY_LABEL
 from drillyard.runtimes.home import remove_data
 from drillyard.system import ports
 
@@ -44,7 +43,7 @@ async def take_down(docker: Docker, directory: Path, *, delete_data: bool) -> St
         refuse_strangers(project, directory / compose_plans.COMPOSE_FILE, before)
     await _stop_containers(docker, directory, plan, before)
     ended = await docker.containers(project)
-    await _remove_relays(docker, directory.name)
+    await _remove_side_containers(docker, directory.name)
     volumes = ("--volumes",) if delete_data else ()  # those without a name too
     await docker.compose("-p", project, "down", "--remove-orphans", *volumes, timeout_s=STOP_S)
     left = await _volumes(docker, project, plan)
@@ -93,9 +92,9 @@ async def _stop_one(docker: Docker, container: Container, timeout_s: float) -> N
             raise
 
 
-async def _remove_relays(docker: Docker, name: str) -> None:
-    """A relay ends with its caller; one whose end was cut short is removed here, before its network."""
-    for relay in await docker.names_of(f"{RELAY_LABEL}={name}"):
+async def _remove_side_containers(docker: Docker, name: str) -> None:
+    """They end with their callers; one whose end was cut short is removed here, before its network."""
+    for relay in await docker.names_of(f"{side.LABEL}={name}"):
         try:
             await docker.run("rm", "-f", relay)
         except DockerRefused as refused:
@@ -117,7 +116,7 @@ async def _prove(
 ) -> StopReport:
     containers, relays, networks, volumes = await asyncio.gather(
         docker.names_of(f"{PROJECT}={project}"),
-        docker.names_of(f"{RELAY_LABEL}={directory.name}"),
+        docker.names_of(f"{side.LABEL}={directory.name}"),
         docker.labelled("network", project),
         _volumes(docker, project, plan),
     )

@@ -2,29 +2,24 @@
 
 On Linux and under OrbStack the containers' own addresses answer. Elsewhere a short-lived container in the network, the
 relay, publishes one loopback port for each address of the members and passes bytes on. Which one it is, is tried and
-not guessed. Rules: the relay lives as long as the pipe to its standard input, so it ends with its caller, however that
-ends; it is made from an image with Python and runs the few lines below.
+not guessed. The relay is a side container (`side`) that runs the few lines below.
 """
 
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import os
 from collections.abc import AsyncIterator, Iterable, Sequence
 from contextlib import asynccontextmanager
 
 from drillyard.model.deployment import Deployment, Network
 from drillyard.model.topology import LOOPBACK
-from drillyard.runtimes.compose.docker import Docker, DockerRefused, end
+from drillyard.runtimes.compose import side
+from drillyard.runtimes.compose.docker import Docker
 from drillyard.runtimes.contract import Reach
 
 WAYS = BY_ADDRESS, BY_RELAY = "addresses", "relay"
 TRY_S = 1.0  # a bridge of this machine answers at once, also with a refusal
-PULL_S, RELAY_START_S, RELAY_END_S = 600.0, 30.0, 10.0
-RELAY_FIX = "name an image with Python that is here in DRILLYARD_RELAY_IMAGE"
-RELAY_IMAGE = "python:3-alpine"  # for whoever has another one: DRILLYARD_RELAY_IMAGE
-RELAY_LABEL = "drillyard.relay"  # holds the deployment's name
 FIRST_PORT = 40000  # inside the relay
 
 # Listens on FIRST_PORT and the ports after it, one for each address given, and passes bytes on; ends with its stdin.
@@ -146,43 +141,15 @@ async def _answers(dial: str) -> bool:
 
 @asynccontextmanager
 async def _relay(docker: Docker, network: Network, addresses: Sequence[str], name: str) -> AsyncIterator[Reach]:
-    image = os.environ.get("DRILLYARD_RELAY_IMAGE") or RELAY_IMAGE
-    if not await docker.inspect("image", image):
-        try:
-            await docker.run("pull", "--quiet", image, timeout_s=PULL_S)
-        except DockerRefused as refused:
-            wrong = f"the relay's image {image} is not here and cannot be pulled"
-            raise DockerRefused(f"{wrong}: {refused.problem}", RELAY_FIX, refused.output) from refused
+    await side.have_image(docker)
     container = f"drillyard-relay-{name}-{os.urandom(4).hex()}"
     ports = [part for at in range(len(addresses)) for part in ("-p", f"{LOOPBACK}::{FIRST_PORT + at}")]
-    where = ("--name", container, "--network", network.name, "--label", f"{RELAY_LABEL}={name}")
-    program = ("--entrypoint", "python3", image, "-c", RELAY, str(FIRST_PORT), *addresses)
-    process = await docker.piped("run", "--rm", "-i", *where, *ports, *program)
+    options = ("--name", container, "--network", network.name, *ports)
+    command = side.command(name, options, RELAY, str(FIRST_PORT), *addresses)
+    relay = await side.SideContainer.start(docker, command, f"the relay into {network.name}")
     try:
-        await _until_ready(process, network.name)
         bindings = (await docker.inspect("container", container))[0]["NetworkSettings"]["Ports"]
         given = [int(bindings[f"{FIRST_PORT + at}/tcp"][0]["HostPort"]) for at in range(len(addresses))]
         yield ByRelay(container, dict(zip(addresses, given, strict=True)))
     finally:
-        assert process.stdin is not None
-        process.stdin.close()
-        with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(RELAY_END_S):
-                await process.wait()
-        await end(process)
-
-
-async def _until_ready(process: asyncio.subprocess.Process, network: str) -> None:
-    """Read the relay's output up to the word that it listens; docker may have something to say before that."""
-    assert process.stdout is not None
-    lines: list[str] = []
-    try:
-        async with asyncio.timeout(RELAY_START_S):
-            while line := (await process.stdout.readline()).decode("utf-8", "replace"):
-                if line.strip() == "ready":
-                    return
-                lines.append(line)
-    except TimeoutError:
-        lines.append(f"no word within {RELAY_START_S:g} s")
-    text = " ".join("".join(lines).split())[-300:]
-    raise DockerRefused(f"the relay into {network} did not start: {text}", RELAY_FIX)
+        await relay.close()

@@ -33,12 +33,14 @@ from drillyard.model.member import DeployedMember
 from drillyard.model.resize import has_same_members, with_kept_memberships
 from drillyard.model.topology import Role, Topology
 from drillyard.runtimes import journal, logs, plan_files
-from drillyard.runtimes.compose import checks, compose_file, container_logs
+from drillyard.runtimes.compose import checks, compose_file, container_logs, side
 from drillyard.runtimes.compose import exits as compose_exits
 from drillyard.runtimes.compose import plans as compose_plans
+from drillyard.runtimes.compose.disks import VolumeDisks
 from drillyard.runtimes.compose.docker import PROJECT, Container, Docker, DockerRefused
 from drillyard.runtimes.compose.down import STOP_S, stop_s, take_down
 from drillyard.runtimes.compose.exits import ContainerWatcher, JournalSummary, RecentEnd
+from drillyard.runtimes.compose.links import ContainerLinks
 from drillyard.runtimes.compose.plans import ComposePlan, project_of, refuse_strangers
 from drillyard.runtimes.compose.reach import WAYS, ByAddress, dials_of, is_reachable, reach
 from drillyard.runtimes.compose.records import by_member, deployment_of
@@ -66,6 +68,8 @@ class ComposeRuntime:
     def __init__(self, home: Path | Home | None = None, docker: Docker | None = None) -> None:
         self.home = home if isinstance(home, Home) else Home(home)
         self._docker = docker or Docker()
+        self._runs: dict[str, ContainerRuns] = {}
+        self._links: dict[str, ContainerLinks] = {}
 
     def remembered(self, name: str = DEFAULT_NAME) -> ComposePlan | None:
         """The plan of an existing deployment; None when there is none of this name."""
@@ -310,8 +314,17 @@ class ComposeRuntime:
     async def direct_reach(self, deployment: Deployment) -> Reach | None:
         return ByAddress(deployment) if await is_reachable(dials_of(deployment).values()) else None
 
+    async def prepare_faults(self) -> None:
+        await side.have_image(self._docker)
+
     def runs(self, name: str) -> ContainerRuns:
-        return ContainerRuns(self._docker)
+        return self._runs.setdefault(name, ContainerRuns(self._docker, name))
+
+    def links(self, name: str) -> ContainerLinks:
+        return self._links.setdefault(name, ContainerLinks(self._docker))
+
+    def disks(self, name: str) -> VolumeDisks:
+        return VolumeDisks(self._docker, self.existing(name))
 
     async def has_data(self, name: str) -> bool:
         return bool(await self._docker.labelled("volume", self.existing(name).project))

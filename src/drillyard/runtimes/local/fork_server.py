@@ -23,7 +23,7 @@ import sys
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NoReturn
 
-from drillyard.runtimes.local.spawn import PR_SET_PDEATHSIG, spawn
+from drillyard.runtimes.local.spawn import PR_SET_PDEATHSIG, RELAYED, spawn
 from drillyard.system.processes import IS_LINUX
 
 if TYPE_CHECKING:
@@ -36,7 +36,7 @@ PR_SET_MM, PR_SET_MM_MAP = 35, 14
 
 
 def can_start(argv: list[str]) -> bool:
-    return IS_LINUX and argv[:3] == [sys.executable, "-P", "-m"]
+    return IS_LINUX and argv[:3] == [sys.executable, "-P", "-m"] and argv[3] != RELAYED
 
 
 def start(members: list[Record]) -> dict[str, int]:

@@ -7,12 +7,10 @@ finds it gone without a farewell takes the lock, ends what it left (pid and star
 from __future__ import annotations
 
 import asyncio
-import hashlib
 import json
 import os
 import select
 import signal
-import stat
 import subprocess
 import sys
 import time
@@ -21,10 +19,9 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any
 
-from drillyard.errors import KeeperFailed, StartRefused, WrongState
+from drillyard.errors import KeeperFailed, WrongState
 from drillyard.model.member import EndedBy
 from drillyard.runtimes import journal
-from drillyard.runtimes.local.plans import SOCKET_PATH_LIMIT
 from drillyard.system.locks import is_held, take
 from drillyard.system.processes import identity, signal_if_same
 
@@ -36,19 +33,6 @@ NO_SOCKET_S = SWEEP_S + 2.0  # how long its lock may be held without a socket: w
 
 class KeeperGone(Exception):
     """Nobody serves the socket."""
-
-
-def socket_path(directory: Path) -> Path:
-    """Where the keeper listens: in the deployment's directory, or in a short one when that is too long for a socket."""
-    path = directory / "keeper.sock"
-    if len(os.fsencode(path)) <= SOCKET_PATH_LIMIT:
-        return path
-    short = Path(f"/tmp/drillyard-{os.getuid()}")  # noqa: S108 - not TMPDIR: every command must find the same one
-    short.mkdir(mode=0o700, exist_ok=True)
-    found = short.lstat()
-    if not stat.S_ISDIR(found.st_mode) or found.st_uid != os.getuid() or found.st_mode & 0o077:
-        raise StartRefused(f"{short} is not a private directory of yours", "remove it")
-    return short / f"{hashlib.sha256(os.fsencode(directory)).hexdigest()[:16]}.sock"
 
 
 def is_alive(directory: Path) -> bool:

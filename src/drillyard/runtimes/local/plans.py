@@ -10,13 +10,14 @@ import json
 import os
 import shutil
 import sys
-from dataclasses import asdict, dataclass
+from dataclasses import asdict, dataclass, replace
 from pathlib import Path
 from typing import Any
 
 from drillyard.errors import ExecutableUnusable, PlanUnreadable
 from drillyard.model.member import EMULATED, REAL
 from drillyard.model.topology import (
+    LOOPBACK,
     Config,
     Files,
     Member,
@@ -25,13 +26,14 @@ from drillyard.model.topology import (
     render_config,
 )
 from drillyard.runtimes import store_settings
+from drillyard.runtimes.local.sockets import relay_socket
+from drillyard.runtimes.local.spawn import RELAYED
 from drillyard.runtimes.plan_files import read_plan, topology_in, topology_out, write_private
 from drillyard.runtimes.registry import LOCAL
 from drillyard.system import ports
 
 FILE = LOCAL.plan_file
 PLAN_FORMAT = 1
-SOCKET_PATH_LIMIT = 100  # the shortest limit of any system is 104 bytes with the closing zero
 GRACE_S = {Role.TIKV: 10.0, Role.PD: 20.0}  # real PDs that are stopped together take 13 to 14 s
 RANK = {Role.TIKV: 0, Role.PD: 1}  # stores are stopped before PD
 
@@ -66,6 +68,10 @@ class Executable:
 class Executables:
     pd: Executable = Executable()
     tikv: Executable = Executable()
+    has_relays: bool = False  # each real server is behind a relay, for faults of links
+
+    def is_relayed(self, role: Role) -> bool:
+        return self.has_relays and self.of(role).kind == REAL
 
     def of(self, role: Role) -> Executable:
         return self.pd if role is Role.PD else self.tikv
@@ -110,7 +116,17 @@ class Plan:
     def argv(self, member: Member) -> tuple[str, ...]:
         paths = (self.data_dir(member.name), self.config_path(member.name), self.log_path(member.name))
         files = Files(*(str(path) for path in paths))
+        if self.executables.is_relayed(member.role):
+            member = replace(member, listen=_behind_relay(member.host))
         return (*self.executables.of(member.role).command(member.role), *self.topology.flags_of(member, files))
+
+    def _relay_argv(self, member: Member) -> tuple[str, ...]:
+        """What comes before the server's own command line."""
+        if not self.executables.is_relayed(member.role):
+            return ()
+        control, numbers = relay_socket(self.directory, member.name), ",".join(map(str, member.ports.values()))
+        program = (sys.executable, "-P", "-m", RELAYED)
+        return (*program, str(control), member.host, _behind_relay(member.host), numbers)
 
     def write_files(self, socket: Path, guard: str) -> None:
         """Everything that the keeper and the members read, made anew."""
@@ -121,7 +137,7 @@ class Plan:
         members = [
             {
                 "name": member.name,
-                "argv": self.argv(member),
+                "argv": (*self._relay_argv(member), *self.argv(member)),
                 "out": str(self.out_path(member.name)),
                 "rank": RANK[member.role],
                 "grace_s": self.grace_s(member),
@@ -130,6 +146,12 @@ class Plan:
         ]
         launch = {"socket": str(socket), "guard": guard, "members": members}
         write_private(self.directory / "launch.json", json.dumps(launch, indent=1))
+
+
+def _behind_relay(host: str) -> str:
+    """Another loopback address, where the same ports are free. Only Linux has more than one for IPv4."""
+    others = ("127.0.0.2" if sys.platform == "linux" else "::1", LOOPBACK)
+    return next(other for other in others if other != host)
 
 
 def save(plan: Plan) -> None:
@@ -163,7 +185,8 @@ def _plan_in(directory: Path, content: dict[str, Any]) -> Plan:
     pd, tikv = (_executable_in(content["executables"][role]) for role in ("pd", "tikv"))
     if not topology.is_settled:
         raise ValueError("a port is missing")
-    return Plan(directory.name, directory, asked, topology, Executables(pd, tikv))
+    executables = Executables(pd, tikv, bool(content["executables"].get("has_relays")))
+    return Plan(directory.name, directory, asked, topology, executables)
 
 
 def _executable_in(content: dict[str, Any]) -> Executable:

@@ -19,10 +19,12 @@ from drillyard.model import resize
 from drillyard.model.deployment import Deployment, Operation
 from drillyard.model.member import DeployedMember
 from drillyard.model.topology import Role, Topology
+from drillyard.runtimes import placeholder
 from drillyard.runtimes.home import Home
 from drillyard.runtimes.local import keeper_link, plans
 from drillyard.runtimes.local.addresses import check_urls
 from drillyard.runtimes.local.plans import Plan
+from drillyard.runtimes.local.sockets import keeper_socket
 from drillyard.system import ports
 from drillyard.system.locks import command_lock
 from drillyard.system.waiting import to_its_end
@@ -73,6 +75,7 @@ class LocalResizing:
         if plan.topology.member(member).role is Role.PD:
             await to_its_end(self._change(lambda plan: replace(plan, topology=resize.rejoining(plan.topology, member))))
         data = plan.data_dir(member)
+        placeholder.resize(data, 0)
         return str(data.rename(data.with_name(f"{member}.{suffix}"))) if data.exists() else ""
 
     def _grown(self, plan: Plan, role: Role, wanted: int) -> Plan:
@@ -91,7 +94,7 @@ class LocalResizing:
         with command_lock(directory, "scale"):
             await asyncio.to_thread(self._write, change)
             try:
-                await keeper_link.ask(keeper_link.socket_path(directory), "reload")
+                await keeper_link.ask(keeper_socket(directory), "reload")
             except keeper_link.KeeperGone:
                 raise KeeperFailed(f"{self._name} was taken down meanwhile", "see `drillyard status`") from None
 
@@ -101,7 +104,7 @@ class LocalResizing:
             changed = change(plan)
             if changed != plan:
                 plans.save(changed)
-        changed.write_files(keeper_link.socket_path(plan.directory), self._guard)
+        changed.write_files(keeper_socket(plan.directory), self._guard)
 
 
 def _shrunk(plan: Plan, member: str) -> Plan:

@@ -2,13 +2,20 @@
 
 from __future__ import annotations
 
+import asyncio
+import contextlib
 import signal
+from typing import TYPE_CHECKING
 
 from drillyard.model.deployment import Deployment, Operation
 from drillyard.model.member import DeployedMember
 from drillyard.runtimes.contract import Run, RunState
 from drillyard.system.processes import identity, signal_if_same
 
+if TYPE_CHECKING:
+    import psutil
+
+SAMPLES, SAMPLE_S = 50, 0.007
 SIGNALS = {Operation.KILL: signal.SIGKILL, Operation.PAUSE: signal.SIGSTOP, Operation.RESUME: signal.SIGCONT}
 
 
@@ -22,15 +29,51 @@ class ProcessRuns:
         return f"process {run['pid']}"
 
     def state(self, deployment: Deployment, run: Run) -> RunState:
-        import psutil
-
-        if identity(run["pid"] or 0) != str(run["identity"]):
-            return RunState.OVER
-        try:
-            is_stopped = psutil.Process(run["pid"]).status() == psutil.STATUS_STOPPED
-        except psutil.Error:
-            return RunState.OVER
-        return RunState.PAUSED if is_stopped else RunState.RUNNING
+        process = _process_of(run)
+        return RunState.OVER if process is None else _state_of(process)
 
     async def send(self, deployment: Deployment, run: Run, operation: Operation) -> bool:
         return signal_if_same(run["pid"], run["identity"], SIGNALS[operation])
+
+    async def stutter(self, run: Run, stop_s: float, run_s: float) -> None:
+        import psutil
+
+        process = _process_of(run)
+        with contextlib.suppress(psutil.NoSuchProcess):
+            while process is not None and _state_of(process) is not RunState.OVER:
+                process.suspend()
+                try:
+                    await asyncio.sleep(stop_s)
+                finally:
+                    with contextlib.suppress(psutil.NoSuchProcess):  # it must not hide a cancellation
+                        process.resume()
+                await asyncio.sleep(run_s)
+
+    async def stopped_share(self, run: Run) -> float:
+        process, stopped = _process_of(run), 0
+        for _ in range(SAMPLES):
+            stopped += process is not None and _state_of(process) is RunState.PAUSED
+            await asyncio.sleep(SAMPLE_S)
+        return stopped / SAMPLES
+
+
+def _process_of(run: Run) -> psutil.Process | None:
+    """None when the run is over. psutil checks the start time before each signal, and unlike `identity` it starts no
+    process for that on macOS."""
+    import psutil
+
+    try:
+        process = psutil.Process(run["pid"] or 0)
+    except psutil.Error:
+        return None
+    return process if identity(process.pid) == str(run["identity"]) else None
+
+
+def _state_of(process: psutil.Process) -> RunState:
+    import psutil
+
+    try:
+        status = process.status()
+    except psutil.Error:
+        return RunState.OVER
+    return {psutil.STATUS_STOPPED: RunState.PAUSED, psutil.STATUS_ZOMBIE: RunState.OVER}.get(status, RunState.RUNNING)

@@ -16,6 +16,7 @@ import ipaddress
 import json
 import signal
 import sys
+from collections import defaultdict
 from collections.abc import AsyncGenerator, AsyncIterator, Iterator
 from contextlib import asynccontextmanager
 from dataclasses import replace
@@ -49,15 +50,18 @@ from drillyard.runtimes.contract import Notify, Reach, UpRequest
 from drillyard.runtimes.home import Home, remove_data
 from drillyard.runtimes.local import file_limits, keeper_link, plans
 from drillyard.runtimes.local.addresses import check_urls
+from drillyard.runtimes.local.disks import LocalDisks
 from drillyard.runtimes.local.keeper_link import KeeperGone
+from drillyard.runtimes.local.links import LocalLinks
 from drillyard.runtimes.local.plans import Executable, Executables, Plan
 from drillyard.runtimes.local.resizing import LocalResizing
 from drillyard.runtimes.local.runs import ProcessRuns
+from drillyard.runtimes.local.sockets import keeper_socket, relay_socket
 from drillyard.runtimes.registry import LOCAL
 from drillyard.system import ports, release
 from drillyard.system.locks import command_lock
 from drillyard.system.processes import identity, signal_if_same
-from drillyard.system.waiting import to_its_end
+from drillyard.system.waiting import CLOCK, Deadline, to_its_end, until
 from drillyard.wire import tls
 
 MEMBER_MARGIN_S = 10.0  # what a request may take on top of the member's grace
@@ -77,6 +81,8 @@ class LocalRuntime:
     def __init__(self, home: Path | Home | None = None) -> None:
         self.home = home if isinstance(home, Home) else Home(home)
         self._holds: dict[str, ports.Hold] = {}  # of deployments that were planned and not started yet
+        self._links: dict[str, LocalLinks] = defaultdict(LocalLinks)
+        self._disks = LocalDisks()
 
     def remembered(self, name: str = DEFAULT_NAME) -> Plan | None:
         """The plan of an existing deployment; None when there is none of this name."""
@@ -90,11 +96,15 @@ class LocalRuntime:
         if request.images is not None:
             raise Misuse("an image is for containers", "add `--runtime compose`, or name an executable instead")
         topology, binaries = request.topology, (request.pd_binary, request.tikv_binary)
+        before, executables = self.remembered(request.name), None
         if request.port is not None:
-            before = self.remembered(request.name)
             topology = (topology or (before.asked if before else Topology.of())).with_pd_ports(request.port)
-        executables = Executables(*(Executable() if one is None else Executable.real(one) for one in binaries))
-        return await self.plan(topology, request.name, None if binaries == (None, None) else executables)
+        if binaries != (None, None):
+            pd, tikv = (Executable() if one is None else Executable.real(one) for one in binaries)
+            executables = Executables(pd, tikv, request.relays)
+        elif request.relays and before is not None and before.executables != Executables():
+            executables = replace(before.executables, has_relays=True)
+        return await self.plan(topology, request.name, executables)
 
     async def plan(
         self,
@@ -181,7 +191,7 @@ class LocalRuntime:
         ports.check_free(plan.topology.members, reserved)
         if not (plan.directory / plans.FILE).exists():
             plans.save(plan)
-        socket = keeper_link.socket_path(plan.directory)
+        socket = keeper_socket(plan.directory)
         plan.write_files(socket, GUARD)
         file_limits.check(plan, plan.topology.members)
         hold = self._holds.pop(plan.name, None) or ports.Hold()
@@ -226,7 +236,7 @@ class LocalRuntime:
         seen = journal.State()
         while state.keeper is not None:  # a keeper that found us too slow hung up: then once more, from a replay
             with contextlib.suppress(KeeperGone):
-                messages = keeper_link.subscribe(keeper_link.socket_path(plan.directory))
+                messages = keeper_link.subscribe(keeper_socket(plan.directory))
                 async with contextlib.aclosing(messages):
                     async for message in messages:
                         for event in _events(name, seen, message):
@@ -271,8 +281,17 @@ class LocalRuntime:
     async def direct_reach(self, deployment: Deployment) -> Reach:
         return Reach()
 
+    async def prepare_faults(self) -> None:
+        """Everything is here."""
+
     def runs(self, name: str) -> ProcessRuns:
         return ProcessRuns()
+
+    def links(self, name: str) -> LocalLinks:
+        return self._links[name]
+
+    def disks(self, name: str) -> LocalDisks:
+        return self._disks
 
     async def has_data(self, name: str) -> bool:
         return any(self.home.directory(name).glob("data/*"))
@@ -299,6 +318,7 @@ class LocalRuntime:
             answer: dict[str, Any] = {"stopped": [], "killed": []}
             if before.keeper is not None:
                 answer = await self._stop_keeper(directory, before)
+            await _relays_ended(directory, topology)
             report = await asyncio.to_thread(_prove, directory, known, topology)
             report = replace(report, stopped=tuple(answer["stopped"]), killed=tuple(answer["killed"]))
             if delete_data and report.is_clean:
@@ -306,7 +326,7 @@ class LocalRuntime:
             return report
 
     async def _stop_keeper(self, directory: Path, state: journal.State) -> dict[str, Any]:
-        socket = keeper_link.socket_path(directory)
+        socket = keeper_socket(directory)
         patience = plans.longest_stop_s(directory) + STOP_MARGIN_S
         try:
             answer = await keeper_link.ask(socket, "stop-all", timeout_s=patience)
@@ -351,7 +371,7 @@ class LocalRuntime:
             if not keeper_link.is_alive(directory) and await asyncio.to_thread(keeper_link.sweep, directory):
                 return journal.fold(journal.read(book))
             try:
-                answer = await keeper_link.ask(keeper_link.socket_path(directory), "status")
+                answer = await keeper_link.ask(keeper_socket(directory), "status")
             except KeeperGone:
                 if asyncio.get_running_loop().time() < deadline:
                     await asyncio.sleep(0.02)  # it is between its lock and its socket, or being swept after
@@ -384,7 +404,7 @@ class LocalRuntime:
         if do in ("start", "restart") and plan.is_real_store(store := plan.topology.member(member)):
             file_limits.check(plan, [store], (await self.deployment(plan.name)).keeper_pid)
         patience = plan.grace_s(plan.topology.member(member)) + MEMBER_MARGIN_S
-        socket = keeper_link.socket_path(plan.directory)
+        socket = keeper_socket(plan.directory)
         try:
             answer = await keeper_link.ask(socket, do, member, timeout_s=patience)
         except KeeperGone:
@@ -447,7 +467,7 @@ def _member(plan: Plan, member: Member, run: dict[str, Any] | None) -> DeployedM
         argv=plan.argv(member),
         files=MemberFiles(plan.data_dir(member.name), plan.log_path(member.name), plan.out_path(member.name)),
         identity=run["identity"] or "",
-        abilities=LOCAL.abilities.get(kind, frozenset()),
+        abilities=LOCAL.abilities_of(kind, has_relays=plan.executables.has_relays),
     )
 
 
@@ -506,12 +526,24 @@ def _processes(state: journal.State) -> list[tuple[int, str | None]]:
     return known
 
 
+async def _relays_ended(directory: Path, topology: Topology | None) -> None:
+    """A relay ends just after its server, and removes its socket."""
+    sockets = [relay_socket(directory, member.name) for member in (topology.members if topology else ())]
+
+    async def have_ended() -> bool | None:
+        return not any(path.exists() for path in sockets) or None
+
+    await until(have_ended, Deadline.after(CLOCK, KEEPER_LEAVES_S))
+    for path in sockets:
+        path.unlink(missing_ok=True)  # of a relay that was killed
+
+
 def _prove(directory: Path, known: list[tuple[int, str | None]], topology: Topology | None) -> StopReport:
     """Look for every process, port and socket that the deployment had. A port that another program has taken meanwhile
     is not the deployment's any more."""
     members = topology.members if topology else ()
     addresses = [(member.host, port) for member in members for port in member.ports.values()]
-    socket = keeper_link.socket_path(directory)
+    socket = keeper_socket(directory)
     if not keeper_link.is_alive(directory):
         socket.unlink(missing_ok=True)  # a lost keeper could not remove its own
     kept = tuple(path for part in ("data", "logs", "evidence") if (path := directory / part).is_dir())

@@ -12,6 +12,7 @@ from drillyard.system.processes import IS_LINUX, identity, signal_if_same
 if TYPE_CHECKING:
     from collections.abc import Callable
 
+RELAYED = "drillyard.emulator.relayed"  # the module that starts a real server behind a relay
 PR_SET_PDEATHSIG = 1
 GUARD_FILES = 256  # beyond any file the keeper has open when it makes its guard
 NOT_STARTED = 127  # the exit code of a member whose executable could not be run, as a shell reports it

@@ -2,11 +2,24 @@
 
 from __future__ import annotations
 
+from types import SimpleNamespace
+
+import pytest
+
 from drillyard.faults.fault import Fault
-from drillyard.faults.links import rules_of
+from drillyard.faults.links import conditions_of
+from drillyard.model.member import DeployedMember
+from drillyard.model.topology import Role
+from drillyard.runtimes.local import controls, links
 
 PIDS = {"pd0": 10, "tikv0": 20, "tikv1": 21, "tikv2": None}
-CUT = {"is_cut": True}
+NOTHING = {"delay_ms": 0.0, "jitter_ms": 0.0, "loss": 0.0, "is_cut": False}
+CUT = NOTHING | {"is_cut": True}
+
+
+def rules_of(faults: list[Fault], pids: dict[str, int | None]) -> dict[str, links.Rules]:
+    conditions = conditions_of(faults, pids)
+    return {name: rules for name in pids if (rules := links.rules_of(name, conditions, pids))}
 
 
 def cut(target: str, peer: str, direction: str = "both") -> Fault:
@@ -31,7 +44,7 @@ def test_clients_are_all_but_the_members() -> None:
 
 
 def test_a_round_trip_shares_the_delay() -> None:
-    both, one = ({"delay_ms": ms, "jitter_ms": 0.0} for ms in (50.0, 100.0))
+    both, one = (NOTHING | {"delay_ms": ms} for ms in (50.0, 100.0))
     assert rules_of([slow("pd0", "tikv0")], PIDS)["pd0"] == [{"pids": [20], "incoming": both, "outgoing": both}]
     assert rules_of([slow("pd0", "tikv0", "from")], PIDS)["pd0"] == [{"pids": [20], "incoming": None, "outgoing": one}]
 
@@ -41,10 +54,26 @@ def test_faults_on_one_link_add_up_and_a_member_that_is_down_has_no_rule() -> No
     assert rules["pd0"] == [
         {
             "pids": [20],
-            "incoming": {"delay_ms": 150.0, "jitter_ms": 0.0},
-            "outgoing": {"delay_ms": 50.0, "jitter_ms": 0.0},
+            "incoming": NOTHING | {"delay_ms": 150.0},
+            "outgoing": NOTHING | {"delay_ms": 50.0},
         }
     ]
     assert [rule["pids"] for rule in rules["tikv0"]] == [[10], [21], [10, 20, 21]]
     assert rules["tikv0"][1]["incoming"] == CUT
     assert "tikv2" in rules  # it gets rules as soon as it runs, and is not sent any before
+
+
+def test_two_losses_on_one_way_are_independent() -> None:
+    half = Fault("packet-loss", "tikv0", {"peer": "pd0", "direction": "to", "percent": 50.0})
+    conditions = conditions_of([half, half, slow("tikv0", "pd0", "to")], PIDS)
+    assert {way: (one.loss, one.delay_ms) for way, one in conditions.items()} == {("pd0", "tikv0"): (0.75, 100.0)}
+
+
+def test_members_that_started_in_the_same_second_are_silent_each_for_itself(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Without /proc they have the same identity."""
+    paused, other = (DeployedMember(f"pd{pid}", Role.PD, pid=pid, identity="12:00:00") for pid in (1, 2))
+    monkeypatch.setattr(controls, "CLOCK", SimpleNamespace(monotonic=iter((0.0, 60.0)).__next__))
+    silences = controls.Silences()
+    assert not silences.has_expired(paused)
+    silences.end(other)
+    assert silences.has_expired(paused)

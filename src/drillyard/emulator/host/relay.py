@@ -1,0 +1,138 @@
+"""A relay at the advertised ports of a real server, with the link rules of an emulated member (`links`).
+
+The server listens on the same ports at another loopback address. Bytes pass unchanged, so TLS works. A port is open
+only while the server's is. Rules come over a Unix socket: a line of JSON, null to change nothing, answered with the
+state.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import json
+import os
+import socket
+import time
+from collections.abc import Sequence
+from contextlib import closing
+from functools import partial
+from pathlib import Path
+from typing import cast
+
+import msgspec
+
+from drillyard.emulator.host import open_files
+from drillyard.emulator.host.links import LinkRules, Links
+
+POLL_S = 0.02
+
+Address = tuple[str, int]
+
+
+class _End(asyncio.Protocol):
+    """One of the two connections of a call. What it receives is written to the other."""
+
+    transport: asyncio.Transport
+    other: _End
+
+    def __init__(self, links: Links | None = None) -> None:
+        """`links` are for the connection that somebody made to the relay."""
+        self._links = links
+        self.has_eof = False
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        self.transport = cast(asyncio.Transport, transport)
+        if self._links is not None:
+            self._links.admit(self)
+
+    def data_received(self, data: bytes) -> None:
+        if not self.other.transport.is_closing():
+            self.other.transport.write(data)
+
+    def eof_received(self) -> bool | None:
+        self.has_eof = True
+        if self.other.has_eof or self.other.transport.is_closing():
+            self.transport.close()
+        else:
+            with contextlib.suppress(OSError):  # it was reset
+                self.other.transport.write_eof()
+        return True
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        if self._links is not None:
+            self._links.forget(self)
+        self.other.transport.close()
+
+    def pause_writing(self) -> None:
+        self.other.transport.pause_reading()
+
+    def resume_writing(self) -> None:
+        self.other.transport.resume_reading()
+
+
+def _family(host: str) -> int:
+    return socket.AF_INET6 if ":" in host else socket.AF_INET
+
+
+async def _connect(server: Address) -> socket.socket | None:
+    with contextlib.suppress(OSError), contextlib.ExitStack() as on_failure:
+        connection = on_failure.enter_context(socket.socket(_family(server[0]), proto=socket.IPPROTO_TCP))
+        connection.setblocking(False)
+        await asyncio.get_running_loop().sock_connect(connection, server)
+        on_failure.pop_all()
+        return connection
+    return None
+
+
+async def _pass_on(links: Links, accepted: socket.socket, server: Address) -> None:
+    if (made := await _connect(server)) is None:
+        accepted.close()
+        return
+    outer, inner = _End(links), _End()
+    outer.other, inner.other = inner, outer
+    begin = asyncio.get_running_loop().connect_accepted_socket
+    await asyncio.gather(begin(lambda: outer, accepted), begin(lambda: inner, made))  # both before the first bytes
+
+
+async def _listen(links: Links, advertised: Address, server: Address) -> None:
+    while (trial := await _connect(server)) is None:  # noqa: ASYNC110 - another process opens the port
+        await asyncio.sleep(POLL_S)
+    trial.close()
+    listener = socket.create_server(advertised, family=_family(advertised[0]), backlog=1024)
+    listener.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)  # connections inherit it
+    listener.setblocking(False)
+    async with asyncio.TaskGroup() as calls:
+        while True:
+            try:
+                accepted, _ = await asyncio.get_running_loop().sock_accept(listener)
+                calls.create_task(_pass_on(links, accepted, server))
+            except OSError:  # too many open files, or the caller gave up
+                await asyncio.sleep(POLL_S)
+
+
+async def _answer(links: Links, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    with closing(writer), contextlib.suppress(OSError, msgspec.DecodeError):
+        orders: LinkRules | None = msgspec.convert(msgspec.json.decode(await reader.readline()), LinkRules | None)
+        if orders is not None:
+            if time.time() > orders.not_after:
+                return
+            links.order(orders)
+        writer.write(json.dumps(links.state()).encode())
+
+
+async def _serve(control: Path, host: str, inner_host: str, ports: Sequence[int], lifeline: int) -> None:
+    def end() -> None:
+        """At once: the ports have to be free when the server has ended."""
+        control.unlink(missing_ok=True)
+        os._exit(0)
+
+    links = Links()
+    await asyncio.start_unix_server(partial(_answer, links), control)
+    asyncio.get_running_loop().add_reader(lifeline, end)
+    await asyncio.gather(*(_listen(links, (host, port), (inner_host, port)) for port in ports))
+
+
+def run(control: Path, host: str, inner_host: str, ports: Sequence[int], lifeline: int) -> None:
+    """Until `lifeline`, a pipe, comes to its end."""
+    open_files.raise_limit()
+    asyncio.run(_serve(control, host, inner_host, ports, lifeline))

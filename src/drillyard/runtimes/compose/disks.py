@@ -1,0 +1,34 @@
+"""Disks of stores in containers, as `contract.Disks` has them: a side container puts a placeholder into the volume."""
+
+from __future__ import annotations
+
+from drillyard.model.member import DeployedMember
+from drillyard.runtimes import placeholder
+from drillyard.runtimes.compose import side
+from drillyard.runtimes.compose.docker import Docker
+from drillyard.runtimes.compose.plans import ComposePlan
+from drillyard.system.waiting import to_its_end
+
+
+class VolumeDisks:
+    def __init__(self, docker: Docker, plan: ComposePlan) -> None:
+        self._docker = docker
+        self._plan = plan
+
+    async def limit(self, member: DeployedMember, limit_bytes: int, capacity_bytes: int) -> None:
+        await to_its_end(self._resize(member, capacity_bytes - limit_bytes))  # it must not come after the undo
+
+    async def renew(self, member: DeployedMember, limit_bytes: int) -> bool:
+        return True
+
+    async def free(self, member: DeployedMember) -> bool:
+        await self._resize(member, 0)
+        return True
+
+    async def _resize(self, member: DeployedMember, size: int) -> None:
+        """Works while the member is down, too."""
+        volume = self._plan.volume_of(member.name)
+        if await self._docker.inspect("volume", volume):  # Docker would make one that is missing
+            options = ("--network", "none", "--volume", f"{volume}:/data", *side.with_only("DAC_OVERRIDE"))
+            source = side.source_of(placeholder)
+            await self._docker.run(*side.command(self._plan.name, options, source, "/data", str(size)))

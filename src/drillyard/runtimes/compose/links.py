@@ -1,0 +1,89 @@
+"""Links of containers, as `contract.Links` has them: side containers in the members' network namespaces.
+
+A packet is delayed or lost where it arrives: TCP counts one that waits at its sender against the sender's buffer, and
+slows down. Only packets to clients have to wait there. A cut is made at both ends, so it holds while one of them starts
+again and has no side container yet.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Collection, Mapping
+from dataclasses import asdict, dataclass, field
+from typing import Any
+
+from drillyard.model.deployment import Deployment
+from drillyard.model.links import CLIENTS, Conditions, LinkMeasure, Way
+from drillyard.model.member import MemberContainer
+from drillyard.runtimes.compose import side
+from drillyard.runtimes.compose.docker import Docker
+from drillyard.runtimes.compose.programs import packets
+from drillyard.runtimes.compose.side import SideContainer
+from drillyard.system.waiting import to_its_end
+
+LABEL = "drillyard.links"  # holds the deployment's name
+KERNEL_FIX = "the Docker daemon needs Linux 5.12 or newer, with nf_tables and nfnetlink_queue"
+
+Rules = dict[Way, dict[str, Any]]
+
+
+def rules_of(member: str, conditions: Conditions, hosts: Mapping[str, str]) -> Rules:
+    """The rules for a member's side container, in order; empty when it needs none."""
+    rules: Rules = {}
+    for peer, address in (*(host for host in hosts.items() if host[0] != member), (CLIENTS, "")):
+        for chain, way in (("input", (peer, member)), ("output", (member, peer))):
+            condition = conditions.get(way)
+            if condition and chain == "output" and peer != CLIENTS and not condition.is_cut:
+                condition = None
+            rules[way] = {"chain": chain, "peer": address, "condition": condition and asdict(condition)}
+    return rules if any(rule["condition"] for rule in rules.values()) else {}
+
+
+@dataclass(slots=True)
+class _Shaper:
+    """The side container of one run of a member."""
+
+    container: SideContainer
+    rules: Rules = field(default_factory=dict)
+
+    async def send(self) -> dict[Way, Any]:
+        """What it has measured, for each rule."""
+        rules = self.rules
+        return dict(zip(rules, await self.container.ask(list(rules.values())), strict=True))
+
+
+class ContainerLinks:
+    def __init__(self, docker: Docker) -> None:
+        self._docker = docker
+        self._shapers: dict[str, _Shaper] = {}  # by run
+        self.lock = asyncio.Lock()
+
+    async def apply(self, deployment: Deployment, conditions: Conditions, *, is_all: bool = False) -> bool:
+        await to_its_end(self._apply(deployment, conditions))
+        return bool(conditions) or not await self._docker.names_of(f"{LABEL}={deployment.name}")  # of a lost guard
+
+    async def _apply(self, deployment: Deployment, conditions: Conditions) -> None:
+        hosts = deployment.network.hosts if deployment.network else {}
+        running = [(one.name, one.container) for one in deployment.members if one.running and one.container]
+        wanted = {container: rules for name, container in running if (rules := rules_of(name, conditions, hosts))}
+        runs = {container.run for container in wanted}
+        over = [run for run, shaper in self._shapers.items() if run not in runs or shaper.container.is_over]
+        await asyncio.gather(*[self._shapers.pop(run).container.close() for run in over])
+        changes = (self._change(deployment.name, container, rules) for container, rules in wanted.items())
+        for failure in filter(None, await asyncio.gather(*changes, return_exceptions=True)):
+            raise failure
+
+    async def _change(self, name: str, container: MemberContainer, rules: Rules) -> None:
+        if container.run not in self._shapers:
+            where = ("--network", f"container:{container.id}", "--label", f"{LABEL}={name}")
+            command = side.command(name, (*where, *side.with_only("NET_ADMIN")), side.source_of(packets))
+            title = f"the side container of {container.name}"
+            self._shapers[container.run] = _Shaper(await SideContainer.start(self._docker, command, title, KERNEL_FIX))
+        shaper = self._shapers[container.run]
+        if shaper.rules != rules:
+            shaper.rules = rules
+            await shaper.send()
+
+    async def measure(self, deployment: Deployment, ways: Collection[Way]) -> LinkMeasure:
+        answers = await asyncio.gather(*(shaper.send() for shaper in self._shapers.values()))
+        return LinkMeasure.total(part for answer in answers for way, part in answer.items() if part and way in ways)

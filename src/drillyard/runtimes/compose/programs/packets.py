@@ -1,0 +1,217 @@
+"""Delays and drops the packets of one network namespace. It needs CAP_NET_ADMIN there, and Linux 5.12.
+
+Each line on stdin is a JSON list of rules that replaces the rules before. Each is answered with a line: what has been
+measured for each rule. A rule has a `chain` (input or output), the `peer`'s address (empty: all others) and a
+`condition` (null: the packets pass). The first rule that matches counts.
+
+The kernel puts the packets of a rule into a queue, and this program accepts or drops them. That needs neither netem nor
+any tool in the image. The nftables table is owned by this process: the kernel deletes it when the process ends.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import os
+import random
+import select
+import socket
+import struct
+import sys
+import time
+from collections import deque
+from typing import Any
+
+NETLINK_NETFILTER, SOL_NETLINK, NO_ENOBUFS, SO_RCVBUFFORCE = 12, 270, 5, 33
+REQUEST, ACK, CREATE, APPEND, NESTED = 0x1, 0x4, 0x400, 0x800, 0x8000
+BATCH_BEGIN, BATCH_END, TABLES = 16, 17, 10
+NEW_TABLE, NEW_CHAIN, NEW_RULE, DELETE_RULES = 0xA00, 0xA03, 0xA06, 0xA08
+PACKET, VERDICT, CONFIGURE = 0x300, 0x301, 0x302
+DROP, ACCEPT = 0, 1
+OWNED, BYPASS, LOOPBACK_INDEX, REGISTER = 2, 1, 1, 1
+CHAINS = {"input": (1, 4, 12), "output": (3, 5, 16)}  # hook, meta key of the interface, offset of the peer's address
+MOST_PACKETS = 1 << 16  # in one queue
+
+
+def attribute(kind: int, value: bytes | str | int) -> bytes:
+    if isinstance(value, str):
+        value = value.encode() + b"\0"
+    elif isinstance(value, int):
+        value = struct.pack(">I", value)
+    return struct.pack("HH", 4 + len(value), kind) + value + bytes(-len(value) % 4)
+
+
+def fields(*values: bytes | str | int) -> bytes:
+    """Attributes that are numbered from 1."""
+    return b"".join(attribute(kind, value) for kind, value in enumerate(values, 1))
+
+
+def message(kind: int, body: bytes = b"", flags: int = 0, resource: int = 0) -> bytes:
+    head = struct.pack("IHHII", 20 + len(body), kind, REQUEST | flags, 0, 0)
+    return head + struct.pack(">BBH", socket.AF_INET, 0, resource) + body
+
+
+def expression(name: str, data: bytes) -> bytes:
+    return attribute(1 | NESTED, attribute(1, name) + attribute(2 | NESTED, data))
+
+
+def equals(value: bytes) -> bytes:
+    return expression("cmp", fields(REGISTER, 0) + attribute(3 | NESTED, fields(value)))
+
+
+def accepted() -> bytes:
+    return expression("immediate", fields(0) + attribute(2 | NESTED, attribute(2 | NESTED, fields(ACCEPT))))
+
+
+def queued(number: int, *, is_native: bool) -> bytes:
+    """Kernels have iptables' target, nftables' own expression, or both."""
+    if is_native:
+        return expression("queue", fields(*(struct.pack(">H", value) for value in (number, 1, BYPASS))))
+    return expression("target", fields("NFQUEUE", 3, struct.pack("HHHxx", number, 1, BYPASS)))
+
+
+def open_netlink() -> socket.socket:
+    return socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, NETLINK_NETFILTER)
+
+
+def check(link: socket.socket) -> None:
+    """Raises the first error of the requests that were just sent. The kernel has answered them by now."""
+    errors = []
+    with contextlib.suppress(BlockingIOError):
+        while True:
+            errors.append(-struct.unpack_from("i", link.recv(1 << 16, socket.MSG_DONTWAIT), 16)[0])
+    for error in filter(None, errors):
+        raise OSError(error, os.strerror(error))
+
+
+class Table:
+    """The rules in the kernel."""
+
+    def __init__(self) -> None:
+        self._link = open_netlink()
+        self._name = f"drillyard-{os.urandom(4).hex()}"
+        chains = (
+            fields(self._name) + attribute(3, name) + attribute(4 | NESTED, fields(hook, 0)) + attribute(7, "filter")
+            for name, (hook, _, _) in CHAINS.items()
+        )
+        table = message(NEW_TABLE, fields(self._name, OWNED), CREATE)
+        self._commit(table, *(message(NEW_CHAIN, chain, CREATE) for chain in chains))
+
+    def _commit(self, *changes: bytes) -> None:
+        """All or nothing."""
+        begin, end = (message(kind, resource=TABLES) for kind in (BATCH_BEGIN, BATCH_END))
+        self._link.send(b"".join((begin, *changes, end)))
+        check(self._link)
+
+    def replace(self, rules: list[tuple[str, str, int | None]]) -> None:
+        """Each rule is a chain, a peer and the number of its queue."""
+        try:
+            self._replace(rules, is_native=False)
+        except FileNotFoundError:
+            self._replace(rules, is_native=True)
+
+    def _replace(self, rules: list[tuple[str, str, int | None]], *, is_native: bool) -> None:
+        made = [
+            (chain, expression("meta", fields(REGISTER, key)) + equals(struct.pack("I", LOOPBACK_INDEX)) + accepted())
+            for chain, (_, key, _) in CHAINS.items()
+        ]
+        for chain, peer, number in rules:
+            address = expression("payload", fields(REGISTER, 1, CHAINS[chain][2], 4))
+            match = address + equals(socket.inet_aton(peer)) if peer else b""
+            made.append((chain, match + (accepted() if number is None else queued(number, is_native=is_native))))
+        bodies = (fields(self._name, chain) + attribute(4 | NESTED, steps) for chain, steps in made)
+        added = (message(NEW_RULE, body, CREATE | APPEND) for body in bodies)
+        self._commit(message(DELETE_RULES, fields(self._name)), *added)
+
+
+class PacketQueue:
+    """The packets of one rule, in order. They stay in the kernel; only their ids come here."""
+
+    def __init__(self, number: int) -> None:
+        self.number = number
+        self.condition: dict[str, Any] = {}
+        self.measure = {"longest_wait_ms": 0.0, "packets": 0, "lost": 0}
+        self.held: deque[tuple[float, float, bytes]] = deque()  # when it is due, when it came, its id
+        self._link = open_netlink()
+        self._link.setsockopt(SOL_NETLINK, NO_ENOBUFS, 1)
+        with contextlib.suppress(PermissionError):  # under a rootless daemon
+            self._link.setsockopt(socket.SOL_SOCKET, SO_RCVBUFFORCE, 8 << 20)
+        bind, ids_only = struct.pack(">BxH", 1, 0), struct.pack(">IB", 0, 1)
+        self._link.send(message(CONFIGURE, fields(bind, ids_only, MOST_PACKETS), ACK, number))
+        check(self._link)
+
+    def fileno(self) -> int:
+        return self._link.fileno()
+
+    def change(self, condition: dict[str, Any]) -> None:
+        if condition != self.condition:
+            self.release(float("inf"))
+            self.condition, self.measure = condition, dict.fromkeys(self.measure, 0)
+
+    def receive(self) -> None:
+        data, now = self._link.recv(4096), time.monotonic()
+        if struct.unpack_from("H", data, 4)[0] != PACKET:
+            return
+        condition, packet = self.condition, data[24:28]
+        loss, jitter = random.random(), random.random()  # noqa: S311  # not a secret
+        self.measure["packets"] += 1
+        if condition.get("is_cut") or loss < condition.get("loss", 0):
+            self.measure["lost"] += 1
+            self._decide(packet, DROP)
+        else:
+            late_ms = condition.get("delay_ms", 0) + jitter * condition.get("jitter_ms", 0)
+            self.held.append((now + late_ms / 1000, now, packet))
+
+    def release(self, until: float) -> None:
+        while self.held and self.held[0][0] <= until:
+            _, came, packet = self.held.popleft()
+            self.measure["longest_wait_ms"] = max(self.measure["longest_wait_ms"], (time.monotonic() - came) * 1000)
+            self._decide(packet, ACCEPT)
+
+    def _decide(self, packet: bytes, verdict: int) -> None:
+        self._link.send(message(VERDICT, attribute(2, struct.pack(">I", verdict) + packet), resource=self.number))
+
+
+class Shaper:
+    def __init__(self) -> None:
+        self._table = Table()
+        self._rules: list[dict[str, Any]] = []
+        self._queues: dict[tuple[str, str], PacketQueue] = {}
+
+    def follow(self, rules: list[dict[str, Any]]) -> list[dict[str, float] | None]:
+        conditions = {(rule["chain"], rule["peer"]): rule["condition"] for rule in rules}
+        if rules != self._rules:
+            for key, condition in conditions.items():
+                if condition and key not in self._queues:
+                    self._queues[key] = PacketQueue(len(self._queues))
+            self._table.replace([(*key, self._queues[key].number if one else None) for key, one in conditions.items()])
+            for key, queue in self._queues.items():
+                queue.change(conditions.get(key) or {})
+            self._rules = rules
+        return [self._queues[key].measure if condition else None for key, condition in conditions.items()]
+
+    def serve(self) -> None:
+        """Until stdin ends. A line comes only after the answer to the one before."""
+        while True:
+            queues = list(self._queues.values())
+            due = min((queue.held[0][0] for queue in queues if queue.held), default=None)
+            sources: list[Any] = [sys.stdin, *queues]
+            for ready in select.select(sources, [], [], None if due is None else max(0, due - time.monotonic()))[0]:
+                if ready is not sys.stdin:
+                    ready.receive()
+                elif line := sys.stdin.readline():
+                    print("answer", json.dumps(self.follow(json.loads(line))), flush=True)
+                else:
+                    self.follow([])
+                    return
+            for queue in queues:
+                queue.release(time.monotonic())
+
+
+if __name__ == "__main__":
+    try:
+        shaper = Shaper()
+        print("ready", flush=True)
+        shaper.serve()
+    except OSError as refusal:
+        sys.exit(f"the kernel refuses an owned nftables table or a packet queue: {refusal}")

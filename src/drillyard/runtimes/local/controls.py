@@ -1,0 +1,45 @@
+"""Settings for faults that a local member, or its relay, keeps only while they are sent again."""
+
+from __future__ import annotations
+
+from contextlib import closing
+from typing import Any
+
+from drillyard.model.member import DeployedMember
+from drillyard.system.waiting import CLOCK
+
+TTL_S = 6.0
+ANSWER_S = 2.0
+
+
+def expiring(**settings: object) -> dict[str, object]:
+    return {**settings, "ttl_s": TTL_S, "not_after": CLOCK.now() + ANSWER_S}
+
+
+async def ask_emulator(member: DeployedMember, path: str, settings: object = None) -> Any:
+    """Put the settings, if any, and return the member's state. Raises CallFailed."""
+    from drillyard.clients.http import HttpClient  # `up` does not wait for the import
+
+    with closing(HttpClient(member.status_address or member.address)) as client:
+        answer = await client.send("GET" if settings is None else "PUT", path, settings, timeout_s=ANSWER_S)
+    return answer.success()
+
+
+def process_of(member: DeployedMember) -> tuple[int | None, str]:
+    """An identity alone is not unique where it is a start time in seconds."""
+    return member.pid, member.identity
+
+
+class Silences:
+    """Since when members have not answered."""
+
+    def __init__(self) -> None:
+        self._since: dict[tuple[int | None, str], float] = {}
+
+    def has_expired(self, member: DeployedMember) -> bool:
+        """For a member that did not answer: whether all that it got before has ended by itself."""
+        now = CLOCK.monotonic()
+        return now - self._since.setdefault(process_of(member), now) > TTL_S + ANSWER_S
+
+    def end(self, member: DeployedMember) -> None:
+        self._since.pop(process_of(member), None)

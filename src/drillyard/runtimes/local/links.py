@@ -1,0 +1,101 @@
+"""Links of local members, as `contract.Links` has them.
+
+An emulated member, and the relay of a real one, apply rules to the connections that were made to them
+(emulator/host/links.py), so each end of a link gets its half. Rules name processes, and end by themselves after a
+while.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+from collections.abc import Collection, Mapping
+from contextlib import closing
+from dataclasses import asdict
+from typing import Any
+
+from drillyard.clients import calls
+from drillyard.clients.calls import CallFailed
+from drillyard.model.deployment import Deployment
+from drillyard.model.links import CLIENTS, Conditions, LinkMeasure, Way
+from drillyard.model.member import EMULATED, Ability, DeployedMember
+from drillyard.runtimes.local.controls import ANSWER_S, TTL_S, Silences, ask_emulator, expiring, process_of
+from drillyard.runtimes.local.sockets import relay_socket
+from drillyard.system.waiting import CLOCK
+
+PATH = "/drillyard/links"
+RENEW_S = TTL_S / 3
+
+Rules = list[dict[str, Any]]
+
+
+def rules_of(member: str, conditions: Conditions, pids: Mapping[str, int | None]) -> Rules:
+    """The rules that a member needs, by the processes that the members have now."""
+    running = {name: pid for name, pid in pids.items() if pid is not None}
+    callers: dict[str, dict[str, Any]] = {name: {"pids": [pid]} for name, pid in running.items()}
+    callers[CLIENTS] = {"pids": list(running.values()), "is_inverted": True}
+    rules = []
+    for peer, caller in callers.items():
+        both = {"incoming": conditions.get((peer, member)), "outgoing": conditions.get((member, peer))}
+        if any(both.values()):
+            rules.append(caller | {name: condition and asdict(condition) for name, condition in both.items()})
+    return rules
+
+
+class LocalLinks:
+    def __init__(self) -> None:
+        self._sent: dict[tuple[int | None, str], tuple[Rules, float]] = {}  # by process: what and when
+        self._silences = Silences()
+        self.lock = asyncio.Lock()
+
+    async def apply(self, deployment: Deployment, conditions: Conditions, *, is_all: bool = False) -> bool:
+        pids = {one.name: one.pid for one in deployment.members}
+        wanted = [(one, rules_of(one.name, conditions, pids)) for one in _with_rules(deployment)]
+        sends = [self._send(deployment, one, rules) for one, rules in wanted if is_all or self._is_due(one, rules)]
+        return all(await asyncio.gather(*sends))
+
+    def _is_due(self, member: DeployedMember, rules: Rules) -> bool:
+        sent, at = self._sent.get(process_of(member), ([], 0.0))
+        return sent != rules or (bool(rules) and CLOCK.monotonic() - at >= RENEW_S)
+
+    async def _send(self, deployment: Deployment, member: DeployedMember, rules: Rules) -> bool:
+        """Whether the member has no other rules than these."""
+        now = CLOCK.monotonic()
+        try:
+            await _ask(deployment, member, expiring(rules=rules))
+        except CallFailed:
+            return self._silences.has_expired(member)
+        self._silences.end(member)
+        self._sent[process_of(member)] = (rules, now)
+        return True
+
+    async def measure(self, deployment: Deployment, ways: Collection[Way]) -> LinkMeasure:
+        names, links = {one.pid: one.name for one in deployment.members}, {frozenset(way) for way in ways}
+        ends = [one for one in _with_rules(deployment) if any(one.name in link for link in links)]
+        answers = await asyncio.gather(*(_ask(deployment, one) for one in ends), return_exceptions=True)
+        return LinkMeasure.total(
+            rule
+            for member, answer in zip(ends, answers, strict=True)
+            if not isinstance(answer, BaseException)  # a paused member measures nothing
+            for rule in answer["rules"]
+            if {member.name, CLIENTS if rule["is_inverted"] else names.get(rule["pids"][0])} in links
+        )
+
+
+def _with_rules(deployment: Deployment) -> list[DeployedMember]:
+    return [one for one in deployment.members if one.running and Ability.LINK_RULES in one.abilities]
+
+
+async def _ask(deployment: Deployment, member: DeployedMember, settings: object = None) -> Any:
+    """Put the settings, if any, and return the rules with their measures. Raises CallFailed."""
+    if member.kind == EMULATED:
+        return await ask_emulator(member, PATH, settings)
+    try:
+        async with asyncio.timeout(ANSWER_S):
+            path = relay_socket(deployment.directory, member.name)
+            reader, writer = await asyncio.open_unix_connection(path)
+            with closing(writer):
+                writer.write(json.dumps(settings).encode() + b"\n")
+                return json.loads(await reader.read())
+    except (OSError, ValueError) as error:
+        raise CallFailed(calls.TIMED_OUT, f"the relay of {member.name} does not answer") from error

@@ -1,0 +1,32 @@
+"""The Unix sockets of a deployment: in its directory, or in a short one when that is too long for a socket."""
+
+from __future__ import annotations
+
+import hashlib
+import os
+import stat
+from pathlib import Path
+
+from drillyard.errors import StartRefused
+
+SOCKET_PATH_LIMIT = 100  # the shortest limit of any system is 104 bytes with the closing zero
+
+
+def keeper_socket(directory: Path) -> Path:
+    return _short_enough(directory / "keeper.sock", directory)
+
+
+def relay_socket(directory: Path, member: str) -> Path:
+    path = directory / f"{member}.relay"
+    return _short_enough(path, path)
+
+
+def _short_enough(path: Path, key: Path) -> Path:
+    if len(os.fsencode(path)) <= SOCKET_PATH_LIMIT:
+        return path
+    short = Path(f"/tmp/drillyard-{os.getuid()}")  # noqa: S108 - not TMPDIR: every command must find the same one
+    short.mkdir(mode=0o700, exist_ok=True)
+    found = short.lstat()
+    if not stat.S_ISDIR(found.st_mode) or found.st_uid != os.getuid() or found.st_mode & 0o077:
+        raise StartRefused(f"{short} is not a private directory of yours", "remove it")
+    return short / f"{hashlib.sha256(os.fsencode(key)).hexdigest()[:16]}.sock"

@@ -1,0 +1,145 @@
+"""Faults on real servers and in containers, each by what a client or PD sees of it. One cluster for each place."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import os
+import signal
+import time
+
+import psutil
+import pytest
+from compose_subject import EMULATED, REAL_PD, docker, remove_project
+from plain_compose import image_of_binary
+from real_pd import executable
+from tikv_members import wait_until
+
+import drillyard
+from drillyard.access import Scope
+from drillyard.clients.calls import CallFailed
+from drillyard.faults.guard_link import LOCK_FILE
+from ports import free_ports
+
+NAME = "faults"
+PATIENCE_S = 90
+MIB = 1 << 20
+pytestmark = pytest.mark.timeout(400)
+
+
+class Place:
+    def __init__(self, cluster, home, real):
+        self.cluster = cluster
+        self.home = home
+        self.real = real  # a member that is a real server
+
+    def through_access(self, work):
+        async def run():
+            async with Scope.of(self.home).access(NAME) as access:
+                await access.connect()
+                return await work(access)
+
+        return asyncio.run(run())
+
+    def answer_times(self, count=1, timeout_s=2.0):
+        """Of the real member, to a client; infinite when there is no answer."""
+
+        async def one(access):
+            began = time.monotonic()
+            try:
+                await access.ask(access.member(self.real), "GET", "/status", timeout_s=timeout_s)
+            except CallFailed:
+                return float("inf")
+            return time.monotonic() - began
+
+        async def each(access):
+            return [await one(access) for _ in range(count)]
+
+        return self.through_access(each)
+
+    def answers(self):
+        return self.answer_times() != [float("inf")]
+
+    def available(self):
+        return self.through_access(lambda access: access.store_of("tikv1")).available
+
+    def is_cut(self):
+        trouble = self.cluster.verify().trouble
+        return trouble is not None and trouble.cause is not None and trouble.cause.name == "link-cut"
+
+
+@pytest.fixture(scope="module", params=["processes", "containers", "processes, real TiKV", "containers, real TiKV"])
+def place(request, tmp_path_factory):
+    folder = tmp_path_factory.mktemp("faults")
+    tikv = request.getfixturevalue("real_tikv") if "TiKV" in request.param else None
+    with contextlib.ExitStack() as stack:
+        if request.param.startswith("processes"):
+            wanted = {"pd_binary": str(executable("pd-server-81")), "tikv_binary": tikv and str(tikv), "relays": True}
+        else:
+            patch = stack.enter_context(pytest.MonkeyPatch.context())
+            patch.setenv("DRILLYARD_RELAY_IMAGE", EMULATED.tikv)
+            for name, port in zip(("PD_PORT", "TIKV_PORT", "TIKV_STATUS_PORT"), free_ports(3), strict=True):
+                patch.setenv(name, str(port))
+            image = stack.enter_context(image_of_binary(tikv, folder / "image")) if tikv else REAL_PD.tikv
+            stack.callback(remove_project, f"drillyard-{NAME}")
+            wanted = {"runtime": "compose", "profile": "laptop", "pd_image": REAL_PD.pd, "tikv_image": image}
+        home = folder / "home"
+        with drillyard.cluster_sync(name=NAME, home=home, timeout_s=PATIENCE_S, **wanted) as cluster:
+            yield Place(cluster, home, "tikv1" if tikv else "pd1")
+    assert not docker("ps", "-aq", "--filter", f"label=drillyard.relay={NAME}")
+    assert not [one for one in psutil.process_iter(["cmdline"]) if f"{home}/deployments" in str(one.info["cmdline"])]
+
+
+def test_latency(place):
+    with place.cluster.fault("latency", place.real, peer="clients", delay_ms=300) as fault:
+        assert "answers clients after" in fault.effect
+        assert 0.3 <= place.answer_times(timeout_s=20)[0] < float("inf")
+
+
+def test_packet_loss(place):
+    with place.cluster.fault("packet-loss", place.real, peer="clients", percent=20) as fault:
+        assert "packets were lost" in fault.effect
+        wait_until("an answer waits for a retransmission", lambda: max(place.answer_times(3)) >= 0.2, PATIENCE_S)
+
+
+def test_stutter(place):
+    with place.cluster.fault("stutter", place.real, stop_ms=200, run_ms=5) as fault:
+        assert "% of the time" in fault.effect
+        wait_until("an answer comes late", lambda: 0.1 <= max(place.answer_times(3, 20)) < float("inf"), PATIENCE_S)
+
+
+def test_low_space(place):
+    # A real store has not measured its disk again when the second fault begins.
+    for left_mb in (500, 100) if place.real == "tikv1" else (100,):
+        with place.cluster.fault("low-space", "tikv1", left_mb=left_mb) as fault:
+            assert fault.has_effect
+            assert (left_mb - 20) * MIB < place.available() < (left_mb + 1) * MIB
+    wait_until("PD reports the whole disk", lambda: place.available() > 600 * MIB, PATIENCE_S)
+
+
+def test_a_cut_between_two_members_leaves_clients_alone(place):
+    ends = {"tikv0", "tikv1"}
+    if place.real not in ends:  # a cut from the leader has another cause
+        ends = {"pd0", "pd1", "pd2"} - {place.cluster.verify(wait_s=PATIENCE_S).pd_leader}
+    with place.cluster.fault("cut", min(ends), peer=max(ends)):
+        wait_until("verify names the cut", place.is_cut, PATIENCE_S)
+        wait_until("a client gets an answer", place.answers, PATIENCE_S)
+    assert place.cluster.verify(wait_s=PATIENCE_S).is_ready
+
+
+def test_a_cut_outlasts_a_restart_and_ends_with_a_killed_guard(place):
+    place.cluster.add_fault("cut", place.real, peer="clients")
+    assert not place.answers()
+    place.cluster.kill(place.real)
+    place.cluster.start(place.real)
+
+    def is_silent():
+        """A server that still starts refuses at once."""
+        began = time.monotonic()
+        return not place.answers() and time.monotonic() - began >= 2.0
+
+    wait_until("the new run is cut off", is_silent, PATIENCE_S)
+    os.kill(int((place.home / LOCK_FILE).read_text().split()[0]), signal.SIGKILL)
+    wait_until("the cut ends by itself", place.answers, PATIENCE_S)
+    place.cluster.heal()
+    assert place.cluster.verify(wait_s=PATIENCE_S).is_ready

@@ -1,0 +1,44 @@
+"""The cluster that a drill gets, and what is refused before it starts."""
+
+from dataclasses import replace
+
+import pytest
+
+from drillyard.drills import drill as drills
+from drillyard.drills.run import request_for
+from drillyard.errors import Misuse
+from drillyard.faults.fault import FaultRefused
+from drillyard.model.member import EMULATED
+from drillyard.model.topology import Profile, Topology
+from drillyard.runtimes import registry
+from drillyard.runtimes.contract import UpRequest
+
+FULL = drills.load("store-full", 1)
+CUT = replace(FULL, faults=(drills.PlannedFault(1, "cut", "tikv0"),))
+REAL = UpRequest(tikv_binary="tikv-server")
+
+
+def test_only_a_drill_with_faults_of_links_has_relays():
+    assert (request_for(CUT, REAL).relays, request_for(FULL, REAL).relays) == (True, False)
+
+
+def test_real_stores_get_a_reserve_and_the_topology_has_the_last_word():
+    assert request_for(FULL, UpRequest()).topology == Topology.of()
+    members = Topology.of().members
+    own = Topology((*members[:-1], replace(members[-1], config={"raftstore.capacity": "1GB"})), Profile.UPSTREAM)
+    topology = request_for(FULL, replace(REAL, topology=own)).topology
+    assert topology.profile is Profile.UPSTREAM
+    assert topology.member("tikv2").config == {"raftstore.capacity": "1GB", "storage.reserve-space": "64MB"}
+    assert topology.member("pd0").config == {}
+
+
+def test_a_topology_with_other_members_is_refused():
+    with pytest.raises(Misuse, match="needs exactly the members pd0, pd1, pd2, tikv0, tikv1, tikv2"):
+        request_for(FULL, UpRequest(topology=Topology.of(5, 3)))
+
+
+def test_a_fault_that_a_runtime_cannot_have_is_refused(monkeypatch):
+    bare = registry.RuntimeEntry("bare", "bare.json", Profile.LAPTOP, {EMULATED: frozenset()})
+    monkeypatch.setitem(registry.RUNTIMES, "bare", bare)
+    with pytest.raises(FaultRefused, match="tikv0 cannot have its links cut or slowed, which the fault cut needs"):
+        request_for(CUT, UpRequest(runtime="bare"))

@@ -1,0 +1,31 @@
+"""The file that takes a store's space and none of the disk's."""
+
+import os
+from pathlib import Path
+
+import pytest
+
+from drillyard.runtimes import placeholder
+
+SIZE = 64 << 20
+
+
+def test_it_has_a_length_and_no_blocks(tmp_path):
+    placeholder.resize(tmp_path, SIZE)
+    found = placeholder.path_in(tmp_path).stat()
+    assert (found.st_size, found.st_blocks) == (SIZE, 0)
+    for _ in range(2):
+        placeholder.resize(tmp_path, 0)
+    assert not placeholder.path_in(tmp_path).exists()
+
+
+def test_a_file_system_that_would_allocate_it_is_refused(tmp_path, monkeypatch):
+    class Allocated:
+        def __init__(self, path, **_):
+            self.st_size = os.lstat(path).st_size
+            self.st_blocks = self.st_size // 512
+
+    monkeypatch.setattr(Path, "stat", lambda path, **_: Allocated(path))
+    with pytest.raises(OSError, match="no sparse files"):
+        placeholder.resize(tmp_path, SIZE)
+    assert not list((tmp_path / "snap").iterdir())
