@@ -16,6 +16,7 @@ from standins import STAND_INS, run, up
 from drillyard.errors import ExecutableUnusable, Misuse, PlanDiffers, PlanUnreadable, PortTaken, StartRefused
 from drillyard.model.deployment import Operation
 from drillyard.model.topology import PREFERRED_PORTS, Member, Profile, Purpose, Role, Topology
+from drillyard.runtimes.choice import Runtimes
 from drillyard.runtimes.home import default_home
 from drillyard.runtimes.local import plans
 from drillyard.runtimes.local.plans import Executable, Executables
@@ -122,7 +123,7 @@ def test_two_deployments_side_by_side(runtime: LocalRuntime) -> None:
         first, second = await up(runtime, "a"), await up(runtime, "b")
         assert not set(ports.claims(first.topology)) & set(ports.claims(second.topology))
         assert (await runtime.stop("a")).is_clean
-        assert [(d.name, d.is_up) for d in await runtime.list()] == [("a", False), ("b", True)]
+        assert [(d.name, d.is_up) for d in await Runtimes(runtime.home.root).list()] == [("a", False), ("b", True)]
         third = await runtime.plan(Topology.of(1, 1), "c", STAND_INS)
         assert not set(ports.claims(first.topology)) & set(ports.claims(third.topology))  # a down deployment owns them
         wanted = next(iter(ports.claims(second.topology)))
@@ -219,7 +220,7 @@ def test_a_damaged_plan_is_named_and_can_be_removed(
         with pytest.raises(PlanUnreadable, match=words) as caught:
             await runtime.deployment("a")
         assert str(path) in str(caught.value)
-        assert (runtime.names(), await runtime.list()) == (("a",), ())
+        assert (runtime.names(), await Runtimes(runtime.home.root).list()) == (("a",), ())
         await runtime.plan(Topology.of(1, 1), "b", STAND_INS)  # the others are not harmed
         report = await runtime.stop("a", delete_data=True)
         assert (report.is_clean, report.data_deleted, set(report.stopped)) == (True, True, {"pd0", "tikv0"})
