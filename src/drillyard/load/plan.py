@@ -5,8 +5,10 @@ from __future__ import annotations
 import json
 from collections.abc import Mapping
 from dataclasses import asdict, dataclass, field, fields
-from typing import Any
+from typing import Any, cast
 
+from drillyard.inputs.limits import BadInput
+from drillyard.inputs.quantities import Duration, Size, byte_count, seconds, timeout
 from drillyard.load.properties import BANK, WORKLOADS, BadPlan, Core, core
 from drillyard.model.topology import Problem
 
@@ -37,16 +39,25 @@ class LoadPlan:
     workload: str = "a"
     rate: float | None = None
     threads: int | None = None
-    duration_s: float | None = None
+    duration_s: Duration | None = None
     operations: int | None = None
     keys: int | None = None
-    value_bytes: int | None = None
+    value_bytes: Size | None = None
     distribution: str | None = None
     seed: int = 1
-    timeout_s: float = 5.0  # of one operation, its repetitions included
+    timeout_s: Duration = 5.0  # of one operation, its repetitions included
     fill: bool = True  # write all records first; without it those that are there are used
     properties: Mapping[str, str] = field(default_factory=dict)  # of YCSB, over those of the workload
     history: str | None = None  # the file to keep the history in; a temporary one if left out
+
+    def __post_init__(self) -> None:
+        """Texts with units become numbers."""
+        for name, read in (("duration_s", seconds), ("timeout_s", timeout), ("value_bytes", byte_count)):
+            if not isinstance(given := getattr(self, name), int | float | None):
+                try:
+                    object.__setattr__(self, name, read(given))
+                except BadInput as error:
+                    raise BadPlan([Problem(name, error.problem, error.fix)]) from None
 
     def core(self) -> tuple[Core, tuple[str, ...]]:
         """YCSB's properties of this plan, and the names of those without effect. Raises `BadPlan`."""
@@ -55,7 +66,7 @@ class LoadPlan:
             problems.append(
                 Problem("workload", f"there is no workload {self.workload!r}", "use a to f, bank, or a property file")
             )
-        if not self.timeout_s > 0:
+        if not cast(float, self.timeout_s) > 0:
             problems.append(Problem("timeout", "it is not above 0", "give seconds"))
         if problems:
             raise BadPlan(problems)

@@ -32,6 +32,7 @@ from pathlib import Path
 from typing import Any, Protocol
 
 from drillyard.clients.calls import CallFailed
+from drillyard.inputs.quantities import timeout
 from drillyard.load.history import History, HistoryLost
 from drillyard.load.pacing import MOST_AT_ONCE, OperationResult, Pace, Tally
 from drillyard.load.plan import LoadPlan
@@ -169,7 +170,7 @@ class Load:
             from drillyard.clients.txn import TxnClient
             from drillyard.load.bank_load import BankLoad
 
-            timeout_s = self._plan.timeout_s
+            timeout_s = timeout(self._plan.timeout_s)
             client = TxnClient(self._pd, timeout_s=timeout_s, dial=self._dial, cluster_id=self._cluster_id)
             return BankLoad(client, self._core, chance, log, timeout_s)
         from drillyard.clients.region_requests import PATIENCE_S, RegionRequests
@@ -178,7 +179,7 @@ class Load:
         run = int.from_bytes(os.urandom(2), "little")
         patience_s = max(PATIENCE_S, self._core.record_bytes / SLOW_BYTES_PER_S)
         requests = RegionRequests(self._pd, dial=self._dial, cluster_id=self._cluster_id, patience_s=patience_s)
-        return RecordLoad(requests, self._core, chance, run, log, self._plan.timeout_s)
+        return RecordLoad(requests, self._core, chance, run, log, timeout(self._plan.timeout_s))
 
     async def _prepare(self, work: Workload) -> None:
         await work.connect(asyncio.get_running_loop().time() + SETTLE_S)
@@ -189,7 +190,7 @@ class Load:
     async def _operate(self, work: Workload) -> None:
         ends_at = CLOCK.monotonic() + (self._core.maxexecutiontime or float("inf"))
         core, at_once = self._core, self._core.fitting(BYTES_AT_ONCE, MOST_AT_ONCE)
-        pace = Pace(core.target, core.threadcount, core.operationcount, self._plan.timeout_s, at_once)
+        pace = Pace(core.target, core.threadcount, core.operationcount, timeout(self._plan.timeout_s), at_once)
         self._is_counting = True
         await pace.run(work.one, self._tally, lambda: self._stops > 0 or CLOCK.monotonic() >= ends_at)
         self._is_counting = False

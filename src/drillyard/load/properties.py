@@ -15,6 +15,9 @@ from dataclasses import dataclass, fields
 from typing import Any
 
 from drillyard.errors import Misuse
+from drillyard.inputs.documents import storable
+from drillyard.inputs.limits import PROBLEMS, SETTINGS, quoted
+from drillyard.inputs.quantities import byte_count, seconds
 from drillyard.model.topology import Problem
 
 LEAST_VALUE_BYTES = 12  # room for the mark that makes each write unique
@@ -22,7 +25,7 @@ MOST_RECORD_BYTES = 128 << 20  # fits into one gRPC message
 
 
 class BadPlan(Misuse, ValueError):
-    """This load cannot be run. Carries every problem found."""
+    """This load cannot be run. Carries the problems found."""
 
     def __init__(self, problems: Sequence[Problem]) -> None:
         wrong = "; ".join(f"{problem.field}: {problem.wrong}" for problem in problems)
@@ -123,6 +126,11 @@ _CHOICES = {
     "insertorder": ("hashed", "ordered"),
 }
 _AT_LEAST_ONE = {"recordcount", "fieldcount", "fieldlength", "minscanlength", "maxscanlength"}
+_WITH_UNITS: Mapping[str, Callable[[str], float]] = {
+    "maxexecutiontime": seconds,
+    "fieldlength": byte_count,
+    "minfieldlength": byte_count,
+}
 _MOST = 1e15
 _SHARES = {"hotspotdatafraction", "hotspotopnfraction"}
 _CORE_WORKLOADS = {"core", "site.ycsb.workloads.CoreWorkload", "com.yahoo.ycsb.workloads.CoreWorkload"}
@@ -142,6 +150,7 @@ _DATABASES = (  # go-ycsb's drivers: one file can have the settings of several
 )
 _FAMILIES = tuple(f"{name}." for name in f"{_OUTPUTS} {_DATABASES}".split())
 
+_LINE_END = re.compile(r"\r\n?|\n")
 _PAIR = re.compile(r"((?:\\.|[^\\=:\s])*)\s*[=:]?\s*(.*)", re.DOTALL)
 _ESCAPE = re.compile(r"\\(u[0-9a-fA-F]{4}|.)", re.DOTALL)
 _CONTROLS = {"t": "\t", "n": "\n", "r": "\r", "f": "\f"}
@@ -160,7 +169,7 @@ def parse(text: str) -> dict[str, str]:
 
 def _logical_lines(text: str) -> Iterator[str]:
     begun = ""
-    for raw in text.splitlines():
+    for raw in _LINE_END.split(text):
         line = raw.lstrip()
         if not begun and (not line or line[0] in "#!"):
             continue
@@ -179,27 +188,32 @@ def _unescaped(text: str) -> str:
         code = escape[1]
         return chr(int(code[1:], 16)) if len(code) == 5 else _CONTROLS.get(code, code)
 
-    return _ESCAPE.sub(plain, text)
+    return storable(_ESCAPE.sub(plain, text))
 
 
 def core(properties: Mapping[str, str]) -> tuple[Core, tuple[str, ...]]:
     """The workload that these properties describe, and the names of those that have no effect. Raises `BadPlan`."""
     known = {field.name.replace("_", "."): field for field in fields(Core)}
     values: dict[str, Any] = {}
-    idle, problems = [], []
+    idle: list[str] = []
+    problems: list[Problem] = []
+    if len(properties) > SETTINGS:
+        raise BadPlan([Problem("properties", f"there are more than {SETTINGS}", "name a property file of YCSB")])
     for name, text in properties.items():
+        if len(problems) >= PROBLEMS:
+            break
         if name in known:
             try:
                 values[known[name].name] = _value(name, str(known[name].type), text.strip())
             except ValueError as error:
-                problems.append(Problem(name, f"{text!r} is not valid", str(error)))
+                problems.append(Problem(name, f"{quoted(text)} is not valid", str(error)))
         elif name in _WITHOUT_EFFECT or name.startswith(_FAMILIES):
             problems += _refused_value(name, text.strip())
             idle.append(name)
         else:
-            near = difflib.get_close_matches(name, [*known, *_WITHOUT_EFFECT], n=1)
+            near = difflib.get_close_matches(name[:60], [*known, *_WITHOUT_EFFECT], n=1)
             problems.append(
-                Problem(name, "YCSB has no such property", f"did you mean {near[0]}?" if near else "drop it")
+                Problem(name[:60], "YCSB has no such property", f"did you mean {near[0]}?" if near else "drop it")
             )
     if not problems:
         problems = _contradictions(found := Core(**values))
@@ -218,9 +232,9 @@ def _value(name: str, kind: str, text: str) -> Any:
         choices = _CHOICES.get(name)
         if choices and text.lower() not in choices:
             raise ValueError(f"use {', '.join(choices[:-1])} or {choices[-1]}")
-        return text.lower() if choices else text
+        return text.lower() if choices else storable(text)
     least, most = int(name in _AT_LEAST_ONE), 1.0 if name in _SHARES else _MOST
-    value = _number(int if kind == "int" else float, text)
+    value = _number(_WITH_UNITS.get(name, int if kind == "int" else float), text)
     if value is None or not least <= value <= most:
         bounds = "from 0 to 1" if name in _SHARES else f"from {least} on"
         raise ValueError(f"use a {'whole ' if kind == 'int' else ''}number {bounds}")
