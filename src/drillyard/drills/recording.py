@@ -64,7 +64,9 @@ def _event(fields: object, place: str, *, is_first: bool) -> TapeEvent | None:
     if kind not in EVENTS:
         return None
     try:
-        checked({name: value for name, value in fields.items() if name != "arguments"}, place)  # for finite numbers
+        checked(
+            {name: value for name, value in fields.items() if name not in ("arguments", "limits")}, place
+        )  # for finite numbers
         return convert(fields, EVENTS[kind], f"{place}: {kind}")
     except BadInput as error:
         raise NotATape(error.problem, OTHER_FILE) from error

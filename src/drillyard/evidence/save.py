@@ -24,6 +24,8 @@ from drillyard.errors import EvidenceLost as EvidenceLost
 from drillyard.errors import RuntimeRefusal
 from drillyard.evidence.exhibits import Exhibits, PdAnswer
 from drillyard.evidence.exhibits import Subject as Subject
+from drillyard.inputs.documents import parse_json
+from drillyard.inputs.files import read_text
 from drillyard.judge.causes import ends
 from drillyard.judge.causes.cause import Cause
 from drillyard.judge.exits import EndedMember
@@ -110,7 +112,7 @@ def _reported_ends(directory: Path) -> set[tuple[str, float]]:
 
     try:
         bundle = newest(directory)
-        members = json.loads((bundle / "members.json").read_bytes()) if bundle is not None else []
+        members = parse_json(read_text(bundle / "members.json"), "the bundle") if bundle is not None else []
         return {(one["name"], one["exit"]["at"]) for one in members if one["exit"] is not None}
     except (OSError, ValueError, KeyError, TypeError):
         return set()

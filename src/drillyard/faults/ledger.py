@@ -27,6 +27,7 @@ from pathlib import Path
 from typing import Any
 
 from drillyard.errors import RuntimeRefusal
+from drillyard.inputs.documents import storable
 from drillyard.system.waiting import CLOCK
 
 FILE = "ledger.sqlite3"
@@ -152,8 +153,8 @@ class Taken(Exception):
 class LedgerUnusable(RuntimeRefusal):
     """The file cannot be read or written."""
 
-    def __init__(self, problem: str) -> None:
-        super().__init__(f"the ledger cannot be used: {problem}", "see that the disk has room, and the file is whole")
+    def __init__(self, problem: str, fix: str = "see that the disk has room, and the file is whole") -> None:
+        super().__init__(f"the ledger cannot be used: {problem}", fix)
 
 
 class Ledger:
@@ -247,7 +248,15 @@ class Ledger:
     def add_action(self, deployment: str, name: str, arguments: Mapping[str, Any], reason: str, *ended: str) -> None:
         """An operator's action; `ended` is its outcome and why."""
         outcome, why = ended or ("", "")
-        values = (CLOCK.now(), deployment, name, json.dumps(dict(arguments), default=str), reason, outcome, why)
+        values = (
+            CLOCK.now(),
+            deployment,
+            name,
+            json.dumps(dict(arguments), default=str),
+            reason,
+            outcome,
+            storable(why),
+        )
         with self._transaction():
             self._database.execute(
                 "INSERT INTO actions (at, deployment, name, arguments, reason, outcome, why)"
@@ -305,7 +314,10 @@ class Ledger:
     def _entries(self, condition: str, *values: object) -> tuple[FaultEntry, ...]:
         with self._named_errors():
             rows = self._database.execute(f"{_ENTRIES} WHERE {condition} ORDER BY faults.id", values).fetchall()
-        return tuple(map(_entry, rows))
+        try:
+            return tuple(map(_entry, rows))
+        except (ValueError, TypeError) as error:
+            raise LedgerUnusable(f"{self.path} has a damaged fault: {error}") from error
 
     # --- the file ----------------------------------------------------------------------------------------------------
 
@@ -321,7 +333,7 @@ class Ledger:
         return True
 
     def _add_step(self, number: int, state: FaultState, by: str, note: str) -> None:
-        values = (number, CLOCK.now(), state, by, note)
+        values = (number, CLOCK.now(), state, by, storable(note))
         self._database.execute("INSERT INTO steps (fault, at, state, by, note) VALUES (?, ?, ?, ?, ?)", values)
 
     def _use_write_ahead_log(self) -> None:
@@ -347,7 +359,8 @@ class Ledger:
                         self._database.execute(statement)
                     self._database.execute(f"PRAGMA user_version = {FORMAT}")
         if self._format() > FORMAT:
-            raise LedgerUnusable(f"{self.path} was written by a later version of drillyard")
+            fix = "use that version, or another DRILLYARD_HOME"
+            raise LedgerUnusable(f"{self.path} was written by a later version of drillyard", fix)
 
     @contextmanager
     def _transaction(self) -> Iterator[None]:

@@ -41,6 +41,11 @@ class EndedBy(StrEnum):
     NOT_STARTED = "not started"  # it could not be
     UNKNOWN = ""  # itself, or somebody whom the runtime does not see
 
+    @classmethod
+    def _missing_(cls, value: object) -> EndedBy:
+        """For a journal of a later version, or a damaged one."""
+        return cls.UNKNOWN
+
 
 @dataclass(frozen=True, slots=True)
 class Exit:

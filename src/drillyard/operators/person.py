@@ -14,6 +14,8 @@ from urllib.parse import urlsplit
 
 from drillyard.clients.http import HttpClient
 from drillyard.errors import Misuse
+from drillyard.inputs.documents import parse_json
+from drillyard.inputs.files import read_text
 from drillyard.operators.endpoint import serving
 from drillyard.operators.session import OperatorSession
 from drillyard.system.processes import identity
@@ -70,7 +72,7 @@ def address_of(home: Path, deployment: str | None = None) -> str:
 def _address_in(path: Path) -> str:
     """The port of a trial that was killed may be another program's by now, so its process is looked for."""
     try:
-        session = json.loads(path.read_text(encoding="utf-8"))
+        session = parse_json(read_text(path), "the session")
         return str(session["address"]) if identity(session["pid"]) == session["identity"] else ""
     except (OSError, ValueError, KeyError, TypeError):
         return ""

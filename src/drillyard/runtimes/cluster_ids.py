@@ -6,6 +6,8 @@ import json
 import os
 from pathlib import Path
 
+from drillyard.inputs.documents import parse_json
+from drillyard.inputs.files import read_text
 from drillyard.model.deployment import Deployment
 
 
@@ -16,8 +18,8 @@ def _path_of(deployment: Deployment) -> Path:
 def recorded_cluster_id(deployment: Deployment) -> int | None:
     """The cluster id that a first proof recorded beside the data, so that a foreign cluster is recognised."""
     try:
-        recorded = json.loads(_path_of(deployment).read_bytes())["cluster_id"]
-    except (OSError, ValueError, KeyError, TypeError):
+        recorded = parse_json(read_text(_path_of(deployment)), "the cluster id")["cluster_id"]
+    except (ValueError, KeyError, TypeError):
         return None
     return recorded if isinstance(recorded, int) else None
 

@@ -1,8 +1,8 @@
 """The journal: what the keeper did and saw, one JSON object a line, durable before anything is reported.
 
 Rules: append only; a request to end a member is written before it is carried out; the state of the members is a fold
-over the records, the same for the keeper that writes them and for a command that finds the keeper gone. A line torn by
-a power cut is passed over. Standard library only: the keeper lives on this.
+over the records, the same for the keeper that writes them and for a command that finds the keeper gone. A line that is
+damaged, as by a power cut, is passed over. Standard library only: the keeper lives on this.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable
+    from collections.abc import Iterable, Mapping
     from typing import Any
 
     Record = dict[str, Any]
@@ -31,6 +31,23 @@ PAUSED = "paused"
 RESUMED = "resumed"
 REMOVED = "removed"  # the member left the deployment
 NEVER_STARTED = "not started"  # by what a run ended that could not be started
+
+MOST_LINE_BYTES = 1 << 20
+LATEST = 1e11  # of times; later ones are in no calendar
+NEEDED = {  # the fields without which a record of the keeper is damaged
+    KEEPER_STARTED: "keeper identity",
+    STARTED: "member pid identity",
+    STOPPING: "member by",
+    EXITED: "member code signal asked note",
+    REMOVED: "member",
+}
+_TYPES: dict[str, Any] = {
+    "at": int | float,
+    **dict.fromkeys(("what", "member", "by", "note"), str),
+    **dict.fromkeys(("keeper", "restarts"), int),
+    **dict.fromkeys(("pid", "code", "signal"), int | None),
+    **dict.fromkeys(("kinds", "ends"), dict),
+}
 
 
 class Journal:
@@ -63,19 +80,27 @@ class Journal:
 
 def read(path: Path) -> list[Record]:
     """Every whole record, oldest first; none when there is no journal yet."""
-    try:
-        lines = path.read_bytes().splitlines()
-    except FileNotFoundError:
-        return []
     records = []
-    for line in lines:
-        try:
-            record = json.loads(line)
-        except ValueError:
-            continue
-        if isinstance(record, dict) and "what" in record and "at" in record:
-            records.append(record)
+    with contextlib.suppress(FileNotFoundError), path.open("rb") as file:
+        while line := file.readline(MOST_LINE_BYTES):
+            with contextlib.suppress(ValueError, RecursionError):
+                if _is_whole(record := json.loads(line)):
+                    records.append(record)
     return records
+
+
+def _is_whole(record: object) -> bool:
+    return (
+        isinstance(record, dict)
+        and all(isinstance(record[name], kind) for name, kind in _TYPES.items() if name in record)
+        and "what" in record
+        and abs(record.get("at", LATEST)) < LATEST
+    )
+
+
+def complete(records: Iterable[Record], needed: Mapping[str, str]) -> list[Record]:
+    """Those that have the fields which `needed` names for their kind."""
+    return [one for one in records if all(name in one for name in needed.get(one["what"], "").split())]
 
 
 class State:
@@ -130,6 +155,6 @@ def new_run() -> Record:
 
 def fold(records: Iterable[Record]) -> State:
     state = State()
-    for record in records:
+    for record in complete(records, NEEDED):
         state.apply(record)
     return state

@@ -5,16 +5,18 @@ Rules: files are for their owner only. A plan that cannot be read is refused wit
 
 from __future__ import annotations
 
-import json
 import os
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any, TypeVar
 
 from drillyard.errors import PlanDiffers, PlanUnreadable
+from drillyard.inputs.documents import parse_json
+from drillyard.inputs.files import Unreadable, read_text
+from drillyard.inputs.limits import RECORDING_BYTES, BadInput, quoted
 from drillyard.model.deployment import name_option, removal_of
 from drillyard.model.resize import size_to_become
-from drillyard.model.topology import Member, Profile, Purpose, Role, Topology, TopologyError
+from drillyard.model.topology import Member, Profile, Purpose, Role, Topology, TopologyError, flatten
 
 T = TypeVar("T")
 
@@ -32,18 +34,21 @@ def write_private(path: Path, text: str) -> None:
 def read_plan(path: Path, known_format: int, parse: Callable[[dict[str, Any]], T]) -> T | None:
     """The content of a plan file of any runtime; None when there is none. Raises PlanUnreadable."""
     try:
-        content = json.loads(path.read_bytes())
+        content = parse_json(read_text(path, RECORDING_BYTES), "it", endless=True)
         if content["format"] != known_format:
             raise PlanUnreadable(
-                f"{path} has format {content['format']!r}, this version reads {known_format}",
+                f"{path} has format {quoted(content['format'])}, this version reads {known_format}",
                 "use the version that wrote it, or remove the deployment with its data",
             )
         return parse(content)
-    except FileNotFoundError:
-        return None
-    except (ValueError, KeyError, TypeError, AttributeError, TopologyError) as error:
+    except Unreadable as error:
+        if isinstance(error.__cause__, FileNotFoundError):
+            return None
+        raise PlanUnreadable(error.problem, "see that you may read the directory of DRILLYARD_HOME") from error
+    except (ValueError, OverflowError, KeyError, TypeError, AttributeError, TopologyError) as error:
         fix = f"restore the file, or remove the deployment with its data ({removal_of(path.parent.name)})"
-        raise PlanUnreadable(f"{path} is damaged ({type(error).__name__}: {error})", fix) from error
+        why = error.problem if isinstance(error, BadInput) else f"{type(error).__name__}: {error}"
+        raise PlanUnreadable(f"{path} is damaged ({why:.300})", fix) from error
 
 
 def refusal_while_up(name: str, before: Topology, asked: Topology | None) -> PlanDiffers:
@@ -85,5 +90,7 @@ def topology_in(content: dict[str, Any]) -> Topology:
         ports = {Purpose(purpose): int(port) for purpose, port in one["ports"].items()}
         name, host, flags = str(one["name"]), str(one["host"]), tuple(str(flag) for flag in one["flags"])
         membership = str(one.get("membership", ""))
-        members.append(Member(name, Role(one["role"]), host, ports, flags, dict(one["config"]), membership=membership))
+        members.append(
+            Member(name, Role(one["role"]), host, ports, flags, flatten(one["config"]), membership=membership)
+        )
     return Topology(tuple(members), Profile(content["profile"]))

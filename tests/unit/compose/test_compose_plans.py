@@ -115,8 +115,8 @@ def test_there_is_no_plan_where_none_was_saved(tmp_path: Path) -> None:
 
 
 DAMAGE: list[tuple[str, object, str]] = [
-    ("no JSON", b"{", "JSONDecodeError"),
-    ("no bytes", b"", "JSONDecodeError"),
+    ("no JSON", b"{", "it is not JSON"),
+    ("no bytes", b"", "it is not JSON"),
     ("no record", b"[]", "TypeError"),
     ("nothing in it", {}, "KeyError"),
     ("no topology", {"asked": None}, "TypeError"),

@@ -21,6 +21,7 @@ JOURNAL = "journal.jsonl"
 UP, DOWN, ADOPTED = "up", "down", "adopted"  # what the journal holds of the whole
 ADDED = "added"  # members, under names that others may have had before
 STARTED, STOPPING = "started", "stopping"  # and of a member
+NEEDED = {ADDED: "kinds", STOPPING: "run by"}  # the fields without which a record is damaged
 STOPS = (EndedBy.STOP, EndedBy.RESTART, EndedBy.DOWN)  # commands that give a member time to end
 ENDING_SIGNALS = {"2", "3", "6", "9", "15"}  # as an event tells them; others are no wish that a container end
 
@@ -48,7 +49,7 @@ class JournalSummary:
         restarts: dict[str, int] = {}
         known_ends: dict[str, str] = {}
         kinds: dict[str, str] = {}
-        for record in journal.read(directory / JOURNAL):
+        for record in journal.complete(journal.read(directory / JOURNAL), NEEDED):
             what, member = record["what"], str(record.get("member", ""))
             if what in (UP, ADOPTED):
                 up_at = float(record["at"]) if what == UP else None

@@ -6,10 +6,11 @@ import contextlib
 import resource
 import subprocess
 import sys
-import tomllib
 from collections.abc import Iterable
 
 from drillyard.errors import StartRefused
+from drillyard.inputs.documents import parse_toml
+from drillyard.inputs.files import read_text
 from drillyard.model.deployment import name_option
 from drillyard.model.topology import Member, flatten
 from drillyard.runtimes.local.plans import Plan
@@ -20,8 +21,8 @@ def check(plan: Plan, members: Iterable[Member], keeper_pid: int | None = None) 
     """Compare each store's configuration file with the limit that it inherits: a running keeper's, else our own."""
     for member in filter(plan.is_real_store, members):
         try:
-            needed = open_files_needed(flatten(tomllib.loads(plan.config_path(member.name).read_text())))
-        except (OSError, ValueError):
+            needed = open_files_needed(flatten(parse_toml(read_text(plan.config_path(member.name)), member.name)))
+        except ValueError:
             continue  # the store says what is wrong with its file
         limit = _hard_limit(keeper_pid)
         if limit == resource.RLIM_INFINITY:  # macOS reports this, and has a finite limit in the kernel
