@@ -37,6 +37,8 @@ fault belongs to nobody: it stays until its time is over (`--for`) or it is heal
   changed, for instance because the member led no region: then a test of yours shows nothing either.
 - **Refusals.** A fault that would cost a quorum needs `--force`. Refused are a second fault on the same thing, members
   that do not run, and clusters that somebody else started. The table says which kind works on which runtime and server.
+  A fault on the same thing that ends within two seconds is waited for.
+- **Units.** Durations and sizes may have [a unit](input.md): `--for 1m30s`, `--delay-ms 0.2s`, `--left-mb 1GB`.
 - **Nothing is left behind.** Each fault is written to a ledger with its undo before anything is touched, and one small
   process, the guard, undoes it. If the guard is killed too, the next command starts another, and says what was undone.
   `drillyard down` heals the faults of its deployment first.

@@ -10,7 +10,7 @@ import asyncio
 import math
 import os
 from collections.abc import AsyncIterator, Callable, Iterator
-from contextlib import asynccontextmanager, contextmanager
+from contextlib import asynccontextmanager, contextmanager, suppress
 from dataclasses import replace
 from pathlib import Path
 
@@ -43,6 +43,7 @@ LOOK_S = 1.0  # between two looks whether there is a guard
 INJECT_S = 60.0  # how long an injection is waited for, beside the time for its effect
 UNDO_S = 30.0  # how long an undo is waited for; the guard goes on trying
 ANNOUNCE_S = 10.0  # for a new guard to announce its release, or an old one to end
+ENDING_S = 2.0  # a fault that ends within this time is waited for
 MOST_GUARDS = 3  # that may be lost while one fault is waited for
 
 
@@ -184,8 +185,12 @@ async def _must_wait(scope: Scope, entry: FaultEntry) -> bool:
         return True
 
 
+def _end_of(entry: FaultEntry) -> float:
+    return (entry.since or math.inf) + (entry.intent.for_s or math.inf)
+
+
 def _is_due(entry: FaultEntry, now: float) -> bool:
-    owner, over = entry.intent.owner, (entry.since or math.inf) + (entry.intent.for_s or math.inf)
+    owner, over = entry.intent.owner, _end_of(entry)
     return entry.state is FaultState.UNDOING or now >= over or not (owner is None or is_alive(owner))
 
 
@@ -207,6 +212,7 @@ async def _checked(ledger: Ledger, cluster: ClusterAccess, kind: FaultKind, faul
     await _check_guard(cluster.scope, ledger)
     try:
         things = kind.resources(cluster, fault)
+        await _wait_for_ending(ledger, cluster, things)
         with _taken():
             ledger.check_free(cluster.name, things)
         undo: Undo = await kind.plan(cluster, fault)
@@ -217,6 +223,16 @@ async def _checked(ledger: Ledger, cluster: ClusterAccess, kind: FaultKind, faul
     pid = os.getpid()
     owner = Owner(pid, identity(pid) or "")
     return Intent(cluster.name, kind.name, fault.target, fault.options, fault.for_s, things, undo, owner)
+
+
+async def _wait_for_ending(ledger: Ledger, cluster: ClusterAccess, things: tuple[str, ...]) -> None:
+    """Wait for faults on the same things whose time is nearly over, so that short faults can follow each other."""
+    soon = cluster.clock.now() + ENDING_S
+    for other in ledger.open_faults(cluster.name):
+        if set(things) & set(other.intent.things) and _end_of(other) <= soon:
+            with suppress(FaultFailed):  # the new fault is refused then
+                await _wait_undone(cluster.scope, ledger, other.id, ENDING_S + ANNOUNCE_S)
+            await cluster.refresh()
 
 
 async def _check_guard(scope: Scope, ledger: Ledger) -> None:

@@ -36,6 +36,25 @@ def shell(faults: Faults) -> Shell:
     return Shell(faults.home)
 
 
+def test_a_short_fault_may_follow_another_at_once(faults: Faults, shell: Shell) -> None:
+    wanted = (
+        "fault",
+        "add",
+        "latency",
+        "tikv1",
+        "--delay-ms",
+        "0.02s",
+        "--for",
+        "1500ms",
+        "--name",
+        faults.name,
+        "--json",
+    )
+    (first,), (second,) = (shell(*wanted).document["faults"] for _ in range(2))
+    assert (second["options"]["delay_ms"], second["for_s"]) == (20, 1.5)
+    assert second["since"] >= first["since"] + 1.5
+
+
 def test_a_fault_of_the_command_line_stays_until_it_is_healed(faults: Faults, shell: Shell) -> None:
     wanted = ("fault", "add", "latency", "tikv1", "--delay-ms", "150", "--name", faults.name, "--json")
     (added,) = shell(*wanted).document["faults"]
