@@ -13,7 +13,6 @@ fault. Each function gets an access that was just refreshed, and raises `Runtime
 
 from __future__ import annotations
 
-import sys
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Annotated, Any, Literal
@@ -21,7 +20,7 @@ from typing import TYPE_CHECKING, Annotated, Any, Literal
 from drillyard.errors import Misuse, RuntimeRefusal
 from drillyard.faults.ledger import FaultEntry, FaultState, opened
 from drillyard.inputs.documents import storable
-from drillyard.inputs.limits import BadInput, quoted
+from drillyard.inputs.limits import NUMBER, BadInput, quoted
 from drillyard.inputs.quantities import has_unit, in_unit_of
 from drillyard.model.member import Ability
 from drillyard.model.topology import Config
@@ -149,8 +148,8 @@ def _value(kind: FaultKind, option: FaultOption, given: Value) -> Value:
     import msgspec
 
     wrong = f"{kind.name}: {option.name} cannot be {quoted(given)}"
-    wanted: Any = Annotated[float, msgspec.Meta(ge=option.least, le=sys.float_info.max)]
-    fix = f"give a number from {option.least:g} on"
+    wanted: Any = Annotated[float, msgspec.Meta(ge=option.least, le=NUMBER)]
+    fix = f"give a number from {option.least:g} to {NUMBER:g}"
     if isinstance(option.default, bool):
         wanted, fix = bool, "give true or false"
     elif option.choices:

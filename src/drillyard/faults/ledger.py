@@ -291,7 +291,7 @@ class Ledger:
                     raise Taken(thing, entry)
 
     def fault(self, number: int) -> FaultEntry | None:
-        return next(iter(self._entries("faults.id = ?", number)), None)
+        return next(iter(self._entries("faults.id = ?", number)), None) if abs(number) < 1 << 63 else None
 
     def open_faults(self, deployment: str | None = None) -> tuple[FaultEntry, ...]:
         """Everything that is not undone, oldest first."""

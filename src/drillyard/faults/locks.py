@@ -16,6 +16,7 @@ from drillyard.access import ClusterAccess
 from drillyard.clients import calls
 from drillyard.clients.calls import CallFailed
 from drillyard.faults.fault import Fault, FaultKind, FaultOption, FaultRefused, Undo
+from drillyard.inputs.documents import storable
 
 if TYPE_CHECKING:
     from drillyard.clients.txn import TxnClient
@@ -40,6 +41,8 @@ async def _ask_each(client: TxnClient, command: str, requests: Iterable[tuple[by
 
 def prefix_of(target: str) -> bytes:
     """The keys' prefix: a text, or bytes in hexadecimal after 0x. Raises FaultRefused."""
+    if storable(target) != target:
+        raise FaultRefused(f"{target!r} is not UTF-8", "give its bytes in hexadecimal, after 0x")
     if not target.startswith("0x"):
         return target.encode()
     try:

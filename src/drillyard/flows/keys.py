@@ -39,7 +39,7 @@ async def scan(cluster: ClusterAccess, start: bytes, end: bytes, limit: int) -> 
         raise Misuse(f"a scan of {limit} keys reads nothing", "give a limit from 1 on")
     if end and end <= start:
         raise Misuse("the end of the range is not behind its start", "give the smaller key first")
-    return (await _served(cluster, "read", lambda client: client.scan(start, end, limit))).pairs
+    return (await _served(cluster, "read", lambda client: client.scan(start, end, min(limit, 1 << 31)))).pairs
 
 
 async def _served(cluster: ClusterAccess, what: str, ask: Callable[[RawClient], Awaitable[CallResult]]) -> CallResult:

@@ -62,8 +62,8 @@ def order_of(
     if seeds is None:
         return SimulationOrder(secrets.randbelow(ENDLESS >> 10), minutes=minutes, jobs=jobs, stores=stores)
     first, dots, last = seeds.partition("..")
-    if not (first.isdecimal() and dots and last.isdecimal()):
-        raise Misuse(f"{seeds!r} is no range of seeds", "give the first and the last, such as --seeds 0..99")
+    if not (first.isdecimal() and dots and last.isdecimal()) or len(seeds) > 200:
+        raise Misuse(f"{seeds!r:.60} is no range of seeds", "give the first and the last, such as --seeds 0..99")
     return SimulationOrder(int(first), int(last), minutes, jobs, stores)
 
 

@@ -11,6 +11,8 @@ REQUEST_BYTES = MIB  # of the body of an HTTP request
 DEPTH = 64  # of lists and tables within each other
 TABLES = 200  # in one list of a file: members of a role, faults, steps
 SETTINGS = 5000  # in one table of settings, and properties in a workload
+THREADS = 100_000  # of a load
+NUMBER = 1e15  # of an option of a fault
 PROBLEMS = 10  # that one refusal lists
 
 

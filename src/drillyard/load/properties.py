@@ -16,7 +16,7 @@ from typing import Any
 
 from drillyard.errors import Misuse
 from drillyard.inputs.documents import storable
-from drillyard.inputs.limits import PROBLEMS, SETTINGS, quoted
+from drillyard.inputs.limits import PROBLEMS, SETTINGS, THREADS, quoted
 from drillyard.inputs.quantities import byte_count, seconds
 from drillyard.model.topology import Problem
 
@@ -266,6 +266,8 @@ def _contradictions(core: Core) -> list[Problem]:
     if core.record_bytes + core.zeropadding > MOST_RECORD_BYTES:
         wrong = f"a record would have more than {MOST_RECORD_BYTES >> 20} MiB"
         problems.append(Problem("fieldlength", wrong, "lower --value-bytes, fieldlength, fieldcount or zeropadding"))
+    if core.threadcount > THREADS:
+        problems.append(Problem("threadcount", f"it is above the limit of {THREADS}", "give fewer threads"))
     if core.minscanlength > core.maxscanlength:
         problems.append(Problem("maxscanlength", "it is smaller than minscanlength", "give a larger one"))
     if not 0 < core.exponential_percentile < 100 or not core.exponential_frac > 0:

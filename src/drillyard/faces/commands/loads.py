@@ -72,14 +72,14 @@ def load(
 
 
 def _plan(workload: str, files: Sequence[str], properties: Sequence[str], wanted: dict[str, Any]) -> LoadPlan:
-    from pathlib import Path
+    import os
 
     from drillyard.errors import Misuse
     from drillyard.inputs.files import read_text
     from drillyard.load import LoadPlan
     from drillyard.load.properties import WORKLOADS, parse
 
-    if workload not in WORKLOADS and (workload.count("/") or Path(workload).is_file()):
+    if workload not in WORKLOADS and (workload.count("/") or os.path.isfile(workload)):  # noqa: PTH113
         workload, files = "core", [workload, *files]
     given: dict[str, str] = {}
     for file in files:
