@@ -72,6 +72,7 @@ nav:
       - Emulated members: emulated.md
   - Reference:
       - Commands: commands.md
+      - Durations, sizes and limits: input.md
       - Environment variables: environment.md
       - Python API: api.md
       - JSON and exit codes: json.md

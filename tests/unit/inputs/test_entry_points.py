@@ -1,0 +1,395 @@
+"""Every place where input enters, in tables. A new file, option or server gets a row here."""
+
+import asyncio
+import inspect
+import json
+import math
+import sqlite3
+import sys
+from contextlib import asynccontextmanager, closing
+from dataclasses import fields
+from pathlib import Path
+from typing import Any, NamedTuple
+
+import click
+import httpx
+import pytest
+from fake_cluster import troubled
+from trial_tapes import tape
+
+from drillyard.actions.audit import record_for
+from drillyard.actions.executor import ActionExecutor
+from drillyard.actions.table import actions
+from drillyard.drills import drill, recording
+from drillyard.emulator.host import flags
+from drillyard.emulator.host.config_files import load_config
+from drillyard.emulator.pd.routes.go import NoJson, json_of
+from drillyard.emulator.tikv import online_config
+from drillyard.errors import Misuse, PlanUnreadable
+from drillyard.faces import cli
+from drillyard.faces.api import Cluster, SyncCluster, Wanted, Yard
+from drillyard.faces.commands.common import Quantity
+from drillyard.faces.commands.loads import _plan
+from drillyard.faces.web.server import Source, app_of
+from drillyard.faults import ledger
+from drillyard.faults.fault import options_of
+from drillyard.faults.kinds import KINDS
+from drillyard.inputs import limits
+from drillyard.inputs.quantities import has_unit
+from drillyard.load import LoadPlan
+from drillyard.model.topology import Topology, TopologyError
+from drillyard.operators import endpoint, mcp
+from drillyard.operators.session import OperatorSession
+from drillyard.runtimes import journal
+from drillyard.runtimes.plan_files import read_plan, topology_in, topology_out
+from drillyard.system import asgi_server
+
+DEEP = "[" * 5000 + "]" * 5000
+BAD_INPUT = (Misuse, TopologyError)  # exit code 2
+
+# ---- files ----
+
+
+class File(NamedTuple):
+    read: Any
+    text: str
+    number: str  # a number in the text
+    most_bytes: int = limits.FILE_BYTES
+    refusal: Any = BAD_INPUT
+
+
+FILES = {
+    "topology": File(
+        lambda path: Wanted(topology=path).request("a").topology, "tikv = 1\n[pd-config]\nlease = 7\n", "7"
+    ),
+    "drill": File(lambda path: drill.load(str(path), 1), drill.text_of("store-full"), "32"),
+    "workload": File(lambda path: _plan(str(path), (), (), {}).core(), "recordcount=7\ntarget=20\n", "20"),
+    "configuration": File(
+        lambda path: load_config(path, [flags.Key("lease", 3, flags.integer)]),
+        "lease = 7\n",
+        "7",
+        refusal=flags.BadFlag,
+    ),
+    "tape": File(recording.read, "".join(f"{one.line()}\n" for one in tape()), "0.0", limits.RECORDING_BYTES),
+    "plan": File(
+        lambda path: read_plan(path, 1, topology_in),
+        json.dumps({"format": 1, **topology_out(Topology.of().with_pd_ports(4000))}, indent=1),
+        "4000",
+        limits.RECORDING_BYTES,
+    ),
+}
+SAVED = {
+    "with a byte-order mark": lambda text: text.encode("utf-8-sig"),
+    "with Windows line ends": lambda text: text.replace("\n", "\r\n").encode("utf-8-sig"),
+    "without a last line end": lambda text: text.rstrip().encode(),
+    "as UTF-16": lambda text: text.encode("utf-16"),
+}
+BROKEN = {
+    "1e400": lambda file: file.text.replace(file.number, "1e400", 1).encode(),
+    "thousands of digits": lambda file: file.text.replace(file.number, "9" * 5000, 1).encode(),
+    "deep": lambda file: file.text.replace(file.number, DEEP, 1).encode(),
+    "binary": lambda file: bytes(range(256)),
+    "a log": lambda file: b"".join(b"line%d of a log\n" % number for number in range(20_000)),
+}
+
+
+@pytest.mark.parametrize(
+    ("name", "how"),  # the real servers read no UTF-16
+    [(name, how) for name in FILES for how in SAVED if (name, how) != ("configuration", "as UTF-16")],
+)
+def test_a_file_means_the_same_however_it_was_saved(name, how, tmp_path):
+    file, path = FILES[name], tmp_path / "file"
+    path.write_text(file.text, "utf-8")
+    plain = file.read(path)
+    path.write_bytes(SAVED[how](file.text))
+    assert plain
+    assert file.read(path) == plain
+
+
+@pytest.mark.parametrize("how", BROKEN)
+@pytest.mark.parametrize("name", FILES)
+def test_a_broken_file_is_refused_in_few_words(name, how, tmp_path):
+    (tmp_path / "file").write_bytes(BROKEN[how](FILES[name]))
+    with pytest.raises(FILES[name].refusal) as refused:
+        FILES[name].read(tmp_path / "file")
+    assert len(str(refused.value)) < 1000
+
+
+@pytest.mark.parametrize("name", FILES)
+def test_a_file_beyond_its_limit_and_a_directory_are_refused(name, tmp_path):
+    file = FILES[name]
+    with (tmp_path / "file").open("wb") as sparse:
+        sparse.truncate(file.most_bytes + 1)
+    with pytest.raises(file.refusal, match=f"larger than the limit of {file.most_bytes >> 20} MiB"):
+        file.read(tmp_path / "file")
+    with pytest.raises(file.refusal, match="cannot be read"):
+        file.read(tmp_path)
+
+
+@pytest.mark.parametrize("name", [name for name in FILES if name != "workload"])  # there the last value counts
+def test_a_doubled_file_is_refused(name, tmp_path):
+    (tmp_path / "file").write_text(FILES[name].text * 2)
+    with pytest.raises(FILES[name].refusal):
+        FILES[name].read(tmp_path / "file")
+
+
+@pytest.mark.parametrize("name", ["tape", "plan"])
+def test_a_file_of_a_later_version_is_refused(name, tmp_path):
+    (tmp_path / "file").write_text(FILES[name].text.replace('"format": 1', '"format": 99'))
+    with pytest.raises((recording.OtherFormat, PlanUnreadable), match=r"99.*use the version"):
+        FILES[name].read(tmp_path / "file")
+
+
+def test_a_workload_file_is_read_as_java_reads_it(tmp_path):
+    (tmp_path / "file").write_bytes(b"# Gr\xf6\xdfe \x85 more\ntable=\\ud83d\\ude00\\ud83d\nmaxexecutiontime=1m\n")
+    core, _ = FILES["workload"].read(tmp_path / "file")
+    assert (core.table, core.maxexecutiontime) == ("😀\ufffd", 60)
+
+
+def test_times_of_a_drill_take_units_and_a_limit_may_be_endless():
+    text = drill.text_of("store-lost").replace("at_s = 10", 'at_s = "1m30s"').partition("[limits]")[0]
+    found = drill.parse("a", f'{text}[limits]\ndiagnose_s = inf\nrestore_s = "2m"\nstays_s = 5', 1)
+    assert (found.faults[0].at_s, found.limits.diagnose_s, found.limits.restore_s) == (90, math.inf, 120)
+    first = json.loads(tape()[0].line())
+    first["limits"]["diagnose_s"] = math.inf
+    assert recording.parse([json.dumps(first)])[0].limits.diagnose_s == math.inf
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        '{"at": 3, "what": "started", "member": "pd0"}',
+        '{"at": 3, "what": "exited", "member": "pd0"}',
+        '{"at": 3, "what": "started", "member": "pd0", "pid": "x", "identity": ""}',
+        '{"at": 1e400, "what": "paused", "member": "pd0"}',
+        '{"at": 3, "what": ["paused"], "member": "pd0"}',
+        '{"at": 3, "what": "of a later version", "member": "pd0"}',
+        '{"at": 3, "what": "remo',
+        pytest.param(DEEP, id="deep"),
+        pytest.param("\0" * 3 * journal.MOST_LINE_BYTES, id="zeros"),
+    ],
+)
+def test_a_damaged_or_doubled_journal_gives_the_state_of_its_whole_records(line, tmp_path):
+    with closing(journal.Journal(tmp_path / "file")) as written:
+        written.write(journal.KEEPER_STARTED, keeper=1, identity="a")
+        written.write(journal.STARTED, "pd0", pid=2, identity="b")
+    whole, text = journal.fold(journal.read(tmp_path / "file")).runs, (tmp_path / "file").read_text()
+    (tmp_path / "file").write_text(f"{text}{text}{line}\n")
+    assert whole["pd0"]["pid"] == 2
+    assert journal.fold(journal.read(tmp_path / "file")).runs == whole
+
+
+@pytest.mark.parametrize(
+    ("change", "words"),
+    [
+        ("UPDATE faults SET options = '{'", "has a damaged fault"),
+        ("UPDATE faults SET things = '7'", "has a damaged fault"),
+        ("PRAGMA user_version = 99", "later version"),
+        ("DROP TABLE steps", "no such table"),
+    ],
+)
+def test_a_damaged_or_later_ledger_is_refused(change, words, tmp_path):
+    with ledger.opened(tmp_path) as book:
+        book.intend(ledger.Intent("a", "kill", "pd0", {}, None, ("pd0",), {}))
+        assert book.fault(10**30) is None
+    with closing(sqlite3.connect(tmp_path / ledger.FILE, isolation_level=None)) as database:
+        database.execute(change)
+    with pytest.raises(ledger.LedgerUnusable, match=words), ledger.opened(tmp_path) as book:
+        book.open_faults()
+
+
+# ---- options and parameters ----
+
+
+def options_in(command, path=""):
+    yield from ((f"{path}{one.opts[0]}", one) for one in command.params if isinstance(one, click.Option))
+    for name in command.list_commands(None) if isinstance(command, click.Group) else ():
+        yield from options_in(command.get_command(None, name), f"{path}{name} ")
+
+
+OPTIONS = dict(options_in(cli.app))
+TYPED = {"DURATION": ("1m30s", 90), "MINUTES": ("1m30s", 1.5), "SIZE": ("1KB", 1024)}
+NOT_NUMBERS = ("1e400", "nan", "soon", "1,5")
+
+
+def test_no_option_has_a_grammar_of_its_own():
+    assert not {one.metavar for one in OPTIONS.values()} & {"SECONDS", "TIME", "BYTES"}
+    assert [name for name, one in OPTIONS.items() if one.type.name.startswith("float")] == ["load --rate"]
+    assert all(isinstance(one.type, Quantity) == (one.metavar in TYPED) for one in OPTIONS.values())
+
+
+@pytest.mark.parametrize("name", [name for name, one in OPTIONS.items() if one.metavar in TYPED])
+def test_an_option_takes_a_number_or_a_unit(name):
+    option = OPTIONS[name]
+    text, value = TYPED[option.metavar]
+    assert (option.type("7"), option.type(text)) == (7, value)
+    for wrong in NOT_NUMBERS:
+        with pytest.raises(click.BadParameter, match="write it as"):
+            option.type(wrong)
+
+
+def of_fault(kind, name):
+    return lambda given: options_of(kind, {name: given})[name]
+
+
+PARAMETERS = {
+    "Wanted timeout_s": lambda given: Wanted(timeout_s=given).request("a").timeout_s,
+    "LoadPlan duration_s": lambda given: LoadPlan(duration_s=given).core()[0].maxexecutiontime,
+    "LoadPlan timeout_s": lambda given: LoadPlan(timeout_s=given).timeout_s,
+    "LoadPlan value_bytes": lambda given: LoadPlan(value_bytes=given).core()[0].fieldlength,
+    **{f"{kind.name} {one.name}": of_fault(kind, one.name) for kind in KINDS.values() for one in kind.options},
+    **{f"{action.name} {one.name}": one.value_of for action in actions().values() for one in action.parameters},
+}
+UNITS = {"s": ("1m30s", 90), "ms": ("0.2s", 200), "mb": ("1GB", 1024), "bytes": ("1KB", 1024)}
+
+
+@pytest.mark.parametrize("name", list(filter(has_unit, PARAMETERS)))
+def test_a_parameter_takes_a_number_or_a_unit(name):
+    text, value = UNITS[name.rpartition("_")[2]]
+    assert [PARAMETERS[name](given) for given in (20, "20", text)] == [20, 20, value]
+    for wrong in NOT_NUMBERS:
+        with pytest.raises(BAD_INPUT, match="write it as"):
+            PARAMETERS[name](wrong)
+
+
+def test_each_duration_of_the_python_api_may_be_a_text():
+    declared = [(one.name, one.type) for record in (Wanted, LoadPlan) for one in fields(record)]
+    for owner in (Cluster, SyncCluster, Yard, OperatorSession):
+        for _, method in inspect.getmembers(owner, inspect.isfunction):
+            declared += [(one.name, one.annotation) for one in inspect.signature(method).parameters.values()]
+    types = {annotation for name, annotation in declared if name.endswith("_s")}
+    assert types
+    assert [one for one in types if "Duration" not in one and "str" not in one] == []
+
+
+@pytest.mark.parametrize(
+    "words",
+    [
+        "load a --threads 100000000000",
+        "render compose --tikv 100000000000",
+        "sim --seeds 0.." + "9" * 5000,
+        "load " + "a" * 300,
+        "drill grade Gr\udcf6\udcdfe",
+    ],
+    ids=lambda words: ascii(words[:25]),
+)
+def test_a_command_ends_with_2(words, tmp_path, monkeypatch, capsys):
+    monkeypatch.setenv("DRILLYARD_HOME", str(tmp_path))
+    sys.stderr.reconfigure(errors="backslashreplace")  # as `cli.main` does
+    assert cli.app(words.split(), standalone_mode=False) == 2
+    assert "no deployment" not in capsys.readouterr().err
+
+
+# ---- requests ----
+
+
+@asynccontextmanager
+async def session_server(executor):
+    async with endpoint.serving(OperatorSession(executor, {})) as address:
+        yield f"{address}act/start", {"member": "tikv1"}
+
+
+@asynccontextmanager
+async def running(serve):
+    ready = asyncio.get_running_loop().create_future()
+    task = asyncio.create_task(serve(ready.set_result))
+    try:
+        yield await ready
+    finally:
+        task.cancel()
+        await asyncio.wait([task])
+
+
+@asynccontextmanager
+async def web_server(executor):
+    app = app_of(Source("", executor, None, None), "token")
+    async with running(lambda on_ready: asgi_server.serve(app, 0, on_ready)) as port:
+        yield f"http://127.0.0.1:{port}/token/act", {"name": "start", "arguments": {"member": "tikv1"}}
+
+
+def client():
+    return httpx.AsyncClient(timeout=30, trust_env=False, headers={"Content-Type": "application/json"})
+
+
+async def in_chunks(size):
+    for _ in range(size >> 16):
+        yield b" " * (1 << 16)
+
+
+@pytest.mark.parametrize("server", [session_server, web_server])
+def test_a_server_refuses_with_a_reason_and_goes_on(server, tmp_path):
+    too_large = 8 * limits.REQUEST_BYTES
+    refused = [
+        (b" " * too_large, 413, "larger than the limit of 1 MiB"),
+        (in_chunks(too_large), 413, "larger than the limit of 1 MiB"),
+        (DEEP, 400, "deeper than the limit"),
+        ('{"reason": 1e400}', 400, "reason is not a finite number"),
+        (b"\xff{", 400, "not JSON"),
+    ]
+
+    async def scenario():
+        executor = ActionExecutor(troubled(), record=record_for(tmp_path, "a"))
+        async with server(executor) as (url, order), client() as http:
+            for body, status, words in refused:
+                answer = await http.post(url, content=body)
+                assert (answer.status_code, words in answer.json()["error"]) == (status, True)
+            body = json.dumps(order | {"reason": "cut \ud83d"}).encode("utf-8-sig").ljust(limits.REQUEST_BYTES)
+            assert (await http.post(url, content=body)).json()["outcome"] == "done"
+
+    asyncio.run(scenario())
+    with ledger.opened(tmp_path) as book:
+        assert {row[3] for row in book.actions("a")} == {"cut \ufffd"}
+
+
+@pytest.mark.parametrize(
+    ("request_", "status"),
+    [
+        (b"hello\r\n\r\n", 400),
+        (b"OPTIONS * HTTP/1.1\r\nHost: a\r\n\r\n", 404),
+        (b"GET //[ HTTP/1.1\r\nHost: a\r\n\r\n", 404),
+        (b"POST / HTTP/1.1\r\nHost: a\r\nExpect: 100-continue\r\nContent-Length: 2\r\n\r\n", 100),
+        (b"POST / HTTP/1.1\r\nHost: a\r\nExpect: 100-continue\r\nContent-Length: 2000000\r\n\r\n", 413),
+    ],
+)
+def test_the_session_answers_any_head(request_, status):
+    async def scenario():
+        async with session_server(ActionExecutor(troubled())) as (url, _):
+            reader, writer = await asyncio.open_connection("127.0.0.1", httpx.URL(url).port)
+            with closing(writer):
+                writer.write(request_)
+                return await reader.readline()
+
+    assert int(asyncio.run(scenario()).split()[1]) == status
+
+
+def test_the_mcp_server_has_the_same_limit():
+    async def scenario():
+        server = mcp.server_for(OperatorSession(ActionExecutor(troubled()), {}))
+        async with running(lambda on_ready: mcp.serve_http(server, 0, on_ready)) as url, client() as http:
+            http.headers["Accept"] = "application/json, text/event-stream"
+            return [
+                (await http.post(url, content=body)).status_code for body in (" " * (limits.REQUEST_BYTES + 1), DEEP)
+            ]
+
+    assert asyncio.run(scenario()) == [413, 400]
+
+
+@pytest.mark.parametrize(("read", "refusal"), [(json_of, NoJson), (online_config.decode, online_config.ConfigRefused)])
+def test_the_bodies_of_emulated_members(read, refusal):
+    assert read(rb'{"a": "\ud83d"}') == {"a": "\ufffd"}
+    for value in ("1e400", "9" * 400, "9" * 5000, "NaN", DEEP):
+        with pytest.raises(refusal):
+            read(f'{{"a": {value}}}'.encode())
+
+
+def test_pd_refuses_1e400_in_the_words_of_the_real_one():
+    with pytest.raises(NoJson, match=r"^json: cannot unmarshal number 1e400 into Go value of type float64$") as refused:
+        json_of(b'{"leader": 1, "region": 1, "x": ["1e400", 1e400]}')
+    assert refused.value.mistake.offset == 48
+
+
+def test_the_page_states_the_limits():
+    page = (Path(__file__).parents[3] / "docs" / "input.md").read_text(encoding="utf-8")
+    sizes = [f"{size >> 20} MiB" for size in (limits.FILE_BYTES, limits.RECORDING_BYTES, limits.REQUEST_BYTES)]
+    counts = [f"{count:,}" for count in (limits.TABLES, limits.SETTINGS, limits.THREADS)]
+    assert [one for one in (*sizes, *counts, f"{limits.DEPTH} levels") if f"| {one} |" not in page] == []
