@@ -11,6 +11,7 @@ from drillyard.actions.cost import Cost, loss_of
 from drillyard.actions.parameters import Least, OfRole, PdName, StoreName
 from drillyard.actions.table import Call, Undo, action
 from drillyard.errors import Misuse
+from drillyard.inputs.documents import parse_json
 
 if TYPE_CHECKING:
     from drillyard.access import ClusterAccess
@@ -116,7 +117,7 @@ async def remove_scheduler(cluster: ClusterAccess, scheduler: SchedulerName) -> 
 def _as_pd_takes_it(value: object) -> object:
     """A number is no text to PD."""
     with suppress(ValueError):
-        number = json.loads(value) if isinstance(value, str) else value
+        number = parse_json(value, "the value") if isinstance(value, str) else value
         if isinstance(number, int | float):
             json.dumps(number, allow_nan=False)
             return number

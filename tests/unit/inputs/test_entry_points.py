@@ -19,6 +19,7 @@ from trial_tapes import tape
 
 from drillyard.actions.audit import record_for
 from drillyard.actions.executor import ActionExecutor
+from drillyard.actions.pd import _as_pd_takes_it
 from drillyard.actions.table import actions
 from drillyard.drills import drill, recording
 from drillyard.emulator.host import flags
@@ -250,6 +251,11 @@ def test_a_parameter_takes_a_number_or_a_unit(name):
     for wrong in NOT_NUMBERS:
         with pytest.raises(BAD_INPUT, match="write it as"):
             PARAMETERS[name](wrong)
+
+
+@pytest.mark.parametrize(("text", "sent"), [("4", 4), ("1h", "1h"), ("1e400", "1e400"), (DEEP, DEEP)], ids=range(4))
+def test_the_value_of_a_setting_is_a_finite_number_or_stays_a_text(text, sent):
+    assert _as_pd_takes_it(text) == sent
 
 
 def test_each_duration_of_the_python_api_may_be_a_text():
