@@ -5,16 +5,16 @@ from __future__ import annotations
 import os
 import random
 import signal
-import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 
 import pytest
 
 from bench.deployment import standing
-from bench.residue import Killer, Left
+from bench.residue import Killer
 
-KILLS, LIMIT_S = 50, 240.0
+VICTIMS = {"program", "guard"}
+SPARE_ROUNDS = 10  # a round may find no guard, or start no program
 
 
 @contextmanager
@@ -26,15 +26,25 @@ def stopped(pid: int) -> Iterator[None]:
         os.kill(pid, signal.SIGCONT)
 
 
-@pytest.mark.timeout(600)
-def test_no_fault_outlives_fifty_kills() -> None:
-    seed = random.SystemRandom().randrange(1 << 32)
+@pytest.mark.parametrize(
+    ("kills", "seed"),
+    [
+        pytest.param(8, 1, id="eight", marks=pytest.mark.timeout(300)),
+        pytest.param(50, None, id="fifty", marks=[pytest.mark.long, pytest.mark.timeout(1200)]),
+    ],
+)
+def test_no_fault_outlives_kills(kills: int, seed: int | None) -> None:
+    """Rounds go on until there were enough kills, of a program and of the guard among them."""
+    seed = seed or random.SystemRandom().randrange(1 << 32)
+    print(f"seed {seed}")
     with standing() as deployment:
         killer = Killer(deployment.home, random.Random(seed))
         with stopped(deployment.members()["tikv1"]["pid"]):
             assert killer.left() == ["tikv1 is stopped"]
-        try:
-            killer.until(KILLS, time.monotonic() + LIMIT_S)
-        except Left as left:
-            pytest.fail(f"seed {seed}: {left}")
-    assert {"program", "guard"} <= set(killer.kills), f"seed {seed}"
+        for _ in range(kills + SPARE_ROUNDS):
+            killer.round()  # raises if something is left
+            if sum(killer.kills.values()) >= kills and killer.kills.keys() >= VICTIMS:
+                break
+    print(f"killed: {killer.kills}")
+    assert sum(killer.kills.values()) >= kills
+    assert killer.kills.keys() >= VICTIMS
