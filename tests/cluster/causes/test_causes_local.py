@@ -38,6 +38,7 @@ from drillyard.model.topology import Role
 from ports import free_port
 
 provokes = pytest.mark.provokes
+pytestmark = pytest.mark.timeout(300)  # see cause_of_up
 
 
 def up(drillyard: Shell, *words: str) -> Ran:
@@ -52,7 +53,7 @@ def bring_up(drillyard: Shell, *words: str) -> None:
 
 
 def cause_in(ran: Ran) -> dict[str, Any]:
-    """The cause that a command told; every one says what it means for the data, and what to do."""
+    """The cause that a command reported; every one says what it means for the data, and what to do."""
     cause: dict[str, Any] = ran.document["error"]["cause"]
     assert cause, ran
     assert cause["text"]
@@ -61,15 +62,16 @@ def cause_in(ran: Ran) -> dict[str, Any]:
     return cause
 
 
-def cause_of_up(drillyard: Shell, *words: str) -> dict[str, Any]:
-    """The cause that `up` tells, or a later look. On a busy machine its time is over before there is more to see than a
-    start that is slow."""
-    cause = cause_in(up(drillyard, *words))
-    for _ in range(6):
+def cause_of_up(drillyard: Shell, *words: str, timeout_s: int) -> dict[str, Any]:
+    """The cause that an `up` reports which starts all members. On a busy machine its time can be over before the fault
+    shows. Then the members are stopped, and `up` gets twice the time."""
+    for factor in (1, 2):
+        cause = cause_in(up(drillyard, *words, "--timeout", str(factor * timeout_s)))
         if cause["name"] not in ("cpu-starved", "slow-start"):
-            break
-        cause = cause_in(drillyard("verify", "--wait", "--timeout", "10", "--json"))
-    return cause
+            return cause
+        print(f"after {factor * timeout_s} s: {cause['text']}")
+        assert drillyard("down").code == 0
+    return cause_in(up(drillyard, *words, "--timeout", str(4 * timeout_s)))
 
 
 def check(drillyard: Shell) -> dict[str, Any]:
@@ -188,7 +190,7 @@ def test_wrong_architecture(drillyard: Shell, tmp_path: Path) -> None:
 @provokes("open-files")
 def test_open_files(drillyard: Shell, tmp_path: Path) -> None:
     server = broken(tmp_path / "bin", Role.TIKV, FEW_FILES, only="tikv2")
-    cause = cause_of_up(drillyard, "--tikv-binary", server, "--timeout", "20")
+    cause = cause_of_up(drillyard, "--tikv-binary", server, timeout_s=20)
     assert (cause["name"], cause["members"]) == ("open-files", ["tikv2"])
 
 
@@ -250,7 +252,7 @@ def test_foreign_cluster(drillyard: Shell) -> None:
     assert drillyard("down").code == 0
     for name in ("pd0", "pd1", "pd2", "tikv0", "tikv1", "tikv2"):
         shutil.rmtree(data_of(drillyard, name))
-    cause = cause_of_up(drillyard, "--timeout", "10")
+    cause = cause_of_up(drillyard, timeout_s=10)
     assert cause["name"] == "foreign-cluster"
 
 
@@ -359,7 +361,7 @@ def test_a_disk_that_is_too_full_for_writes(drillyard: Shell, tmp_path: Path) ->
     path = drillyard.topology(tikv=1)
     reserve = 'config = {"storage.reserve-space" = "900TB"}'  # more than any disk here has left
     path.write_text(path.read_text().replace('name = "tikv0"', f'name = "tikv0"\n{reserve}'))
-    cause = cause_of_up(drillyard, "--topology", str(path), "--timeout", "8")
+    cause = cause_of_up(drillyard, "--topology", str(path), timeout_s=8)
     assert (cause["name"], cause["members"]) == ("disk-full", ["tikv0"])
 
 
@@ -368,7 +370,7 @@ def test_a_disk_without_room_for_a_replica(drillyard: Shell) -> None:
     path = drillyard.topology()
     reserve = 'config = {"storage.reserve-space" = "900TB"}'
     path.write_text(path.read_text().replace('name = "tikv2"', f'name = "tikv2"\n{reserve}'))
-    cause = cause_of_up(drillyard, "--topology", str(path), "--timeout", "12")
+    cause = cause_of_up(drillyard, "--topology", str(path), timeout_s=12)
     assert (cause["name"], cause["members"]) == ("disk-full", ["tikv2"])
 
 
@@ -394,14 +396,14 @@ def test_cpu_starved(drillyard: Shell, tmp_path: Path) -> None:
 @provokes("hang")
 def test_hang(drillyard: Shell, tmp_path: Path) -> None:
     server = broken(tmp_path / "bin", Role.TIKV, HANG, only="tikv1")
-    cause = cause_of_up(drillyard, "--tikv-binary", server, "--timeout", "12")
+    cause = cause_of_up(drillyard, "--tikv-binary", server, timeout_s=12)
     assert (cause["name"], cause["members"]) == ("hang", ["tikv1"])
 
 
 @provokes("not-serving")
 def test_not_serving(drillyard: Shell, tmp_path: Path) -> None:
     server = broken(tmp_path / "bin", Role.TIKV, MUTE)
-    cause = cause_of_up(drillyard, "--tikv-binary", server, "--timeout", "12")
+    cause = cause_of_up(drillyard, "--tikv-binary", server, timeout_s=12)
     assert cause["name"] == "not-serving"
 
 
@@ -418,13 +420,13 @@ def test_replica_behind(drillyard: Shell, tmp_path: Path) -> None:
 @provokes("slow-disk")
 def test_slow_disk(drillyard: Shell, tmp_path: Path) -> None:
     server = broken(tmp_path / "bin", Role.TIKV, SLOW_DISK)
-    cause = cause_of_up(drillyard, "--tikv-binary", server, "--timeout", "15")
+    cause = cause_of_up(drillyard, "--tikv-binary", server, timeout_s=15)
     assert cause["name"] == "slow-disk"
 
 
 @provokes("clock-jump")
 def test_clock_jump(drillyard: Shell, tmp_path: Path) -> None:
-    cause = cause_of_up(drillyard, "--pd-binary", broken(tmp_path / "bin", Role.PD, SLOW_CLOCK), "--timeout", "8")
+    cause = cause_of_up(drillyard, "--pd-binary", broken(tmp_path / "bin", Role.PD, SLOW_CLOCK), timeout_s=8)
     assert cause["name"] == "clock-jump"
     assert re.search(r"36\d\d s behind", cause["text"])
 
@@ -439,11 +441,11 @@ def test_machine_slept(drillyard: Shell, tmp_path: Path) -> None:
         pids = [one["pid"] for name, one in members(drillyard).items() if name != "tikv1"]
         return pids if all(pids) else None
 
-    def looks() -> bool:  # what it slept through before it cannot know
+    def observes() -> bool:  # what it slept through before it cannot know
         return any(one.status == psutil.CONN_ESTABLISHED for one in psutil.Process(waiting.pid).net_connections("tcp"))
 
     pids = [waiting.pid, *wait_until("all members", started)]
-    wait_until("its first look", looks)
+    wait_until("its first observation", observes)
     assert waiting.poll() is None
     for pid in pids:
         os.kill(pid, signal.SIGSTOP)
@@ -460,7 +462,7 @@ def test_too_few_stores(drillyard: Shell) -> None:
     """As with a configuration file of a cluster of three."""
     topology = drillyard.topology(1, 1)
     topology.write_text(f"pd-config = {{ replication = {{ max-replicas = 3 }} }}\n{topology.read_text()}")
-    cause = cause_of_up(drillyard, "--topology", str(topology), "--timeout", "8")
+    cause = cause_of_up(drillyard, "--topology", str(topology), timeout_s=8)
     assert cause["name"] == "too-few-stores"
     command = re.search(r"`drillyard ([^`]+)`", cause["mend"])
     assert command is not None
