@@ -1,6 +1,7 @@
 import java.time.Duration;
 import java.time.Instant;
 import java.util.ArrayList;
+import java.util.Collections;
 import java.util.List;
 import java.util.Map;
 import java.util.TreeMap;
@@ -24,16 +25,17 @@ import org.tikv.txn.TwoPhaseCommitter;
  *
  * <p>usage: Conformance bank PD_ENDPOINT,... SECONDS, or Conformance version
  *
- * <p>The bank has 30 accounts with the balances 0 to 29. Each worker has a third of them; each of its transactions
- * gives every account the balance of the next one, and adds one to a counter. So every snapshot must hold each balance
- * once, and every counter must be the number of acknowledged commits. Each check is printed as one line of JSON.
+ * <p>The bank has 300 accounts with the balances 0 to 299. Each transaction exchanges the balances of some accounts, and
+ * adds one to a counter of its worker. So every snapshot must hold each balance once, and every counter must be the
+ * number of acknowledged commits. Each check is printed as one line of JSON.
  */
 public final class Conformance {
-  // Fewer than in the other clients' banks. This client gives up on a call after 200 ms, and resolves the locks that are
-  // left then one after the other, with a timestamp and a write for each. With hundreds of locks, a busy machine does
-  // not get through them between two faults.
-  static final int ACCOUNTS = 30;
-  static final int WORKERS = 3;
+  static final int ACCOUNTS = 300;
+  static final int TOGETHER = 200; // are always written in one transaction; the others by two, with conflicts
+  static final int WORKERS = 4; // all optimistic: the client has no pessimistic transactions
+  // The default is 200 ms, and 300 ms through another store. A busy machine answers later, and the client needs a call
+  // for each lock that it meets: hundreds in a row.
+  static final int CALL_TIMEOUT_MS = 2_000;
   static final Duration STUCK = Duration.ofSeconds(60);
   // Longer than a lock lives, and not much longer: until a read ends, the client resolves locks at the store that it
   // began with, also when that is gone or leads no more. The next read begins with another.
@@ -48,6 +50,11 @@ public final class Conformance {
     Wrong(String why) {
       super(why);
     }
+  }
+
+  static TiSession connect(String endpoints) {
+    return TiSession.create(
+        TiConfiguration.createDefault(endpoints).setTimeout(CALL_TIMEOUT_MS).setForwardTimeout(CALL_TIMEOUT_MS));
   }
 
   static String account(int number) {
@@ -130,9 +137,18 @@ public final class Conformance {
       }
     }
 
+    /** The first worker has the accounts that are written together. */
+    List<String> nextAccounts() {
+      if (id == 0) {
+        return accounts(0, TOGETHER);
+      }
+      List<String> others = accounts(TOGETHER, ACCOUNTS);
+      Collections.shuffle(others);
+      return new ArrayList<>(others.subList(0, 2));
+    }
+
     void step() throws Exception {
-      int share = ACCOUNTS / WORKERS;
-      List<String> keys = accounts(id * share, (id + 1) * share);
+      List<String> keys = nextAccounts();
       keys.add(counter(id));
       long start = now(session);
       TreeMap<String, Integer> values = read(session, start, keys);
@@ -172,7 +188,7 @@ public final class Conformance {
         } else if (pause.compareTo(STUCK) > 0) {
           throw new Exception("worker " + id + " made no commit for " + pause.toSeconds() + " s", failed);
         }
-        Thread.sleep(300);
+        Thread.sleep(id == 0 ? 500 : 50);
       }
     }
   }
@@ -222,7 +238,7 @@ public final class Conformance {
     Instant end = Instant.now().plusSeconds(seconds);
     ExecutorService pool = Executors.newCachedThreadPool();
     List<Worker> workers = new ArrayList<>();
-    try (TiSession session = TiSession.create(TiConfiguration.createDefault(endpoints))) {
+    try (TiSession session = connect(endpoints)) {
       if (!check("open " + ACCOUNTS + " accounts in one transaction", () -> open(session))) {
         return; // the other checks would report the accounts as lost
       }
@@ -239,7 +255,7 @@ public final class Conformance {
       });
     }
     check("a new client reads the same", () -> {
-      try (TiSession session = TiSession.create(TiConfiguration.createDefault(endpoints))) {
+      try (TiSession session = connect(endpoints)) {
         checkSnapshot(session);
         List<String> keys = workers.stream().map(worker -> counter(worker.id)).collect(Collectors.toList());
         Map<String, Integer> counters = read(session, now(session), keys);

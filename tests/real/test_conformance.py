@@ -13,7 +13,7 @@ import pytest
 from real_pd import BUILT
 from schema_check import problems
 
-RUN_S = 1500  # members fail for three minutes on each of two clusters
+RUN_S = 1200  # members fail for three minutes
 # What a program cannot do on emulated members, by program and check, and why. One that can is taken out.
 KNOWN: dict[tuple[str, str], str] = {}
 

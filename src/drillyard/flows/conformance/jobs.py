@@ -151,11 +151,10 @@ TRANSACTIONAL = (
 UNDER_FAULTS = (
     *(_under_faults("client-go", executable) for executable in GO),
     _under_faults("client-rust", "client-rust-conformance"),
+    _under_faults("client-java", "client-java-conformance"),
     _juicefs(juicefs.files, "synced directories and WebDAV while members fail"),
     _juicefs(juicefs.mounted, "a FUSE mount while members fail", programs.FUSE),
 )
-# client-java gives up on a call after 200 ms. On a small machine it would wait longer behind the programs above.
-JAVA_UNDER_FAULTS = (_under_faults("client-java", "client-java-conformance"),)
 
 
 # ---- pd-ctl ----

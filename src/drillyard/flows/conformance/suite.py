@@ -46,7 +46,6 @@ PARTS = (
     Part("raw", jobs.RAW),
     Part("txn", jobs.TRANSACTIONAL),
     Part("faults", jobs.UNDER_FAULTS, has_faults=True),
-    Part("java", jobs.JAVA_UNDER_FAULTS, has_faults=True),
     Part("pd-ctl", jobs.PD_CTL, tikv=4),
     Part("pd81", jobs.REAL_PD_81, tikv=4, pd="pd-server-81"),
     Part("pd66", jobs.REAL_PD_66, tikv=4, pd="pd-server-66"),
