@@ -81,8 +81,8 @@ def test_a_store_dies_and_is_brought_back_through_the_page(live: Live) -> None:
     live.wait(f"state.head.title === '{HEALTHY}'")
     os.kill(live.page.value("state.members.find(m => m.name === 'tikv1').pid"), signal.SIGKILL)
     live.wait("document.querySelector('h1').innerText.startsWith('tikv1 was ended by an outside signal (SIGKILL)')")
-    live.wait("document.querySelector('#told').innerText.includes('Clients could ')")  # not "cannot" any more
-    told = live.text("#told")
+    live.wait("document.querySelector('#summary').innerText.includes('Clients could ')")  # not "cannot" any more
+    told = live.text("#summary")
     for words in ("cost", "fix", "drillyard start tikv1", "A region works as long as most"):
         assert words in told
     assert "exited" in live.text("article[aria-label=tikv1]")
@@ -95,7 +95,7 @@ def test_a_store_dies_and_is_brought_back_through_the_page(live: Live) -> None:
     live.wait("document.querySelector('#act-answer').innerText.startsWith('Done.')")
     live.click("Close")
     live.wait(f"document.querySelector('h1').innerText === '{HEALTHY}'")
-    assert "tikv1 was ended by an outside signal (SIGKILL), at" in live.text("#told")
+    assert "tikv1 was ended by an outside signal (SIGKILL), at" in live.text("#summary")
     live.wait("document.querySelector('#events').innerText.includes('start tikv1: done')")
 
 
@@ -115,7 +115,7 @@ def test_a_thousand_regions_can_be_read(live: Live, width: int) -> None:
     live.open(width)
     rows = [[number, number % 3, [0, 1, 2], [2] if number == 7 else []] for number in range(1000)]
     regions = {"stores": ["tikv0", "tikv1", "tikv2"], "rows": rows, "is_complete": True}
-    live.page.value(f"hear({{regions: {json.dumps(regions)}}})")
+    live.page.value(f"receive({{regions: {json.dumps(regions)}}})")
     assert live.page.value("document.querySelectorAll('#regions i').length") == 3000
     assert "tikv1: leads 333 of 1000" in live.text("#regions")
     assert live.page.value("document.querySelector('#regions').offsetHeight") < 900
@@ -147,7 +147,7 @@ def test_it_works_with_the_keyboard(live: Live) -> None:
     live.press("0", "#plots")
     assert live.page.value("[view.span, view.end]") == [300, None]
     live.page.value("document.querySelector('[data-key=\"act tikv0\"]').focus()")
-    live.page.value("hear({members: state.members.map(m => ({...m, leads: 99}))})")
+    live.page.value("receive({members: state.members.map(m => ({...m, leads: 99}))})")
     assert live.page.value("document.activeElement.dataset.key") == "act tikv0", "news leave the focus where it was"
     live.click("Change…")
     assert live.page.value("document.querySelector('#act').open")

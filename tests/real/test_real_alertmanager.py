@@ -82,8 +82,8 @@ def test_receivers_get_the_same_from_us_and_from_alertmanager(
             Alertmanager(Receiver.of(url), "default", print) as informer,  # it complains while the other one starts
         ):
             for event, status in ((opened, "firing"), (closed, "resolved")):
-                webhook.hear(event)
-                informer.hear(event)
+                webhook.on_change(event)
+                informer.on_change(event)
                 async with asyncio.timeout(PATIENCE_S):
                     sent, received = [await queue.get() for queue in messages.values()]
                 assert shape(sent) == shape(received)

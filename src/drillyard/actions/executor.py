@@ -24,7 +24,7 @@ from drillyard.errors import DrillyardError, Misuse, RuntimeRefusal, WrongState
 from drillyard.inputs.documents import storable
 from drillyard.judge.report import MemberRow, Report, state_of
 
-LOOK_ONLY = "the policy allows no changes"
+NO_CHANGES = "the policy allows no changes"
 
 Approve = Callable[[Request], Awaitable[bool]]  # asks a person
 Record = Callable[[Request, Answer | None], None]  # without an answer: before it is carried out
@@ -137,7 +137,7 @@ class ActionExecutor:
             action = action_named(request.name)
             request = replace(request, arguments=action.arguments_of(request.arguments))
             if request.changes and self.policy is Policy.LOOK:
-                raise Misuse(LOOK_ONLY)
+                raise Misuse(NO_CHANGES)
             request = replace(request, cost=await self._cost_of(action, request.arguments))
         except DrillyardError as refused:
             return Prediction(request, str(refused))

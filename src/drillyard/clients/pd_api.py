@@ -22,7 +22,7 @@ from drillyard.system.waiting import Clock, Deadline
 EVICTION, GRANT = "evict-leader-scheduler", "grant-leader-scheduler"
 OF_STORES = (EVICTION, GRANT)  # schedulers that work on single stores
 LONGEST_LOADING_S = 330.0
-REMOVALS = 3  # tries to remove a scheduler: a leader may change between a look and the removal
+REMOVALS = 3  # tries to remove a scheduler: a leader may change between the check and the removal
 
 
 @dataclass(frozen=True, slots=True)

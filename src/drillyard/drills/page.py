@@ -189,7 +189,7 @@ def _time_line(trial: _Trial) -> Html:
         text = "never" if at is None else trial.after_fault(at)
         text += f" (limit {limited[name]:.0f} s)" if name in limited else ""
         spans = [(in_effect, at)] if at is not None and in_effect is not None else []
-        rows += _row(name, text, axis.bars(name, spans, "good" if get is _TIMES[-1][1] else "tell"))
+        rows += _row(name, text, axis.bars(name, spans, "good" if get is _TIMES[-1][1] else "notice"))
     return el("div", *rows, *_health(trial, axis), *_load(trial, axis), axis.scale(), class_="run")
 
 
@@ -226,11 +226,11 @@ def _load(trial: _Trial, axis: Axis) -> Iterator[Html]:
     curves = axis.curves("operations a second", [done, failed] if count else [done])
     yield from _row("operations", el("span", f"up to {done.most:.0f}/s, ", lost), curves)
     half = Curve([(one.at, one.p50_ms) for one in seconds], "")
-    most = Curve([(one.at, one.p95_ms) for one in seconds], "tell")
+    most = Curve([(one.at, one.p95_ms) for one in seconds], "notice")
     if not most.most:
         yield from _row("latency", "not recorded", Html())
         return
-    tail = el("span", f"p95 {most.most:,.0f} ms", class_="mark tell")
+    tail = el("span", f"p95 {most.most:,.0f} ms", class_="mark notice")
     curves = axis.curves("latency: median and p95", [half, most])
     yield from _row("latency, up to", el("span", f"p50 {half.most:,.0f} ms, ", tail), curves)
 
@@ -284,7 +284,7 @@ def _saw(trial: _Trial) -> Html:
     heads = ("", "after the fault", "what", "answer")
     more = el(
         "details",
-        el("summary", f"looked something up {len(reads)} times"),
+        el("summary", f"read something {len(reads)} times"),
         _bounded(heads, read, ""),
     )
     pages = _bounded(("", "after the fault", "incident", "message", "key"), rows, "The operator was never paged.")

@@ -19,7 +19,7 @@ STYLE = """
 .run path{fill:none;stroke:var(--link);stroke-width:1.5;vector-effect:non-scaling-stroke;stroke-linejoin:round}
 .run path.bar{stroke-width:5}.run path.dot{stroke-width:7;stroke-linecap:round;opacity:.7}
 .run path.at{stroke:var(--soft);stroke-width:1;stroke-dasharray:3 3}
-.run path.bad{stroke:var(--bad)}.run path.good{stroke:var(--good)}.run path.tell{stroke:var(--tell)}
+.run path.bad{stroke:var(--bad)}.run path.good{stroke:var(--good)}.run path.notice{stroke:var(--notice)}
 .run .scale{display:flex;justify-content:space-between;grid-column:3}
 @media(max-width:40rem){.run{grid-template-columns:1fr max-content}.run svg,.run .scale{grid-column:1/-1}}
 """

@@ -90,8 +90,10 @@ def _topology_of(drill: drills.Drill, given: Topology | None) -> Topology:
     return given or own
 
 
-async def run_drill(scope: Scope, order: TrialOrder, hear: Callable[[TapeEvent], None] | None = None) -> GradedTrial:
-    """`hear` is called with each event as it comes."""
+async def run_drill(
+    scope: Scope, order: TrialOrder, on_event: Callable[[TapeEvent], None] | None = None
+) -> GradedTrial:
+    """`on_event` is called with each event as it comes."""
     drill = drills.load(order.drill, order.seed)
     request = request_for(drill, order.cluster)
     if any(kind_of(fault.kind).needs for fault in drill.faults):
@@ -105,7 +107,7 @@ async def run_drill(scope: Scope, order: TrialOrder, hear: Callable[[TapeEvent],
         raise Misuse(f"{len(left)} faults of an earlier drill are not undone", "see `drillyard fault list`")
     path = _new_tape(order.tapes or tapes_of(scope.home), drill.name)
     with closing(path.open("a", encoding="utf-8")) as out:
-        recorder = Recorder(out, hear)
+        recorder = Recorder(out, on_event)
         parts = ClusterParts(scope.access(request.name), path.with_suffix(".history"), request)
         found = await run(parts, TrialPlan(drill, order.operator, order.seed), recorder, scope.clock.monotonic)
     return GradedTrial(found, path, recorder.events)

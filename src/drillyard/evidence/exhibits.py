@@ -52,7 +52,7 @@ class Disk:
 
 @dataclass(frozen=True, slots=True)
 class Host:
-    """The machine when the bundle was made. Bytes and seconds; what it does not tell is 0 or empty."""
+    """The machine when the bundle was made. Bytes and seconds; what it does not report is 0 or empty."""
 
     kernel: str = ""
     system: str = ""

@@ -1,6 +1,6 @@
 """The machine that the members share, as far as it explains what they do: processors, memory, disks, limits, clock.
 
-Rules: facts as the system tells them, asked once; a fact that cannot be had is left empty and stops nothing. Nothing
+Rules: facts as the system reports them, asked once; a fact that cannot be had is left empty and stops nothing. Nothing
 here names users, hosts or networks.
 """
 

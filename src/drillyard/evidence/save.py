@@ -1,4 +1,4 @@
-"""The evidence bundle: everything that tells what happened, written before anything is removed.
+"""The evidence bundle: everything that shows what happened, written before anything is removed.
 
 Rules: one new bundle each time, below the deployment's own `evidence` directory, which a removal of data leaves alone.
 Our own records are written first, then what the runtime keeps, then what PD says, then the pages: what cannot be had (a
@@ -91,7 +91,7 @@ async def save_if_possible(runtime: Runtime, subject: Subject, now: float) -> Sa
 
 
 async def save_unseen_end(runtime: Runtime, deployment: Deployment, now: float) -> str:
-    """Save a bundle when a member ended unexpectedly and none tells of it: its directory, or empty.
+    """Save a bundle when a member ended unexpectedly and none records it: its directory, or empty.
 
     Called before anything is removed or started anew, it makes good for a command that was killed before it could.
     """
@@ -106,7 +106,7 @@ async def save_unseen_end(runtime: Runtime, deployment: Deployment, now: float) 
 
 
 def _reported_ends(directory: Path) -> set[tuple[str, float]]:
-    """The ends that the newest bundle tells of: an end stays on record until the next one of its member. Nothing is
+    """The ends that the newest bundle records: an end stays on record until the next one of its member. Nothing is
     concluded from the time of a file: a member may end while a bundle is being written."""
     from drillyard.evidence.bundle import newest
 

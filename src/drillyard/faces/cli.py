@@ -67,13 +67,13 @@ def _leave(code: int) -> NoReturn:
     try:
         sys.stdout.flush()
         sys.stderr.flush()
-    except OSError:  # nobody takes the output: the interpreter tells that in its own way
+    except OSError:  # nobody takes the output: the interpreter reports that in its own way
         sys.exit(code)
     os._exit(code)
 
 
 def _misused(error: Any) -> int:
-    """Tell a command line that cannot be read; a bare command asks for its help, which is no error."""
+    """Report a command line that cannot be read; a bare command asks for its help, which is no error."""
     if type(error).__name__ == "NoArgsIsHelpError":
         print(error.format_message())
         return 0

@@ -94,7 +94,7 @@ class Table(Lines):
 
             self._live = Live(auto_refresh=False, transient=False)
             self._live.start()
-        # Drawing takes longer than looking: only what differs is drawn, and the time four times a second.
+        # Drawing takes longer than observing: only what differs is drawn, and the time four times a second.
         seen = picture.readiness, member_rows(picture.deployment, picture.observation), int(picture.elapsed_s * 4)
         if seen != self._drawn:
             self._drawn = seen
@@ -259,7 +259,7 @@ def show_trouble(trouble: Trouble) -> None:
         complain(f"  cause: {cause.name}")
         complain(f"  data: {cause.data}")
         complain(f"  fix: {as_called(cause.fix)}")
-    if trouble.ending is Ending.INTERRUPTED:  # nothing else tells what was found until then
+    if trouble.ending is Ending.INTERRUPTED:  # nothing else shows what was found until then
         for found in trouble.lacks[1:]:
             complain(f"  {found}")
         if trouble.state:
@@ -299,8 +299,8 @@ def show_down(report: DownReport) -> None:
         what += f" ({', '.join(report.killed)} by force)"
     if report.is_clean:
         counts = ((report.checked_pids, "processes"), (report.checked_containers, "containers"))
-        looked_for = [f"{count} {things}" for count, things in counts if count]
-        proof = f"nothing left of {' and '.join([*looked_for, f'{report.checked_ports} ports'])}"
+        checked = [f"{count} {things}" for count, things in counts if count]
+        proof = f"nothing left of {' and '.join([*checked, f'{report.checked_ports} ports'])}"
         say(f"{report.deployment} is down: {what}; {proof}")
     else:
         complain(f"error: {report.deployment} is not down: left are {', '.join(report.left)}")

@@ -173,7 +173,7 @@ class _Begun:
 
 
 class _CutShortListener(Silence):
-    """Hears where the evidence of a start is that was interrupted."""
+    """Receives the path of the evidence of an interrupted start."""
 
     def __init__(self, note: Note) -> None:
         self._note = note
@@ -183,7 +183,7 @@ class _CutShortListener(Silence):
 
 
 def _failure_report(cluster: SyncCluster, reason: str) -> FailureReport:
-    """Save evidence of the cluster as it is, and tell how its members are and what they said last."""
+    """Save evidence of the cluster as it is, and report how its members are and what they said last."""
     evidence, words = "", ""
     try:
         evidence = words = str(cluster.save_evidence(reason))

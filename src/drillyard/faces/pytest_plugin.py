@@ -1,4 +1,4 @@
-"""The pytest plugin: fixtures that give a test a proven cluster, and reports that tell how it was when a test failed.
+"""The pytest plugin: fixtures that give a test a proven cluster, and reports that show how it was when a test failed.
 
     def test_something(tikv_cluster):
         client = connect(tikv_cluster.pd_endpoints)

@@ -1,8 +1,8 @@
-"""Runs one command of the command line: its loop, its signals, and what every way to end looks like.
+"""Runs one command of the command line: its loop, its signals, and the output for every way to end.
 
 Rules: no traceback reaches the user. A refusal is printed with its fix and its exit code; an interruption (Ctrl-C, or
 the SIGTERM of a CI job) cancels the work, waits for its evidence, and says where that is; a fault of ours is reported
-as such, with the traceback in a file. With --json stdout holds exactly one document, also when it tells an error.
+as such, with the traceback in a file. With --json stdout holds exactly one document, also when it reports an error.
 """
 
 from __future__ import annotations
@@ -49,7 +49,7 @@ class CommandRun:
             self.listener = console.Lines(self.began)
 
     def end(self, exit_code: int, show: Callable[[], object], trouble: Trouble | None = None, /, **parts: Any) -> int:
-        """Tell the result: one document, with the trouble as its error if there is one, or what `show` writes."""
+        """Report the result: one document, with the trouble as its error if there is one, or what `show` writes."""
         self.listener.stop()
         if trouble is not None:
             parts["error"] = document.of_trouble(trouble)
@@ -108,7 +108,7 @@ def run(command: CommandRun, work: Callable[[], Awaitable[int]]) -> int:
 
 
 async def while_read(work: Coroutine[Any, Any, None]) -> None:
-    """Do the work until it is done or nobody reads stdout any more, which shows only in a look when nothing is said."""
+    """Do the work until it is done or nobody reads stdout any more, which must be checked while nothing is printed."""
     working = asyncio.ensure_future(work)
     try:
         while not working.done() and console.is_read():

@@ -1,4 +1,4 @@
-"""Why a wait or a look did not end well: the cause, what it means for the data, what to do, and who did what.
+"""Why a wait or a check did not end well: the cause, what it means for the data, what to do, and who did what.
 
 It is made from a picture, the members' last log lines and how the wait went; a cause is the judge's.
 """
@@ -27,7 +27,7 @@ CRASH_LOOP_S = 60.0  # a member that ended so lately and was restarted may do so
 
 
 async def explain(cluster: ClusterAccess, picture: Picture, pace: WaitTiming, ending: Ending) -> Trouble:
-    """The trouble of a picture that is not ready. `pace` says how the wait went; a single look waited for nothing."""
+    """The trouble of a picture that is not ready. `pace` says how the wait went; a single check waited for nothing."""
     verdict = picture.readiness.first_closed
     assert verdict is not None, "only a picture that is not ready has a trouble"
     deployment = picture.deployment
@@ -111,7 +111,7 @@ def _culprit(picture: Picture, verdict: Verdict, cause: Cause | None, ending: En
 
 
 def _log_explains(member: DeployedMember) -> bool:
-    """Whether a member's log can tell what is wrong: not when somebody else ended or paused it."""
+    """Whether a member's log can show what is wrong: not when somebody else ended or paused it."""
     end = member.exit
     if member.running or end is None:
         return not member.paused
@@ -134,7 +134,7 @@ def _keeps_falling(picture: Picture, member: DeployedMember) -> bool:
 
 @dataclass(frozen=True, slots=True)
 class LastWords:
-    """The ends of one member's logs: what it says in any of them, and the one that tells its last words."""
+    """The ends of one member's logs: what it says in any of them, and the one that has its last lines."""
 
     tails: tuple[LogTail, ...]
 
@@ -154,7 +154,7 @@ async def _all_last_words(cluster: ClusterAccess, picture: Picture) -> dict[str,
 
 
 async def last_words(cluster: ClusterAccess, member: DeployedMember, since: float) -> LastWords:
-    """Enough to look for a cause in: before the member's latest end, when that is what it speaks of and nobody asked
+    """Enough to search for a cause in: before the member's latest end, when that is what it speaks of and nobody asked
     for it."""
     end = member.exit
     ended_at = end.at if end is not None and not end.asked and _speaks_of_its_end(member, since) else None

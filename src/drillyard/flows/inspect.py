@@ -1,7 +1,7 @@
-"""Look without gates: how deployments and members are, what may still fail, what the logs say, where to connect.
+"""Inspect without gates: how deployments and members are, what may still fail, what the logs say, where to connect.
 
 Rules: how members are is the runtime's word alone, so these answer at once, also about a deployment that hangs. Only
-`status` asks members something, for what may still fail: one look with a second for each answer. The rest is
+`status` asks members something, for what may still fail: one observation with a second for each answer. The rest is
 reported as not known. `connection` tries whether an address can be reached, and asks nothing there. Following a log
 ends with the caller.
 """
@@ -122,7 +122,7 @@ async def logs(
 
 
 def _written_since(lines: tuple[str, ...], at: float) -> tuple[str, ...]:
-    """From the first line on that tells such a time. A log in which no line tells its time stays whole."""
+    """From the first line on that has such a time. A log in which no line has a time stays whole."""
     times = [logged_at(line, 0.0) for line in lines]
     first = next((number for number, time in enumerate(times) if time >= at), len(lines))
     return lines[first:] if any(times) else lines

@@ -1,4 +1,4 @@
-"""Read and write single keys of a running deployment (RawKV), for a look without a program.
+"""Read and write single keys of a running deployment (RawKV), for a quick check without a program.
 
 Rules: what certainly did not happen is tried again for some seconds, so a new leader is no failure. A write that may
 have happened is never repeated. Only the deployment's own cluster is asked, because ports are used again.

@@ -18,7 +18,7 @@ from drillyard.load.plan import LoadPlan
 from drillyard.model.deployment import EventKind, name_option
 from drillyard.system import locks
 
-LOCK_S = 3.0  # other loads hold a lock for a moment when they look for unused files
+LOCK_S = 3.0  # other loads hold a lock for a moment when they search for unused files
 
 
 @asynccontextmanager

@@ -117,7 +117,7 @@ class OutageReport:
 
 
 async def measure(cluster: ClusterAccess, order: Order) -> OutageReport:
-    """Do it, and tell what it cost. Refuses when the cluster is not served before."""
+    """Do it, and report what it cost. Refuses when the cluster is not served before."""
     order.check()
     deployment = await cluster.refresh()
     deployment.member(order.member)
@@ -238,11 +238,11 @@ class _Measurement:
         self._clients = [asyncio.create_task(client.run()) for client in self._outage_clients.all]
         self._pd = asyncio.create_task(self._tools.pd.follow(self._outage_clients.regions))
 
-        async def look() -> bool | None:
+        async def check() -> bool | None:
             self._raise_faults()
             return not self._cold() or None
 
-        if not await until(look, Deadline.after(self._tools.cluster.clock, min(WARM_S, self._order.timeout_s))):
+        if not await until(check, Deadline.after(self._tools.cluster.clock, min(WARM_S, self._order.timeout_s))):
             raise _not_served(self._order, f"not served: {_some(self._cold())}")
         self._note(f"served before: {_some(self._names(self._outage_clients.all))}")
 
@@ -263,7 +263,7 @@ class _Measurement:
         longest_s = max(self._order.timeout_s, self._order.watch_s)
         began = self._tools.cluster.clock.monotonic()
 
-        async def look() -> bool | None:
+        async def check() -> bool | None:
             self._raise_faults()
             self._report_changes()
             elapsed_s = self._tools.cluster.clock.monotonic() - began
@@ -271,10 +271,10 @@ class _Measurement:
                 return elapsed_s >= self._order.timeout_s or None
             return elapsed_s >= self._order.watch_s or self._is_noticed() or None
 
-        await until(look, Deadline.after(self._tools.cluster.clock, longest_s))
+        await until(check, Deadline.after(self._tools.cluster.clock, longest_s))
 
     async def finish(self) -> None:
-        """End the clients, each with a last read where it is served, delete their keys, and look at the member."""
+        """End the clients, each with a last read where it is served, delete their keys, and check the member."""
         from drillyard.probes.outage_clients import ATTEMPT_S, ROUND_S
 
         if self._row is not None:
@@ -289,7 +289,7 @@ class _Measurement:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
         served = [client for client in self._outage_clients.all if client.is_served]
-        await asyncio.gather(*(client.look(LAST_READ_S) for client in served))
+        await asyncio.gather(*(client.read_last(LAST_READ_S) for client in served))
         written = [client for client in self._outage_clients.regions if client.history]
         left = await asyncio.gather(*(self._delete(client, key) for client in written for key in client.keys))
         self._keys_left = tuple(key for key in left if key is not None)
@@ -299,12 +299,12 @@ class _Measurement:
     async def _delete(self, client: RegionWriter, key: bytes) -> bytes | None:
         """The key, if it could not be deleted. Where nobody serves, one attempt says so."""
 
-        async def look() -> bool | None:
+        async def check() -> bool | None:
             return (await self._tools.cleaner.delete(key)).is_ok or None
 
         patience_s = CLEAN_S if client.is_served else 0.0
         clock = self._tools.cluster.clock
-        is_deleted = await until(look, Deadline.after(clock, patience_s)) if patience_s else await look()
+        is_deleted = await until(check, Deadline.after(clock, patience_s)) if patience_s else await check()
         return None if is_deleted else key
 
     # --- what came of it ---------------------------------------------------------------------------------------------
@@ -381,7 +381,7 @@ class _Measurement:
 
 @dataclass(slots=True)
 class _Reported:
-    """How far the listener was told."""
+    """What was reported to the listener so far."""
 
     changes: int = 0
     away: list[str] = field(default_factory=list)

@@ -23,7 +23,7 @@ from drillyard.system.waiting import to_its_end
 
 
 async def operate(cluster: ClusterAccess, operation: Operation, member: str) -> MemberRow:
-    """Do it, to its end also when interrupted (half a restart is a stop), and tell how the member is afterwards. Raises
+    """Do it, to its end also when interrupted (half a restart is a stop), and report its state afterwards. Raises
     NotSupported before anything is done, when the deployment's runtime cannot do it."""
     deployment = await cluster.refresh()
     if operation not in deployment.abilities:
@@ -115,7 +115,7 @@ async def down_orphans(scope: Scope) -> tuple[DownReport, ...]:
 
 
 async def adopt(cluster: ClusterAccess, project: str) -> Standing:
-    """Take a Compose project that somebody else started as a deployment, and tell how it stands."""
+    """Take a Compose project that somebody else started as a deployment, and report its state."""
     await cluster.runtime.adopt(project, cluster.name)
     return await standing(cluster)
 

@@ -1,6 +1,6 @@
 """The start of a PD that joins the others.
 
-The etcd in a real PD adds a member only when all others have been connected for five seconds. No request tells whether
+The etcd in a real PD adds a member only when all others have been connected for five seconds. No request shows whether
 they have, and a PD that is refused exits. So that time is waited for after a recent start, and a PD that is refused all
 the same is started again.
 """

@@ -1,7 +1,7 @@
 """`replace`: a member whose data is lost, damaged or out of date comes back as a new, empty one.
 
-Rules: its old data is moved aside, never deleted. The others are told first that the old member is gone for good: PD
-fills a new store from the other replicas, and a new PD member joins the others. That is refused while PD or a region
+Rules: its old data is moved aside, never deleted. The others are notified first that the old member is gone for good:
+PD fills a new store from the other replicas, and a new PD member joins the others. That is refused while PD or a region
 would lose its quorum by it.
 """
 

@@ -104,7 +104,7 @@ class _Emptying:
         await self._cluster.refresh()
         async with self._cluster.raw(CALL_S) as client:
 
-            async def look() -> bool | None:
+            async def check() -> bool | None:
                 are_empty = True
                 for family in FAMILIES:
                     are_empty = await self._empty(client, family) and are_empty
@@ -112,7 +112,7 @@ class _Emptying:
                         return False
                 return (are_empty and await self._has_no_transactions(client)) or None
 
-            found = await until(look, deadline, poll_s=POLL_S)
+            found = await until(check, deadline, poll_s=POLL_S)
         return "" if found else self._wrong
 
     async def _has_no_transactions(self, client: RawClient) -> bool:

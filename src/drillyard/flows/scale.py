@@ -35,7 +35,7 @@ if TYPE_CHECKING:
 
 TIMEOUT_S = 120.0
 READY_S = 20.0  # for a cluster that was left alone: it may just have lost a leader
-LOOK_S = 0.5
+POLL_S = 0.5
 
 
 async def up_to_size(cluster: ClusterAccess, request: UpRequest) -> Report:
@@ -138,7 +138,7 @@ class _Scaling:
         if stores is None or replicas_of(await self._topology(), stores, now) <= stores:
             return
         command = f"drillyard act set setting=replication.max-replicas value={stores}{name_option(self.name)}"
-        wrong = f"{stores} TiKV cannot hold {now} replicas of each region, which PD was told to keep (max-replicas)"
+        wrong = f"{stores} TiKV cannot hold {now} replicas of each region, which PD is set to keep (max-replicas)"
         raise WrongState(wrong, f"keep {now} TiKV, or have fewer replicas first: `{command}`")
 
     async def _set_replicas(self) -> Report | None:
@@ -183,7 +183,7 @@ class _Scaling:
             return now if now != left else None
 
         while left != {}:
-            found = await until(has_moved, Deadline.after(self.cluster.clock, self.timeout_s), poll_s=LOOK_S)
+            found = await until(has_moved, Deadline.after(self.cluster.clock, self.timeout_s), poll_s=POLL_S)
             counts = ", ".join(f"{name} {regions}" for name, regions in (found or left or {}).items())
             if found is None:
                 wrong = f"PD has moved no region for {self.timeout_s:g} s; regions left: {counts}"

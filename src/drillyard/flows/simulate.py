@@ -117,7 +117,7 @@ class SimulationReport:
 async def simulate(
     order: SimulationOrder, clock: Clock, on_progress: Callable[[SimulationReport], None] = lambda report: None
 ) -> SimulationReport:
-    """Runs the seeds; `on_progress` hears of the report as it grows, after each seed."""
+    """Runs the seeds; `on_progress` receives the report as it grows, after each seed."""
     order.check()
     report = SimulationReport(order)
     began = clock.monotonic()

@@ -1,11 +1,11 @@
-"""Bring a deployment up and wait until it is proven, or look at one that is there.
+"""Bring a deployment up and wait until it is proven, or check one that is there.
 
 `up`: plan, start, wait by gates, report. On a deployment that runs already it starts nothing and waits only for the
-proof. `verify`: one look, or a wait. `diagnose`: one look, kept as evidence whatever it found. Rules: members that the
-runtime holds back are started when PD grants timestamps; a member that ends during a wait ends the wait at once, also
-if a restart policy brings it back. One end is ignored once: that of a TiKV which asked for a timestamp too early. A
-wait that fails or is interrupted saves its evidence before it returns; members that run are left running, for they are
-evidence too, and the report says so.
+proof. `verify`: one check, or a wait. `diagnose`: one check, kept as evidence whatever it found. Rules: members that
+the runtime holds back are started when PD grants timestamps; a member that ends during a wait ends the wait at once,
+also if a restart policy brings it back. One end is ignored once: that of a TiKV which asked for a timestamp too early.
+A wait that fails or is interrupted saves its evidence before it returns; members that run are left running, for they
+are evidence too, and the report says so.
 """
 
 from __future__ import annotations
@@ -56,20 +56,20 @@ async def up(cluster: ClusterAccess, request: UpRequest) -> Report:
 
 
 async def verify(cluster: ClusterAccess, wait_s: float | None = None) -> Report:
-    """Judge a deployment from one look, or wait up to `wait_s` for it to become ready."""
+    """Judge a deployment from one observation, or wait up to `wait_s` for it to become ready."""
     began = cluster.clock.now()
     deployment = await cluster.refresh()
     if wait_s is not None:
         return await _wait(cluster, _Wait(deployment, began, wait_s, partial(_fell, since=began)))
-    report, _ = await _look(cluster, began)
+    report, _ = await _check_once(cluster, began)
     return report
 
 
 async def diagnose(cluster: ClusterAccess) -> Diagnosis:
-    """One look with every question asked, as `verify` has it, and a bundle of all that can be known."""
+    """One observation with every question asked, as `verify` has it, and a bundle of all that can be known."""
     began = cluster.clock.now()
     await cluster.refresh()
-    report, picture = await _look(cluster, began)
+    report, picture = await _check_once(cluster, began)
     subject = evidence.Subject("diagnosis", picture.deployment, picture, report, report.timeline)
     saved = await _save(cluster, subject)
     if report.trouble is not None:
@@ -77,17 +77,17 @@ async def diagnose(cluster: ClusterAccess) -> Diagnosis:
     return Diagnosis(report, saved.text, saved.is_saved)
 
 
-async def _look(cluster: ClusterAccess, began: float) -> tuple[Report, Picture]:
+async def _check_once(cluster: ClusterAccess, began: float) -> tuple[Report, Picture]:
     # Imported late: the RPC library costs a quarter of a second, which the start of the members does not wait for.
-    from drillyard.watch.observer import ONE_LOOK_PATIENCE_S, Observer
+    from drillyard.watch.observer import SINGLE_CHECK_PATIENCE_S, Observer
 
-    async with Observer(cluster, since=began, patience_s=ONE_LOOK_PATIENCE_S) as observer:
-        picture = await observer.look(to_the_end=True)
+    async with Observer(cluster, since=began, patience_s=SINGLE_CHECK_PATIENCE_S) as observer:
+        picture = await observer.observe(to_the_end=True)
     ending = Ending.OK if picture.readiness.is_ready else Ending.NOT_READY
     report = report_of(picture, observer.timeline, {}, ending)
     if ending is Ending.OK:
         return report, picture
-    pace = replace(observer.pace, waited_s=0.0, quiet_s=0.0)  # one look has waited for nothing
+    pace = replace(observer.pace, waited_s=0.0, quiet_s=0.0)  # one check has waited for nothing
     trouble = await explain(cluster, picture, pace, ending)
     return replace(report, trouble=trouble), picture
 
@@ -98,7 +98,7 @@ class _Wait:
     began: float
     timeout_s: float
     is_over: Callable[[Picture], bool]
-    entries: tuple[Entry, ...] = ()  # what was heard before the wait began
+    entries: tuple[Entry, ...] = ()  # what was received before the wait began
 
 
 async def _wait(cluster: ClusterAccess, wait: _Wait) -> Report:
@@ -140,7 +140,7 @@ async def _until_proven(cluster: ClusterAccess, wait: _Wait, observer: Observer)
 
 
 class _Rest:
-    """The members that are held back. Their start is a task of its own, because a look may be cut short at any time."""
+    """The members that are held back. Their start is a task of its own, because an observation may be cancelled."""
 
     def __init__(self, runtime: Runtimes, name: str) -> None:
         self._runtime = runtime

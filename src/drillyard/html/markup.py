@@ -89,10 +89,10 @@ def page(title: str, *body: object, style: str = "", script: str = "") -> str:
 STYLE = """
 :root{--ground:#fff;--ink:#1b1f24;--soft:#59636e;--line:#d8dee4;--panel:#f5f7f9;--link:#0757ba;
 --bad:#b3261e;--bad-ground:#fdecea;--warn:#8a5300;--warn-ground:#fff4dc;--good:#1a6b37;--good-ground:#e5f6ea;
---tell:#6b3fa0;--tell-ground:#f3ebfd;--tag-l:91%;--tag-ink:22%}
+--notice:#6b3fa0;--notice-ground:#f3ebfd;--tag-l:91%;--tag-ink:22%}
 @media(prefers-color-scheme:dark){:root{--ground:#12161b;--ink:#dfe5eb;--soft:#97a3af;--line:#2d353e;--panel:#1a2027;
 --link:#79b4ff;--bad:#ff938a;--bad-ground:#3b1917;--warn:#f0bd62;--warn-ground:#352709;--good:#7cd398;
---good-ground:#12301d;--tell:#cfaeff;--tell-ground:#2b1d42;--tag-l:22%;--tag-ink:84%}}
+--good-ground:#12301d;--notice:#cfaeff;--notice-ground:#2b1d42;--tag-l:22%;--tag-ink:84%}}
 *{box-sizing:border-box}
 html{scroll-padding-top:.75rem}
 body{margin:0 auto;max-width:76rem;padding:1rem clamp(.75rem,3vw,2rem) 3rem;background:var(--ground);color:var(--ink);
@@ -127,7 +127,7 @@ td.say{min-width:14rem;overflow-wrap:anywhere}
 background:hsl(var(--hue) 70% var(--tag-l));color:hsl(var(--hue) 75% var(--tag-ink))}
 a.tag{text-decoration:underline;text-decoration-thickness:1px;text-underline-offset:2px}
 .mark{display:inline-block;font-weight:600;white-space:nowrap}
-.bad{color:var(--bad)}.warn{color:var(--warn)}.good{color:var(--good)}.tell{color:var(--tell)}
+.bad{color:var(--bad)}.warn{color:var(--warn)}.good{color:var(--good)}.notice{color:var(--notice)}
 tr.bad td,tr.bad th{background:var(--bad-ground);color:inherit}
 tr.warn td{background:var(--warn-ground);color:inherit}
 tr.bad,tr.warn,tr.good{color:inherit}
@@ -146,7 +146,7 @@ color:var(--soft);user-select:none;opacity:.75}
 .log .fatal,.log .error,.words .fatal,.words .error{border-left-color:var(--bad);background:var(--bad-ground)}
 .log .fatal{font-weight:600}
 .log .warn{border-left-color:var(--warn);background:var(--warn-ground);color:inherit}
-.log .telling{border-left-color:var(--tell);background:var(--tell-ground)}
+.log .known{border-left-color:var(--notice);background:var(--notice-ground)}
 .log .gap{color:var(--soft);font-style:italic}
 .log div:target{outline:2px solid var(--link);outline-offset:-2px}
 td .lv{font-weight:600}

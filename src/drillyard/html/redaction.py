@@ -4,8 +4,8 @@ Rules: a value is a secret because of the name that it has (`password`, `api-key
 such a word, so that `max-token-count` and `password-file` are none), or because of its own shape (a PEM block of a
 private key, the password in a URL, a bearer token). It is replaced by `[redacted]`, its name stays. In doubt more is
 taken out than needed; what is left alone on purpose is what a diagnosis needs and what gives nothing away: switches,
-numbers of tokens, references such as `${PASSWORD}`. Keys and values of users are no secrets here: nobody can tell
-them apart, and a region's keys are what one looks for.
+numbers of tokens, references such as `${PASSWORD}`. Keys and values of users are no secrets here: they cannot be
+recognised, and a region's keys are what a reader needs.
 
 Pure. Whoever shows or writes a text decides what to do with the count.
 """
@@ -21,7 +21,7 @@ MARK = "[redacted]"
 _KEYS = r"(?:api|access|secret|private|account|shared|signing|encryption)[_.\- ]?key(?:[_.-]?id)?"
 _HEADERS = r"authorization|cookie"
 _NAMES = rf"password|passwd|passphrase|[_.-]pwd|secret|token|credential|{_KEYS}|{_HEADERS}"
-# The end of a name that gives its value away. The words are looked for at the end alone, for speed, and because what
+# The end of a name that gives its value away. The words are matched at the end alone, for speed, and because what
 # comes behind one (`-count`, `_file`, `.ttl`) makes it the name of something else.
 _NAMED = re.compile(rf"(?P<word>{_NAMES})(?P<many>s?)\d*(?![.-]*\w)", re.IGNORECASE)
 _WORTH = ("passw", "passphrase", "pwd", "secret", "token", "credential", "key", "authorization", "cookie")
@@ -49,7 +49,7 @@ _NOTHING = re.compile(
 _NUMBER = re.compile(r"-?\d+(?:\.\d+)?")
 _PROSE = re.compile(r"[A-Za-z]{1,15}")  # "invalid token: expected a name"
 
-_SHAPES = (  # each with what must be in the text, in lower case, for the pattern to be worth a look
+_SHAPES = (  # each with what must be in the text, in lower case, for the pattern to be worth trying
     ("-----begin", r"-----BEGIN [A-Z ]*PRIVATE KEY-----(?P<v>(?s:.*?))(?:-----END |(?![\w+/=\s\\:,-]))"),
     ("://", r"://[^\s/:@\"'<>\\]*:(?P<v>[^\s/?#\"'<>\\]+)@"),
     ("@tcp(", r"\b[\w.-]{1,64}:(?P<v>[^\s:@/\"']+)@tcp\("),

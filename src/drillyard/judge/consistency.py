@@ -8,7 +8,7 @@ local, so a history is linearizable exactly when its part on each key is. Rules:
 - `OK` happened once, in its interval. `FAILED` certainly did not happen. `UNKNOWN` may have taken effect at any time
   after its call, or never: no return bounds it, and a read with an unknown outcome says nothing.
 - A client that sends a write again after an attempt that may have been applied has made two writes: its history needs
-  one more `UNKNOWN` write for each such attempt, or a correct cluster can look wrong.
+  one more `UNKNOWN` write for each such attempt, or a correct cluster can seem wrong.
 - A batch, a delete range or a scan may be recorded as one operation per key, all with the interval of the whole: each
   key is still read or written at one instant inside it. That holds for a scan's missing keys too, as long as no limit
   cut the scan before them. A delete range may be split only over keys whose whole history is recorded. What is lost
@@ -355,7 +355,7 @@ class _Search:
 
     def _moves(self, enabled: list[int]) -> list[_Move]:
         """The choices from here that may lead on, the most urgent last."""
-        window = self._look(enabled)
+        window = self._window_of(enabled)
         value = self._value
         moves = [_Move((act,), new) for new, act in window.swaps.items() if self._may_leave(value, act)]
         waiting = self._observers[value]
@@ -375,7 +375,7 @@ class _Search:
         moves.sort(key=lambda move: -self._urgency(move, window))
         return moves
 
-    def _look(self, enabled: list[int]) -> _Window:
+    def _window_of(self, enabled: list[int]) -> _Window:
         window = _Window()
         first_return = min(map(self._returned.__getitem__, enabled))
         hopeful = [a for a in self._hopeful if not self._placed[a] and self._all[a].operation.called <= first_return]

@@ -1,6 +1,6 @@
-"""The scene that a cause is looked for in: what was observed and judged, who ended, what logs say, how the wait went.
+"""The facts in which a cause is searched: what was observed and judged, who ended, what logs say, how the wait went.
 
-Rules: a record and plain questions to it; no opinions. A member that was not looked at counts as running.
+Rules: a record and plain questions to it; no opinions. A member that was not observed counts as running.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ RECENT_S = 60.0  # older log lines are about something else
 
 @dataclass(frozen=True, slots=True)
 class WaitTiming:
-    """How a wait went: all in seconds; a single look has waited for nothing."""
+    """How a wait went: all in seconds; a single check has waited for nothing."""
 
     waited_s: float = 0.0
     quiet_s: float = 0.0  # since anything in the picture last changed
@@ -32,7 +32,7 @@ class WaitTiming:
 
 @dataclass(frozen=True, slots=True)
 class Facts:
-    """Everything that the catalogue looks at. `words` are the last log lines of each member; `option` is what a command
+    """Everything that the catalogue uses. `words` are the last log lines of each member; `option` is what a command
     needs to mean this deployment, such as " --name other"."""
 
     observation: Observation
@@ -92,7 +92,7 @@ class Facts:
         return store_at(seen.stores, member.address) if seen else None
 
     def recent(self, name: str) -> tuple[str, ...]:
-        """Log lines of the member's present run that tell their time, the newest first, none older than a minute."""
+        """Log lines of the member's present run that have a time, the newest first, none older than a minute."""
         lines = reversed(of_last_run(self.words.get(name, ())))
         return tuple(line for line in lines if self.observation.at - logged_at(line, 0.0) <= RECENT_S)
 

@@ -6,7 +6,7 @@ last seen. Rules:
 - A member whose process ended or is frozen is an incident at once. What heals by itself in every healthy cluster, such
   as a replica that catches up or a store that answers late, has to last (`PATIENCE_S`).
 - An incident closes when an observation shows that it is over: a member has to answer again. An observation that could
-  not look is no proof: blindness is an incident of its own, and closes no other. Nor is one that began before the
+  not observe is no proof: blindness is an incident of its own, and closes no other. Nor is one that began before the
   incident was last seen: what it shows may be older.
 
 The keys say what is seen, not why: finding the cause is the work of `causes`, or of whoever is on call.

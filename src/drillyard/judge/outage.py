@@ -109,7 +109,7 @@ def judge_timestamps(history: Sequence[Attempt], watch: WatchedChanges) -> Outag
 
 
 def _judge(region_id: int, history: Sequence[Attempt], watch: WatchedChanges, lost: int | None) -> Outage:
-    """All but what was lost, which the reads after the watch tell too, and PD's word on where the leader went."""
+    """All but what was lost, which the reads after the watch show too, and PD's word on where the leader went."""
     watched = [attempt for attempt in history if attempt.began <= watch.until]
     gaps = _gaps(watched, watch.strike.asked_at, watch.until)
     outage, further = _outage(gaps)

@@ -240,9 +240,9 @@ def _health_list_problems(observation: Observation, name: str) -> Iterable[Lack]
         if not healthy.get(name, False):
             how = "counts as not healthy" if name in healthy else "is missing"
             against.setdefault(how, []).append(other.name)
-    for how, told_by in against.items():
-        reading = observation.reading(Probe.PD_HEALTH, told_by[0])
-        yield Lack(f"{name} {how} in the health list from {_join(told_by)}", (name,), reading=reading)
+    for how, reporters in against.items():
+        reading = observation.reading(Probe.PD_HEALTH, reporters[0])
+        yield Lack(f"{name} {how} in the health list from {_join(reporters)}", (name,), reading=reading)
 
 
 def _timestamps(observation: Observation) -> Iterable[Lack]:

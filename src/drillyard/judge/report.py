@@ -195,7 +195,7 @@ class Trouble:
 
 @dataclass(frozen=True, slots=True)
 class Report:
-    """The result of looking at a deployment, of waiting for it, or of the whole procedure."""
+    """The result of checking a deployment, of waiting for it, or of the whole procedure."""
 
     deployment: str
     runtime: str
@@ -221,7 +221,7 @@ class Report:
 
 @dataclass(frozen=True, slots=True)
 class Diagnosis:
-    """The result of one full look, and the directory in which all of it is kept, or why there is none."""
+    """The result of one full observation, and the directory in which all of it is kept, or why there is none."""
 
     report: Report
     evidence: str
@@ -318,12 +318,12 @@ def member_rows(deployment: Deployment, observation: Observation | None = None) 
 
 
 def member_row(member: DeployedMember, version: tuple[str, str] = ("", "")) -> MemberRow:
-    told_kind, told_version = version
+    reported_kind, reported_version = version
     end = None if member.running else member.exit
     return MemberRow(
         name=member.name,
         role=member.role.value,
-        kind=told_kind or member.kind,
+        kind=reported_kind or member.kind,
         state=state_of(member),
         pid=member.pid,
         exit_code=end.code if end else None,
@@ -331,7 +331,7 @@ def member_row(member: DeployedMember, version: tuple[str, str] = ("", "")) -> M
         exit_asked=end.asked if end else None,
         addresses=dict(member.addresses),
         log_path=member.files.log_path if member.files else None,
-        version=told_version,
+        version=reported_version,
         container=member.container.name if member.container else "",
         restarts=member.restarts,
         exit_oom=end.is_oom if end else False,

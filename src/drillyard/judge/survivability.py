@@ -104,7 +104,7 @@ class Margin:
 
 @dataclass(frozen=True, slots=True)
 class Survivability:
-    """The failures that a cluster tolerates. `regions` is how many were looked at, `is_complete` whether those are
+    """The failures that a cluster tolerates. `regions` is how many were checked, `is_complete` whether those are
     all."""
 
     pd: Margin
@@ -326,7 +326,7 @@ def _why_silent(reading: Reading | None) -> str:
 
 @dataclass(frozen=True, slots=True)
 class _Store:
-    """A store as a member. `unusable` is why its replicas do not count; `is_known` is False when nobody can tell."""
+    """A store as a member. `unusable` is why its replicas do not count; `is_known` is False when that is unknown."""
 
     name: str
     unusable: _Unusable | None
@@ -352,7 +352,7 @@ def _margin_of_tikv(observation: Observation) -> Margin:
     ]
     leaderless = [region.region_id for region in regions.regions if not region.leader_store]
     if leaderless:
-        unknown.append(f"PD has not heard of {_named(len(leaderless), leaderless)} since its leader leads")
+        unknown.append(f"PD has had no report of {_named(len(leaderless), leaderless)} since its leader leads")
     there = [one.name for one in stores.values() if one.unusable is None]
     cuts = cut_links(observation)
     groups = [group.with_cuts(cuts) for group in _groups_of(regions.regions, stores, lagging(observation))]

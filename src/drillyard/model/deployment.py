@@ -55,7 +55,7 @@ class MemberEvent:
     at: float
     pid: int | None = None
     exit: Exit | None = None
-    is_replay: bool = False  # tells the state at the moment the watch began, not something that happened since
+    is_replay: bool = False  # reports the state at the moment the watch began, not something that happened since
 
 
 @dataclass(frozen=True, slots=True)
@@ -127,7 +127,7 @@ class StopReport:
     left_objects: tuple[str, ...] = ()  # "container …", "network …", "volume …"
     data_deleted: bool = False
     kept: tuple[Path | str, ...] = ()  # what stays on purpose: data, logs, evidence; a volume by its name
-    checked_pids: tuple[int, ...] = ()  # every process of the deployment that was looked for
+    checked_pids: tuple[int, ...] = ()  # every process of the deployment that was checked
     checked_ports: tuple[int, ...] = ()
     checked_containers: tuple[str, ...] = ()
 

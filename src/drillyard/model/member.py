@@ -103,7 +103,7 @@ class MemberContainer:
     image: str
     health: str = ""  # by the image's or the file's health check: "starting", "healthy", "unhealthy"
     probe_output: str = ""  # what the latest health check said
-    run: str = ""  # tells this run of it from the next
+    run: str = ""  # distinguishes this run of it from the next
 
 
 @dataclass(frozen=True, slots=True)
@@ -122,7 +122,7 @@ class DeployedMember:
     files: MemberFiles | None = None
     container: MemberContainer | None = None
     restarts: int = 0  # how many of its starts were its restart policy's
-    identity: str = ""  # of its process of this machine: tells it from a later one with the same pid
+    identity: str = ""  # of its process of this machine: distinguishes it from a later one with the same pid
     is_waiting: bool = False  # not started yet, on purpose: PD does not grant timestamps
     is_exit_ignored: bool = False  # a known race at the start: its latest exit counts no more
     abilities: frozenset[Ability] = frozenset()

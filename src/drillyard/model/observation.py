@@ -227,7 +227,7 @@ class PeerSeen:
 
 @dataclass(frozen=True, slots=True)
 class RegionSeen:
-    """One region as PD has it. `pending` and `down` are peer ids. `leader_store` is 0 when PD's leader has not heard of
+    """One region as PD has it. `pending` and `down` are peer ids. `leader_store` is 0 when PD's leader has no report of
     the region since it leads: then nobody knows which peers are pending or down."""
 
     region_id: int

@@ -1,4 +1,4 @@
-"""The actions as tools of the Model Context Protocol, so that any MCP client can look at a cluster and operate it.
+"""The actions as tools of the Model Context Protocol, so that any MCP client can inspect a cluster and operate it.
 
 Each action is a tool, with hints that say whether it only reads and whether it may destroy. An operator under test has
 the pager and its answers as tools, too. An action that the policy holds back is shown to the person at the client, if
@@ -33,7 +33,7 @@ from drillyard.operators.session import OperatorSession, members_in
 from drillyard.system.http_server import LOOPBACK
 
 PAGER_WAIT_S = 20.0
-INSTRUCTIONS = """A TiKV cluster: PD members and TiKV stores. Look before you act, take the smallest step that helps,
+INSTRUCTIONS = """A TiKV cluster: PD members and TiKV stores. Inspect before you act, take the smallest step that helps,
 and give a reason."""
 _CONSENT: dict[str, Any] = {
     "type": "object",
@@ -78,7 +78,7 @@ async def serve_stdio(server: Server[Any]) -> None:
 
 
 async def serve_http(server: Server[Any], port: int, on_ready: Callable[[str], None]) -> None:
-    """On loopback. `on_ready` hears the address once it can be reached."""
+    """On loopback. `on_ready` receives the address once it can be reached."""
     from drillyard.system.asgi_server import serve
 
     app = server.streamable_http_app(host=LOOPBACK, max_request_body_size=REQUEST_BYTES)

@@ -1,4 +1,4 @@
-"""A person as the operator: hears the pager in the terminal, uses any tool, and answers with `drillyard drill answer`.
+"""A person as the operator: is paged in the terminal, uses any tool, and answers with `drillyard drill answer`.
 
 The session's address is in a file of the home that only its user can read, as long as the trial lasts. Each trial has a
 file of its own.
@@ -36,7 +36,7 @@ def operator(home: Path, deployment: str) -> Callable[[OperatorSession], Awaitab
 
 
 async def answer(home: Path, cause: str | None, members: Sequence[str], deployment: str | None = None) -> None:
-    """Tells the running trial what its operator has found; without a cause, that the incident is over."""
+    """Reports to the running trial what its operator has found; without a cause, that the incident is over."""
     address = address_of(home, deployment)
     if not address:
         raise Misuse("no drill with a human operator runs now", "start one: `drillyard drill run … --operator human`")
@@ -70,7 +70,7 @@ def address_of(home: Path, deployment: str | None = None) -> str:
 
 
 def _address_in(path: Path) -> str:
-    """The port of a trial that was killed may be another program's by now, so its process is looked for."""
+    """The port of a trial that was killed may be another program's by now, so its process is checked."""
     try:
         session = parse_json(read_text(path), "the session")
         return str(session["address"]) if identity(session["pid"]) == session["identity"] else ""

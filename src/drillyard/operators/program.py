@@ -1,7 +1,7 @@
 """An operator that is a program: it starts with the trial, and finds its session's address in `DRILLYARD_SESSION`.
 
 It may be written in any language: the session speaks JSON over HTTP (`endpoint`). A program that fails is on the tape.
-When the trial is over and the program still runs, it is told to end, and killed if it does not.
+When the trial is over and the program still runs, it is asked to end, and killed if it does not.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ class NoProgram(ValueError):
 
 
 def operator(command: str, notify: Callable[[str], None]) -> Callable[[OperatorSession], Awaitable[None]]:
-    """`notify` hears when the program ends early without an error."""
+    """`notify` is called when the program ends early without an error."""
     try:
         words = shlex.split(command)
     except ValueError as error:

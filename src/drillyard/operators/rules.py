@@ -1,6 +1,6 @@
 """An operator of a few readable rules: a reference for others, and an example of how to write one.
 
-For each message of the pager it looks at the members, names the cause that their states show, and takes the smallest
+For each message of the pager it checks the members, names the cause that their states show, and takes the smallest
 step that brings them back. It never restarts what works.
 """
 
@@ -12,14 +12,14 @@ from drillyard.actions.requests import Outcome
 from drillyard.judge.causes.catalogue import EVICTED
 from drillyard.operators.session import OperatorSession
 
-LOOK_AGAIN_S = 1.0
+RECHECK_S = 1.0
 LOW_SPACE = "low-space/"  # the keys of incidents of stores that are nearly full
 
 
 async def operate(session: OperatorSession) -> None:
     seen = 0
     while not session.is_claimed.is_set():
-        pages = await session.pages_after(seen, LOOK_AGAIN_S if seen else None)
+        pages = await session.pages_after(seen, RECHECK_S if seen else None)
         seen += len(pages)
         members = (await session.act("members")).value["members"]
         if (

@@ -84,18 +84,18 @@ class OutageClient(ABC, Generic[Place]):
         while not self._is_ended:
             if self._place is None:
                 self._place = await self._find(self._places())
-                if self._place is not None and not await self._look_back(self._place):
+                if self._place is not None and not await self._read_back(self._place):
                     self._place = None
             elif await self._serve(self._place):
                 await asyncio.sleep(self._pace_s)
 
-    async def look(self, timeout_s: float) -> bool:
-        """Look back once more, for the history's last word; whether that could be done."""
+    async def read_last(self, timeout_s: float) -> bool:
+        """Read back once more, for the last entry of the history; whether that could be done."""
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(timeout_s):
                 while True:
                     place = await self._find(self._places())
-                    if place is not None and await self._look_back(place):
+                    if place is not None and await self._read_back(place):
                         return True
         return False
 
@@ -106,7 +106,7 @@ class OutageClient(ABC, Generic[Place]):
     @abstractmethod
     def _name_of(self, place: Place) -> str: ...
 
-    async def _look_back(self, place: Place) -> bool:
+    async def _read_back(self, place: Place) -> bool:
         """See what is left of what was acknowledged, before anything is added to it. Nothing to see: true."""
         return True
 
@@ -132,7 +132,7 @@ class OutageClient(ABC, Generic[Place]):
             self._is_late = False
             asking.cancel()
             await asyncio.gather(asking, return_exceptions=True)
-        self._place = found if await self._look_back(found) else None
+        self._place = found if await self._read_back(found) else None
         return False
 
     async def _find(self, places: Iterable[Place], beside: asyncio.Future[bool] | None = None) -> Place | None:
@@ -227,7 +227,7 @@ class RegionWriter(OutageClient[int]):
         outcome, _ = await self._stage.stores.attempt(services.TIKV.RawPut, write, route, is_write=True)
         return outcome.result, number
 
-    async def _look_back(self, place: int) -> bool:
+    async def _read_back(self, place: int) -> bool:
         return await self._recorded(AttemptKind.READ, place, 0)
 
 

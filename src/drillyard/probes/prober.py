@@ -1,10 +1,10 @@
 """The questions of one observation, gate by gate.
 
 Rules: all members are asked at the same time, each for itself, each with a bounded time; a question that gets no answer
-becomes a reading with a failure and never an exception. A member that hangs is waited for once in a look. Questions
-that only the PD leader answers go to the member that the PD members themselves name as leader. The data-path question
-writes, reads back and deletes one key of a reserved prefix at the end of the key space, always the same key for one
-prober, so that even a prober that is killed leaves at most one small key behind.
+becomes a reading with a failure and never an exception. A member that hangs is waited for once per observation.
+Questions that only the PD leader answers go to the member that the PD members themselves name as leader. The data-path
+question writes, reads back and deletes one key of a reserved prefix at the end of the key space, always the same key
+for one prober, so that even a prober that is killed leaves at most one small key behind.
 
 Not here: when to ask, and what the answers mean.
 """
@@ -194,7 +194,7 @@ class Prober:
         return await _all(self._by_leader(seen, {Probe.STORES: self._stores_by, Probe.REGIONS: self._regions_by}))
 
     def _by_leader(self, seen: Observation, questions: Mapping[Probe, AskPd]) -> list[Coroutine[Any, Any, Reading]]:
-        """Questions to PD's leader. One that hung in this look is not asked."""
+        """Questions to PD's leader. One that hung in this observation is not asked."""
         name = self._leader(seen)
         own = seen.reading(Probe.PD_MEMBERS, name)
 

@@ -23,7 +23,7 @@ class _Server(uvicorn.Server):
 
 
 async def serve(app: Any, port: int, on_ready: Callable[[int], object]) -> None:
-    """Until cancelled; 0 lets the system choose the port. `on_ready` hears the port once it can be reached."""
+    """Until cancelled; 0 lets the system choose the port. `on_ready` receives the port once it can be reached."""
     try:
         listener = socket.create_server((LOOPBACK, port))
     except OSError as error:

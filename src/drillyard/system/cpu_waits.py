@@ -1,6 +1,6 @@
 """How much of the time members wanted to run and had no CPU, by the kernel's count for each thread (Linux).
 
-Rules: a member's share is that of the thread that waited most, since the first look. Where the kernel does not count,
+Rules: a member's share is that of the thread that waited most, since the first sample. Where the kernel does not count,
 and for containers, whose processes may be another machine's, there is none.
 """
 

@@ -53,7 +53,7 @@ def is_at(handle: int, path: Path) -> bool:
 
 
 def is_held(path: Path) -> bool:
-    """Whether a process holds the lock. Those who look share it, and so do not take each other for the holder."""
+    """Whether a process holds the lock. Those who check share it, and so do not take each other for the holder."""
     try:
         handle = os.open(path, os.O_RDWR)
     except FileNotFoundError:

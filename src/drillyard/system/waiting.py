@@ -1,9 +1,9 @@
 """The clock, the one wait helper (every wait of ours goes through `until`), and what must not be left half done.
 
-Rules: a wait looks, and looks again when it is woken by an event or when the poll interval is over, until what it waits
-for is there or its deadline has passed. An event that arrives during a look cuts that look short, because what it would
-answer is already old; the look after that one is left to finish, so that events in quick succession cannot keep a wait
-from seeing anything. Nothing sleeps and hopes.
+Rules: a wait checks, and checks again when it is woken by an event or when the poll interval is over, until what it
+waits for is there or its deadline has passed. An event that arrives during a check cuts that check short, because what
+it would answer is already old; the check after that one is left to finish, so that events in quick succession cannot
+keep a wait from seeing anything. Nothing sleeps and hopes.
 """
 
 from __future__ import annotations
@@ -76,14 +76,14 @@ class Deadline:
 
 
 async def until(
-    look: Callable[[], Awaitable[T | None]], deadline: Deadline, *, wake: Wake | None = None, poll_s: float = POLL_S
+    check: Callable[[], Awaitable[T | None]], deadline: Deadline, *, wake: Wake | None = None, poll_s: float = POLL_S
 ) -> T | None:
-    """The first result of `look` that is not None, or None when the deadline passes first."""
+    """The first result of `check` that is not None, or None when the deadline passes first."""
     wake = wake or Wake()
     was_cut = False
     while True:
         wake.rest()
-        found, was_cut = await _look_once(look, deadline, None if was_cut else wake)
+        found, was_cut = await _check_once(check, deadline, None if was_cut else wake)
         if found is not None or not deadline.left_s:
             return found
         if was_cut:
@@ -95,17 +95,17 @@ async def until(
             continue
 
 
-async def _look_once(
-    look: Callable[[], Awaitable[T | None]], deadline: Deadline, wake: Wake | None
+async def _check_once(
+    check: Callable[[], Awaitable[T | None]], deadline: Deadline, wake: Wake | None
 ) -> tuple[T | None, bool]:
-    """One look, given up when the deadline passes or `wake` is set: what it brought, whether it was cut short."""
-    tasks: list[asyncio.Future[Any]] = [asyncio.ensure_future(look())]
+    """One check, given up when the deadline passes or `wake` is set: what it brought, whether it was cut short."""
+    tasks: list[asyncio.Future[Any]] = [asyncio.ensure_future(check())]
     if wake is not None:
         tasks.append(asyncio.ensure_future(wake.wait()))
-    looking = tasks[0]
+    checking = tasks[0]
     try:
         await asyncio.wait(tasks, timeout=deadline.left_s, return_when=asyncio.FIRST_COMPLETED)
-        return (looking.result(), False) if looking.done() else (None, True)
+        return (checking.result(), False) if checking.done() else (None, True)
     finally:
         for task in tasks:
             task.cancel()
@@ -122,5 +122,5 @@ async def to_its_end(work: Awaitable[T]) -> T:
             with contextlib.suppress(asyncio.CancelledError):
                 await asyncio.wait((task,))
         if not task.cancelled():
-            task.exception()  # looked at, so that nobody is told that it was not
+            task.exception()  # retrieved, so that asyncio does not log it
         raise

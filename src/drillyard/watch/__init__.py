@@ -1,1 +1,1 @@
-"""Looking at a deployment: one picture, a wait for one, or a watch without end."""
+"""Observing a deployment: one picture, a wait for one, or a watch without end."""

@@ -50,7 +50,7 @@ class Alertmanager:
         if self._news.is_set():
             await self._send()
 
-    def hear(self, change: IncidentEvent | Health) -> None:
+    def on_change(self, change: IncidentEvent | Health) -> None:
         """Returns at once."""
         if isinstance(change, IncidentEvent):
             self._latest[change.incident.key] = change

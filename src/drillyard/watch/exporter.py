@@ -1,4 +1,4 @@
-"""Serve what a watcher sees at /metrics, from its first look on; until then the answer is 503.
+"""Serve what a watcher sees at /metrics, from its first observation on; until then the answer is 503.
 
 Faults are read from the ledger at each request.
 """
@@ -25,9 +25,9 @@ class Exporter:
         self._home = home
         self._seen = Seen(deployment)
 
-    def hear(self, change: IncidentEvent | Health) -> None:
+    def on_change(self, change: IncidentEvent | Health) -> None:
         if isinstance(change, Health):
-            self._seen = self._seen.after_look(change.at, change.gates)
+            self._seen = self._seen.after_observation(change.at, change.gates)
         else:
             self._seen = self._seen.after_event(change)
 
@@ -36,8 +36,8 @@ class Exporter:
             return _plain(404, f"the metrics are at {PATH}")
         if request.method not in ("GET", "HEAD"):
             return _plain(405, f"{PATH} is only read")
-        if self._seen.looked_at is None:
-            return _plain(503, "the first look is not done yet")
+        if self._seen.observed_at is None:
+            return _plain(503, "the first observation is not done yet")
         try:
             faults = await asyncio.to_thread(self._faults)
         except ledger.LedgerUnusable as error:
@@ -55,7 +55,7 @@ class Exporter:
 
 @asynccontextmanager
 async def exporting(deployment: str, home: Home, port: int) -> AsyncIterator[tuple[Exporter, str]]:
-    """Serves for the block; the exporter has to hear every change. The second value is the address."""
+    """Serves for the block; the exporter has to receive every change. The second value is the address."""
     exporter = Exporter(deployment, home)
     async with serving(exporter.answer, port) as given:
         yield exporter, f"http://{LOOPBACK}:{given}{PATH}"

@@ -1,7 +1,7 @@
 """The results of a watcher as metrics in Prometheus' text format. Pure.
 
-Rules: a gate that is not known has no value. The data path counts as down from a look whose write did not succeed until
-the next look.
+Rules: a gate that is not known has no value. The data path counts as down from an observation whose write failed
+until the next one.
 """
 
 from __future__ import annotations
@@ -19,16 +19,16 @@ Sample = tuple[Mapping[str, str], float]
 @dataclass(frozen=True, slots=True)
 class Seen:
     deployment: str
-    looked_at: float | None = None
+    observed_at: float | None = None
     gates: Mapping[Gate, Status] = field(default_factory=dict)
     down_s: float = 0.0
     incidents: Mapping[str, Finding] = field(default_factory=dict)
 
-    def after_look(self, at: float, gates: Mapping[Gate, Status]) -> Seen:
+    def after_observation(self, at: float, gates: Mapping[Gate, Status]) -> Seen:
         down_s = self.down_s
-        if self.looked_at is not None and self.gates.get(Gate.DATA_PATH) is not Status.HOLDS:
-            down_s += max(0.0, at - self.looked_at)  # a clock can be set back, a counter cannot
-        return replace(self, looked_at=at, gates=gates, down_s=down_s)
+        if self.observed_at is not None and self.gates.get(Gate.DATA_PATH) is not Status.HOLDS:
+            down_s += max(0.0, at - self.observed_at)  # a clock can be set back, a counter cannot
+        return replace(self, observed_at=at, gates=gates, down_s=down_s)
 
     def after_event(self, event: IncidentEvent) -> Seen:
         incidents = {key: finding for key, finding in self.incidents.items() if key != event.incident.key}

@@ -3,7 +3,7 @@
 Rules: one cycle makes one observation, asked gate by gate, and judges it whole. While waiting, a cycle stops at the
 first gate that is closed (the rest is "not asked yet"), so that a starting cluster is not burdened with questions that
 cannot be answered; the data path, which writes, is asked last, together with the links and the replicas.
-An event of the runtime cuts a look short and starts the next, so that an exit ends a wait at once. What opened
+An event of the runtime cancels an observation and starts the next, so that an exit ends a wait at once. What opened
 and ended when goes to the time line.
 
 Not here: starting, stopping, evidence.
@@ -41,7 +41,7 @@ from drillyard.system.cpu_waits import CpuWaits
 from drillyard.system.waiting import Clock, Deadline, Wake, until
 
 PATIENCE_S = 1.0  # for one answer while waiting: a member that hangs must not hide the others for long
-ONE_LOOK_PATIENCE_S = 2.0  # for one answer when there is only one look
+SINGLE_CHECK_PATIENCE_S = 2.0  # for one answer when there is only one observation
 STALE_PATIENCES = 4  # a picture that is older than so many answers may take is no longer how it is
 BEAT_S = 0.5
 SETTLE_S = 3.0
@@ -89,7 +89,7 @@ class Observer:
         await asyncio.gather(*self._tasks, return_exceptions=True)
         await self._prober.close()
 
-    async def look(self, *, to_the_end: bool) -> Picture:
+    async def observe(self, *, to_the_end: bool) -> Picture:
         """One cycle. `to_the_end` asks every question, whatever is closed."""
         self._cycles += 1
         deployment = await self._cluster.refresh()
@@ -104,25 +104,25 @@ class Observer:
         return picture
 
     async def until(self, is_over: Callable[[Picture], bool], timeout_s: float) -> tuple[Picture, bool]:
-        """Look until a picture is over; the last picture, and whether it is. Ready is over once it is known who may
+        """Observe until a picture is over; the last picture, and whether it is. Ready is over once it is known who may
         fail, or `SETTLE_S` later: one slow answer makes that unknown."""
         settled: Deadline | None = None
 
-        async def look() -> Picture | None:
+        async def check() -> Picture | None:
             nonlocal settled
-            picture = await self.look(to_the_end=False)
+            picture = await self.observe(to_the_end=False)
             if not picture.readiness.is_ready:
                 return picture if is_over(picture) else None
             settled = settled or Deadline.after(self._cluster.clock, SETTLE_S)
             margins = survivability_of(picture.observation)
             return picture if None not in (margins.pd.may_fail, margins.tikv.may_fail) or not settled.left_s else None
 
-        found = await until(look, Deadline.after(self._cluster.clock, timeout_s), wake=self._wake)
+        found = await until(check, Deadline.after(self._cluster.clock, timeout_s), wake=self._wake)
         if found is not None:
             return found, True
         last = self.last
         if last is None or self._cluster.clock.now() - last.observation.at > STALE_PATIENCES * self._patience_s:
-            last = await self.look(to_the_end=False)  # the report must be current, or say why it is not known
+            last = await self.observe(to_the_end=False)  # the report must be current, or say why it is not known
         seen = last.observation
         if seen.once(Probe.DATA_PATH) is None:  # a cut link or a full disk may be why an earlier gate is closed
             seen = seen.with_readings(await self._prober.links_and_space(seen))

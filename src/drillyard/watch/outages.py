@@ -41,7 +41,7 @@ async def outages_of(cluster: ClusterAccess) -> AsyncIterator[OutageWatch]:
 
     async def settle() -> None:
         while True:
-            with contextlib.suppress(RuntimeRefusal):  # whoever looks at the members says so
+            with contextlib.suppress(RuntimeRefusal):  # the observation of the members reports it
                 await cluster.refresh()
             await watch.settle()
             await asyncio.sleep(SETTLE_S)

@@ -1,7 +1,7 @@
-"""Watch a deployment for as long as it is wanted: incidents as they open and close, and its health after each look.
+"""Watch a deployment without end: incidents as they open and close, and its health after each observation.
 
-Rules: two sources make observations, and one book (`judge.incidents`) folds them. The runtime tells at once of a member
-that ended or was paused; a look at everything, about each second, finds the rest and proves that something is over.
+Rules: two sources make observations, and one book (`judge.incidents`) folds them. The runtime at once reports a member
+that ended or was paused; a full check, about each second, finds the rest and proves that something is over.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ PATIENCE_S = 1.0  # for one answer
 
 @dataclass(frozen=True, slots=True)
 class Health:
-    """The result of one look. `may_fail` as survivability has it, and -1 when a quorum is missing; None: not known."""
+    """The result of one observation. `may_fail` as survivability has it, -1 without a quorum, None if unknown."""
 
     at: float
     is_ready: bool
@@ -53,12 +53,12 @@ class Watcher:
         self._changes: asyncio.Queue[IncidentEvent | Health] = asyncio.Queue()
         self._tasks: list[asyncio.Task[None]] = []
         self.open_incidents = OpenIncidents()
-        self._looked: Picture | None = None
-        self._reported: Picture | None = None  # the last look, with what the runtime has reported since
+        self._observed: Picture | None = None
+        self._reported: Picture | None = None  # the last observation, with what the runtime has reported since
 
     async def __aenter__(self) -> Watcher:
         await self._observer.__aenter__()
-        self._tasks = [asyncio.create_task(self._follow()), asyncio.create_task(self._look())]
+        self._tasks = [asyncio.create_task(self._follow()), asyncio.create_task(self._observe())]
         return self
 
     async def __aexit__(
@@ -71,10 +71,10 @@ class Watcher:
 
     @property
     def last(self) -> Picture | None:
-        """The cluster as it was seen last: what the runtime reported after the last look began is newer than the
-        look."""
-        looked, reported = self._looked, self._reported
-        return reported if looked and reported and reported.observation.at > looked.observation.at else looked
+        """The cluster as it was seen last: what the runtime reported after the last observation began is newer
+        than the observation."""
+        observed, reported = self._observed, self._reported
+        return reported if observed and reported and reported.observation.at > observed.observation.at else observed
 
     async def changes(self) -> AsyncIterator[IncidentEvent | Health]:
         """Without end; raises what ended the watching."""
@@ -97,22 +97,22 @@ class Watcher:
             async for event in events:
                 if not event.is_replay:
                     await self._see_processes()
-        await asyncio.Event().wait()  # this runtime tells no more; the looks go on
+        await asyncio.Event().wait()  # this runtime reports no more; the observations go on
 
     async def _see_processes(self) -> None:
         now = self._cluster.clock.now()
         deployment = await self._cluster.refresh()
         processes = Observation(0, now, self._observer.started, process_readings(deployment, now))
-        if self._looked is not None:
-            others = [one for one in self._looked.observation.readings if one.probe is not Probe.PROCESS]
+        if self._observed is not None:
+            others = [one for one in self._observed.observation.readings if one.probe is not Probe.PROCESS]
             seen = processes.with_readings(others)
-            self._reported = Picture(deployment, seen, judge(seen), self._looked.elapsed_s)
+            self._reported = Picture(deployment, seen, judge(seen), self._observed.elapsed_s)
         self._fold(processes)
 
-    async def _look(self) -> None:
+    async def _observe(self) -> None:
         while True:
             began = self._cluster.clock.monotonic()
-            picture = self._looked = await self._observer.look(to_the_end=True)
+            picture = self._observed = await self._observer.observe(to_the_end=True)
             self._changes.put_nowait(_health(picture))
             self._fold(picture.observation)
             await asyncio.sleep(max(0.0, began + self._every_s - self._cluster.clock.monotonic()))

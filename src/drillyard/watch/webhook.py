@@ -50,7 +50,7 @@ class Webhook:
             if (event := self._queue.get_nowait()) is not None:
                 self._report(event)
 
-    def hear(self, change: IncidentEvent | Health) -> None:
+    def on_change(self, change: IncidentEvent | Health) -> None:
         """Returns at once."""
         if isinstance(change, IncidentEvent):
             self._queue.put_nowait(change)

@@ -33,7 +33,7 @@ def look(directory: Path, change: Change = lambda world: None) -> Report:
             change(stub.world)
             with pytest.MonkeyPatch.context() as monkeypatch:
                 if stub.world.hanging:
-                    monkeypatch.setattr(observer, "ONE_LOOK_PATIENCE_S", 2.0)
+                    monkeypatch.setattr(observer, "SINGLE_CHECK_PATIENCE_S", 2.0)
                     monkeypatch.setattr(evidence, "VIEW_PATIENCE_S", 1.0)
                 return await verify(stub.access())
 

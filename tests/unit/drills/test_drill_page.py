@@ -20,7 +20,7 @@ HOSTILE = '"><script>alert(1)</script><img src=x onerror=alert(1)>'
 def test_what_the_operator_looked_up_is_shown() -> None:
     look = {"name": "members", "arguments": {}, "outcome": "done", "changes": False, "answer": f'["{HOSTILE}"]'}
     page = page_of([tape(TapeEvent(11.0, Kind.ACTION, look))])
-    assert "looked something up 1 time" in page
+    assert "read something 1 time" in page
     assert "&lt;script&gt;alert(1)&lt;/script&gt;" in page
     assert HOSTILE not in page
 

@@ -76,7 +76,7 @@ def test_the_page_of_a_member_tells_its_end_and_leads_to_the_lines_that_matter()
     assert targets == ["log-2", "log-3", "log-4", "log-5"]
     assert set(targets) <= set(page.all("id"))
     classes = {found["id"]: found.get("class", "") for _, found in page.elements if "id" in found}
-    assert [classes[f"log-{at}"] for at in range(1, 6)] == ["", "warn", "error", "telling", "fatal"]
+    assert [classes[f"log-{at}"] for at in range(1, 6)] == ["", "warn", "error", "known", "fatal"]
 
 
 def test_links_lead_to_pages_and_files_of_the_bundle() -> None:
@@ -127,7 +127,7 @@ def test_a_container_tells_its_health_and_restarts() -> None:
 def test_what_is_not_known_is_said_to_be() -> None:
     page = pages(OTHERS[1][1])["index.html"]
     assert "3 of 3 members run" in page.text
-    assert "nobody looked at the cluster from outside" in page.text
+    assert "the cluster was not observed from outside" in page.text
     assert "PD was not asked" in page.text
     assert "There is no log of it" in pages(exhibits({}))["members/pd0.html"].text
 
@@ -139,7 +139,7 @@ def test_what_is_not_known_is_said_to_be() -> None:
         ('[2024/05/01 12:00:00.123 +00:00] [ERROR] [server.rs:1] ["x"]', Mark.ERROR),
         ('[2024/05/01 12:00:00.123 +00:00] [WARN] [server.rs:1] ["x"]', Mark.WARN),
         ('[2024/05/01 12:00:00.123 +00:00] [INFO] [server.rs:1] ["an ERROR of somebody"]', None),
-        ('[2024/05/01 12:00:00.123 +00:00] [INFO] [x.rs:1] ["no space left on device"]', Mark.TELLING),
+        ('[2024/05/01 12:00:00.123 +00:00] [INFO] [x.rs:1] ["no space left on device"]', Mark.KNOWN),
         ('[2024/05/01 12:00:00.123 +00:00] [FATAL] [x.rs:1] ["cluster ID mismatch"]', Mark.FATAL),
         ('{"level":"warn","ts":"2024-05-01","msg":"x"}', Mark.WARN),
         ('{"level":"fatal","msg":"x"}', Mark.FATAL),
@@ -147,7 +147,7 @@ def test_what_is_not_known_is_said_to_be() -> None:
         ("thread 'main' panicked at src/lib.rs:1:", Mark.FATAL),
         ("Traceback (most recent call last):", Mark.FATAL),
         ("ValueError: x", Mark.ERROR),
-        ("error: Found argument '--x' which wasn't expected", Mark.TELLING),
+        ("error: Found argument '--x' which wasn't expected", Mark.KNOWN),
         ("", None),
     ],
 )

@@ -67,7 +67,7 @@ def test_a_real_end_has_its_cause_in_a_clean_sentence(title: str, code: int, nam
 
 
 def test_of_the_lines_that_are_not_fatal_only_real_trouble_is_known() -> None:
-    known = [text for text in NOT_FATAL if mark_of(text) is Mark.TELLING]
+    known = [text for text in NOT_FATAL if mark_of(text) is Mark.KNOWN]
     assert len(NOT_FATAL) > 150
     assert known == [text for text in NOT_FATAL if "disk usage" in text or "address already in use" in text]
 

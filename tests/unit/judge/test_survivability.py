@@ -250,7 +250,7 @@ CASES: dict[str, tuple[tuple[Change, ...], list[str]]] = {
         (with_regions(region(2, 1, 2, 3), region(3, 1, 2, 3, leader_store=0)),),
         [
             "tolerates 1 PD failure",
-            "unknown for TiKV: PD has not heard of region 3 since its leader leads",
+            "unknown for TiKV: PD has had no report of region 3 since its leader leads",
         ],
     ),
     "no region": (

@@ -38,13 +38,13 @@ def inform(events: Sequence[IncidentEvent], statuses: Sequence[int], wanted: int
                 is_enough.set()
             status = left.pop(0) if left else 200
             if status == 200 and coming:
-                informer.hear(coming.pop(0))
+                informer.on_change(coming.pop(0))
             return Response(status, b"", "text/plain")
 
         async with serving(answer) as port:
             server = Receiver.of(f"http://127.0.0.1:{port}/prefix/")
             async with Alertmanager(server, "default", complaints.append) as informer:
-                informer.hear(coming.pop(0))
+                informer.on_change(coming.pop(0))
                 await is_enough.wait()
 
     asyncio.run(scenario())

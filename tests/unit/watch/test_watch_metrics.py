@@ -26,7 +26,7 @@ def samples(seen: Seen, name: str) -> dict[tuple[str, ...], float]:
 
 def test_a_gate_is_open_closed_or_absent() -> None:
     gates = WELL | {Gate.STORES_UP: Status.VIOLATED, Gate.DATA_PATH: Status.UNKNOWN}
-    found = samples(Seen("default").after_look(1.0, gates), "drillyard_gate_open")
+    found = samples(Seen("default").after_observation(1.0, gates), "drillyard_gate_open")
     assert found == {("processes",): 1, ("pd-quorum",): 1, ("timestamps",): 1, ("stores-up",): 0, ("replicated",): 1}
 
 
@@ -60,5 +60,5 @@ def test_time_without_a_good_write_is_counted() -> None:
         (16.5, Status.HOLDS),
     )
     for at, status in (*looks, (20, Status.HOLDS)):
-        seen = seen.after_look(at, WELL | {Gate.DATA_PATH: status})
+        seen = seen.after_observation(at, WELL | {Gate.DATA_PATH: status})
     assert samples(seen, DOWN) == {(): 6.5}

@@ -42,7 +42,7 @@ def deliver(events: Sequence[IncidentEvent], statuses: Sequence[int]) -> tuple[l
         port = server.sockets[0].getsockname()[1]
         async with Webhook(Receiver.of(f"http://127.0.0.1:{port}/x?token=1"), "default", complaints.append) as sender:
             for one in events:
-                sender.hear(one)
+                sender.on_change(one)
         server.close()
 
     asyncio.run(scenario())
@@ -79,8 +79,8 @@ def test_a_server_that_is_away_is_reported_once_for_each_message(monkeypatch: py
     async def watch() -> None:
         receiver = Receiver.of(f"http://127.0.0.1:{free_port()}")
         async with Webhook(receiver, "default", complaints.append) as sender:
-            sender.hear(event("tikv0"))
-            sender.hear(event("tikv1"))
+            sender.on_change(event("tikv0"))
+            sender.on_change(event("tikv1"))
             await asyncio.Event().wait()
 
     async def interrupted() -> None:

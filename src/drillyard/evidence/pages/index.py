@@ -39,7 +39,7 @@ FEWEST_LINES = 40
 LAST_LINE_CHARS = 600  # in the headline; the member's page has more
 _STATUS = {"holds": ("good", "✓ open"), "violated": ("bad", "✗ closed"), "unknown": ("warn", "? unknown")}
 _STATES = {"running": "good", "exited": "bad"}
-_TONES = {Mark.FATAL: "bad", Mark.TELLING: "tell", Mark.ERROR: "bad", Mark.WARN: "warn"}
+_TONES = {Mark.FATAL: "bad", Mark.KNOWN: "notice", Mark.ERROR: "bad", Mark.WARN: "warn"}
 _REASONS = {
     "unasked-end": "saved because a member had ended unexpectedly and no bundle showed it",
     "cut-short": "saved because a wait was cut short",
@@ -119,7 +119,7 @@ def _steps(sheet: Sheet, trouble: Trouble) -> Iterator[Html]:
         yield from (el("dt", "next"), el("dd", el("pre", code(trouble.next_command))))
     yield from step("last reading", trouble.last_reading)
     if trouble.culprit:
-        yield from (el("dt", "look at"), el("dd", sheet.name(trouble.culprit), f" {trouble.log_path}"))
+        yield from (el("dt", "check first"), el("dd", sheet.name(trouble.culprit), f" {trouble.log_path}"))
     if trouble.log_lines:
         lines = "\n".join(line[:LAST_LINE_CHARS] for line in trouble.log_lines)
         yield from (el("dt", "last lines"), el("dd", el("pre", lines, class_="block")))
@@ -144,7 +144,7 @@ def _gates(sheet: Sheet) -> Html:
     if not rows and subject.picture is not None:
         rows = gate_rows(subject.picture.readiness, {})
     if not rows:
-        return el("p", "No gate was judged: nobody looked at the cluster from outside when this was saved.")
+        return el("p", "No gate was judged: the cluster was not observed from outside when this was saved.")
     cells = []
     for row in rows:
         tone, mark = _STATUS[row.status]

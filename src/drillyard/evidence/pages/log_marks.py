@@ -21,20 +21,20 @@ TAIL_LINES = 400  # more is in the log itself, one click away
 MARKED_LINES = 60  # of those between the two, the latest
 LISTED_LINES, LISTED_WARNINGS = 30, 10  # above the log
 LISTED_CHARS = 500
-LINE_CHARS = 2000  # TiKV tells its whole configuration in one line
+LINE_CHARS = 2000  # TiKV logs its whole configuration in one line
 
 
 class Mark(StrEnum):
-    """From the most to the least telling; the names are the page's classes."""
+    """From the most to the least important; the names are the page's classes."""
 
     FATAL = "fatal"
-    TELLING = "telling"
+    KNOWN = "known"
     ERROR = "error"
     WARN = "warn"
 
     @property
     def words(self) -> str:
-        return "known cause" if self is Mark.TELLING else self.value.upper()
+        return "known cause" if self is Mark.KNOWN else self.value.upper()
 
 
 _SAID = (
@@ -49,16 +49,16 @@ _NUMBER = re.compile(r"\d+(?:[0-9A-F]{4,})?")  # and keys
 
 def mark_of(line: str) -> Mark | None:
     text = next((mark for mark, pattern in _LEVELS if pattern.search(line)), None)
-    return Mark.TELLING if text is not Mark.FATAL and _is_known(line) else text
+    return Mark.KNOWN if text is not Mark.FATAL and _is_known(line) else text
 
 
 def _is_known(line: str) -> bool:
     """Whether the catalogue of causes knows its words."""
-    return _is_telling(_NUMBER.sub("0", line))
+    return _is_known_pattern(_NUMBER.sub("0", line))
 
 
 @lru_cache(maxsize=4096)
-def _is_telling(words: str) -> bool:
+def _is_known_pattern(words: str) -> bool:
     """A log says much the same again and again, and the catalogue is long."""
     return search.is_known(words)
 
@@ -83,7 +83,7 @@ class Marked:
 
 def marked(text: str, tail_lines: int = TAIL_LINES) -> Marked:
     every = [Line(at, one, mark_of(one)) for at, one in enumerate(text.splitlines(), 1)]
-    listed = _latest(every, (Mark.FATAL, Mark.TELLING, Mark.ERROR), LISTED_LINES)
+    listed = _latest(every, (Mark.FATAL, Mark.KNOWN, Mark.ERROR), LISTED_LINES)
     listed += _latest(every, (Mark.WARN,), LISTED_WARNINGS)
     end = max(HEAD_LINES, len(every) - tail_lines)
     between = _latest(every[HEAD_LINES:end], tuple(Mark), MARKED_LINES)

@@ -147,7 +147,7 @@ def foot(sheet: Sheet) -> Html:
         el(
             "p",
             "Keys of users may stand in logs, in PD's answers and in regions' bounds. They are left, because a "
-            "region is found by them: look before you pass this on.",
+            "region is found by them: check this before you pass it on.",
         ),
         el("p", f"Made by drillyard {sheet.exhibits.versions.get('drillyard', '')}. All times are UTC."),
         class_="foot",

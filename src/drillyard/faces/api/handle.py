@@ -71,7 +71,7 @@ class Cluster(ActionMethods):
         return self.report
 
     async def diagnose(self) -> Diagnosis:
-        """Look at everything once and keep it as evidence, with a page to read, whatever is found."""
+        """Observe everything once and keep it as evidence, with a page to read, whatever is found."""
         diagnosis = await self._run(up.diagnose)
         self.report = diagnosis.report
         return diagnosis
@@ -240,7 +240,7 @@ class Cluster(ActionMethods):
             yield running
 
     async def watch(self) -> AsyncIterator[IncidentEvent | Health]:
-        """Incidents as they open and close, and the cluster's health after each look, without end."""
+        """Incidents as they open and close, and the cluster's health after each observation, without end."""
         from drillyard.watch.watcher import watching
 
         async with self._access() as cluster, watching(cluster) as watcher:

@@ -111,7 +111,7 @@ def run(name: str | None, is_all: bool, **wanted: Any) -> int:
                 console.complain(console.as_called(ON_CALL.format(name=wanted["deployment"])))
             story = TapePrinter(hides_truth=operator.is_told)
 
-            def hear(event: Any, story: TapePrinter = story) -> None:
+            def on_event(event: Any, story: TapePrinter = story) -> None:
                 if not as_json and (line := story.line(event)):
                     console.say(line)
 
@@ -121,7 +121,7 @@ def run(name: str | None, is_all: bool, **wanted: Any) -> int:
                     operator,
                     seed=seed,
                     name=wanted["deployment"],
-                    hear=hear,
+                    hear=on_event,
                     tapes=folder,
                     **cluster,
                 )
@@ -203,8 +203,8 @@ def answer(cause: str | None, members: tuple[str, ...], is_done: bool, deploymen
 
     async def work() -> int:
         await send_answer(yard.home, cause, members, deployment)
-        told = "the incident is over" if is_done else f"{cause}, {', '.join(members) or 'no member'}"
-        return command.end(exits.OK, lambda: console.say(f"recorded: {told}"))
+        answer_text = "the incident is over" if is_done else f"{cause}, {', '.join(members) or 'no member'}"
+        return command.end(exits.OK, lambda: console.say(f"recorded: {answer_text}"))
 
     return finish(command, work)
 

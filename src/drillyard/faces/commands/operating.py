@@ -56,8 +56,8 @@ def watch(
     async def follow() -> None:
         is_ready: bool | None = None
         async for change in yard.cluster(name).watch():
-            for hear in listeners:
-                hear(change)
+            for notify in listeners:
+                notify(change)
             if isinstance(change, Health):
                 if change.is_ready != is_ready:
                     is_ready = change.is_ready
@@ -69,13 +69,13 @@ def watch(
         async with AsyncExitStack() as stack:
             if webhook is not None:
                 sender = await stack.enter_async_context(Webhook(webhook, name, console.complain))
-                listeners.append(sender.hear)
+                listeners.append(sender.on_change)
             if alertmanager is not None:
                 informer = await stack.enter_async_context(Alertmanager(alertmanager, name, console.complain))
-                listeners.append(informer.hear)
+                listeners.append(informer.on_change)
             if metrics is not None:
                 exporter, address = await stack.enter_async_context(exporting(name, Home(yard.home), metrics))
-                listeners.append(exporter.hear)
+                listeners.append(exporter.on_change)
                 console.complain(f"metrics: {address}")
             await while_read(follow())
         return 0
@@ -116,7 +116,7 @@ def _time(at: float) -> str:
 @name_option
 @json_option
 def act(action: str | None, arguments: tuple[str, ...], **more: Any) -> int:
-    """Look at a cluster or change it, as operators do.
+    """Inspect a cluster or change it, as operators do.
 
     Without an ACTION it lists all of them. Each says why it cannot be done now, and what it would cost.
     """
@@ -174,7 +174,7 @@ def _pair(word: str) -> tuple[str, str]:
 @policy_option
 @name_option
 def mcp(port: int | None, policy: str, name: str) -> int:
-    """Let an MCP client look at a cluster and operate it (stdio)."""
+    """Let an MCP client inspect a cluster and operate it (stdio)."""
     from drillyard.faces import console
     from drillyard.judge.causes.catalogue import CAUSES
     from drillyard.operators.session import OperatorSession

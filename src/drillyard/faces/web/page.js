@@ -26,9 +26,9 @@ function el(name, attributes, ...inner) {
 // Draws a place anew if its data has changed, and keeps the focus where it was.
 const drawn = new Map()
 function draw(place, data, build) {
-  const told = JSON.stringify(data)
-  if (drawn.get(place) === told) return
-  drawn.set(place, told)
+  const json = JSON.stringify(data)
+  if (drawn.get(place) === json) return
+  drawn.set(place, json)
   const key = place.contains(document.activeElement) ? document.activeElement.dataset.key : undefined
   place.replaceChildren(...[build()].flat(9).filter(Boolean))
   if (key) place.querySelector(`[data-key="${CSS.escape(key)}"]`)?.focus()
@@ -50,7 +50,7 @@ function drawHead() {
   if ($('title').textContent !== head.title) $('title').textContent = head.title
   document.title = `${head.tone === 'good' ? '' : '⚠ '}${state.deployment}: ${head.title}`
   const offers = (head.members ?? []).flatMap(name => offersOf(name).map(action => [name, action]))
-  draw($('told'), [head, state.tolerates, offers], () => [
+  draw($('summary'), [head, state.tolerates, offers], () => [
     el('dl', { class: 'steps' },
       head.since && step('began', `${clock(head.since)} UTC`), step('cost', head.cost), step('data', head.data), step('fix', head.fix),
       step('meaning', (head.meaning ?? []).join(' ')), step('also', (head.others ?? []).join('; ')),
@@ -90,9 +90,9 @@ function card(member) {
 }
 
 function drawGates() {
-  const told = { holds: ['good', 'open'], violated: ['bad', 'closed'], unknown: ['warn', 'unknown'] }
+  const marks = { holds: ['good', 'open'], violated: ['bad', 'closed'], unknown: ['warn', 'unknown'] }
   draw($('gates'), state.gates, () => state.gates.map(gate => el('p', null, el('b', null, gate.gate), ' ',
-    el('span', { class: `mark ${told[gate.status][0]}` }, told[gate.status][1]), ' ',
+    el('span', { class: `mark ${marks[gate.status][0]}` }, marks[gate.status][1]), ' ',
     el('span', { class: 'soft' }, gate.found || gate.lacks.join('; ')))))
 }
 
@@ -132,7 +132,7 @@ function drawTime() {
   $('plots').replaceChildren(...[...rows,
     load.length > 0 && [
       curves('load', most => [`to ${Math.round(most)}/s, `, el('span', { class: failed ? 'mark bad' : '' }, `${failed} failed`)], [[1, ''], [2, 'bad']]),
-      curves('latency', most => `p99 to ${Math.round(most)} ms`, [[3, ''], [4, 'tell']])],
+      curves('latency', most => `p99 to ${Math.round(most)} ms`, [[3, ''], [4, 'notice']])],
     el('div', { class: 'scale soft num' }, [start, (start + end) / 2, end].map(at => el('span', null, clock(at))))].flat(3).filter(Boolean))
   $('span').textContent = lasted(view.span)
   const listed = inside.filter(event => event.at >= start || event.end !== undefined).reverse().slice(0, 200)
@@ -232,26 +232,26 @@ $('whose').addEventListener('change', () => { log.isChosen = true; readLog() })
 
 let region = 0
 function drawRegions() {
-  const told = state.regions
-  if (!told) {
+  const regions = state.regions
+  if (!regions) {
     draw($('regions'), null, () => el('p', null, 'PD does not say where the regions are.'))
     return
   }
-  const many = told.rows.length
-  $('regions-told').textContent = `${told.is_complete ? '' : 'The first '}${many} region${many === 1 ? '' : 's'}. Filled: the store leads it. ` +
+  const many = regions.rows.length
+  $('regions-summary').textContent = `${regions.is_complete ? '' : 'The first '}${many} region${many === 1 ? '' : 's'}. Filled: the store leads it. ` +
     'Outlined: it has a copy. Striped: the copy is behind or missing.'
-  draw($('regions'), told, () => told.stores.map((name, store) => {
-    const held = told.rows.map((row, at) => [row, at]).filter(([row]) => row[2].includes(store))
+  draw($('regions'), regions, () => regions.stores.map((name, store) => {
+    const held = regions.rows.map((row, at) => [row, at]).filter(([row]) => row[2].includes(store))
     return el('section', { style: `--cell:${many > 60 ? 7 : 16}px` },
       el('h3', null, `${name}: leads ${held.filter(([row]) => row[1] === store).length} of ${held.length}`),
       el('div', { class: 'cells' }, held.map(([row, at]) =>
         el('i', { 'data-at': at, class: row[3].includes(store) ? 'lacks' : row[1] === store ? 'leads' : '' }))))
   }))
   region = Math.min(region, Math.max(0, many - 1))
-  if (many) tellRegion(region)
+  if (many) showRegion(region)
 }
 
-function tellRegion(at) {
+function showRegion(at) {
   region = at
   const { stores, rows } = state.regions
   const [id, leader, peers, lacking] = rows[at]
@@ -262,13 +262,13 @@ function tellRegion(at) {
   for (const one of $('regions').querySelectorAll(`[data-at="${at}"]`)) one.classList.add('at')
 }
 
-$('regions').addEventListener('pointerover', event => { if (event.target.dataset.at) tellRegion(Number(event.target.dataset.at)) })
+$('regions').addEventListener('pointerover', event => { if (event.target.dataset.at) showRegion(Number(event.target.dataset.at)) })
 $('regions').addEventListener('keydown', event => {
   const by = { ArrowRight: 1, ArrowDown: 1, ArrowLeft: -1, ArrowUp: -1 }[event.key]
   const many = state.regions?.rows.length
   if (!by || !many) return
   event.preventDefault()
-  tellRegion((region + by + many) % many)
+  showRegion((region + by + many) % many)
 })
 
 // ---- actions ----
@@ -345,27 +345,27 @@ async function predict() {
 async function act() {
   const order = wanted()
   $('act-do').disabled = true
-  tellAnswer('…')
+  showAnswer('…')
   const done = await ask('act', order)
   $('act-do').disabled = false
   if (done.error || done.outcome !== 'done') {
-    tellAnswer(done.error ?? `${done.outcome}: ${done.why}`)
+    showAnswer(done.error ?? `${done.outcome}: ${done.why}`)
     return
   }
-  const told = typeof done.answer === 'string' ? done.answer : JSON.stringify(done.answer, null, 2)
-  tellAnswer(ACTIONS.get(order.name).changes ? `Done. ${told ?? ''}` : told)
+  const text = typeof done.answer === 'string' ? done.answer : JSON.stringify(done.answer, null, 2)
+  showAnswer(ACTIONS.get(order.name).changes ? `Done. ${text ?? ''}` : text)
   if (order.name !== 'undo' && ACTIONS.get(order.name).changes) {
     const undo = { name: 'undo', arguments: { number: done.number } }
     if ((await ask('predict', undo)).refusal === '') {
       $('act-answer').append('\n', button('Undo it', 'undo', async () => {
         const undone = await ask('act', undo)
-        tellAnswer(undone.outcome === 'done' ? 'Undone.' : undone.error ?? undone.why)
+        showAnswer(undone.outcome === 'done' ? 'Undone.' : undone.error ?? undone.why)
       }))
     }
   }
 }
 
-function tellAnswer(text) {
+function showAnswer(text) {
   $('act-answer').hidden = false
   $('act-answer').textContent = text
 }
@@ -382,7 +382,7 @@ function drawActions() {
 
 // ---- news ----
 
-function hear(parts) {
+function receive(parts) {
   Object.assign(state, parts)
   $('name').textContent = state.deployment
   if (!state.head) return
@@ -392,7 +392,7 @@ function hear(parts) {
 }
 
 const source = new EventSource('events')
-source.addEventListener('message', event => hear(JSON.parse(event.data)))
+source.addEventListener('message', event => receive(JSON.parse(event.data)))
 source.addEventListener('error', () => {
   $('link').className = 'lost'
   $('link').textContent = `No connection: this is how it was${state.at ? ` at ${clock(state.at)} UTC` : ''}. ` +

@@ -134,8 +134,8 @@ class _Pages:
     async def predict(self, request: Request) -> Response:
         wanted = await _wanted(request)
         found = await self._source.executor.predict(wanted.name, wanted.arguments)
-        told = {"refusal": found.refusal, "needs_consent": found.needs_consent, "cost": found.request.cost.text}
-        return JSONResponse(told, headers=HEADERS)
+        body = {"refusal": found.refusal, "needs_consent": found.needs_consent, "cost": found.request.cost.text}
+        return JSONResponse(body, headers=HEADERS)
 
     async def act(self, request: Request) -> Response:
         wanted = await _wanted(request)
@@ -145,8 +145,8 @@ class _Pages:
 
         reason = str(wanted.reason or "")
         answer = await self._source.executor.call(wanted.name, wanted.arguments, reason, approve=approve)
-        told = {"outcome": answer.outcome, "why": answer.why, "answer": answer.value, "number": answer.request.number}
-        return JSONResponse(json.loads(json.dumps(told, default=str)), headers=HEADERS)
+        body = {"outcome": answer.outcome, "why": answer.why, "answer": answer.value, "number": answer.request.number}
+        return JSONResponse(json.loads(json.dumps(body, default=str)), headers=HEADERS)
 
 
 @dataclass(frozen=True, slots=True)

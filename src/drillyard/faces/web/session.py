@@ -1,7 +1,7 @@
-"""The data of the live page: a watcher's looks and incidents, outages, loads, faults and actions of one cluster.
+"""The data of the live page: observations, incidents, outages, loads, faults and actions of one cluster.
 
-Rules: events of the runtime and the ends of looks wake whoever waits for news; what other processes write (the ledger,
-the lines of loads) is read after each look. Only the latest of all that is kept.
+Rules: events of the runtime and new observations wake whoever waits for news; what other processes write (the ledger,
+the lines of loads) is read after each observation. Only the latest of all that is kept.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ MOST_ENTRIES, MOST_EPISODES, MOST_ACTS = 500, 200, 200
 
 
 class Session:
-    """Runs as long as `run` does. It listens to the observer, which tells it what happens to members and gates."""
+    """Runs as long as `run` does. It listens to the observer, which reports what happens to members and gates."""
 
     def __init__(self, home: Path | None, name: str, *, may_act: bool) -> None:
         self._cluster = Scope.of(home, self).access(name)
@@ -87,14 +87,14 @@ class Session:
             async for change in watcher.changes():
                 if isinstance(change, IncidentEvent):
                     self._note(change)
-                await self._look(watcher, outages)
+                await self._observe(watcher, outages)
                 if isinstance(change, Health):
                     self._read_others(feed)
                 self._wake()
                 if watcher.last is not None and _names(watcher.last.deployment) != _names(deployment):
                     return
 
-    async def _look(self, watcher: Watcher, outages: OutageWatch) -> None:
+    async def _observe(self, watcher: Watcher, outages: OutageWatch) -> None:
         picture = watcher.last
         if picture is None:
             return
@@ -112,7 +112,7 @@ class Session:
         )
 
     async def _trouble(self, picture: Picture) -> Trouble | None:
-        """As `verify` tells it, with its commands as this person types them; None when all gates are open."""
+        """As `verify` reports it, with its commands as this person types them; None when all gates are open."""
         if picture.readiness.is_ready:
             return None
         seen = picture.observation
@@ -141,7 +141,7 @@ class Session:
             with ledger.opened(home) as book:
                 faults = shown_faults(self._cluster.runtime.home, book, self._name, since)
                 rows = book.actions(self._name)[-MOST_ACTS:]
-            acts = (OperatorAct(at, name, json.loads(told), *more) for at, name, told, *more in rows)
+            acts = (OperatorAct(at, name, json.loads(arguments), *more) for at, name, arguments, *more in rows)
             self._known = replace(
                 self._known, faults=faults, acts=tuple(act for act in acts if act.outcome and act.at >= since)
             )

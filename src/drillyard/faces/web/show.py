@@ -17,7 +17,7 @@ from drillyard.system.http_server import LOOPBACK
 async def show(
     session: Session, cluster: Cluster, executor: ActionExecutor, port: int, on_ready: Callable[[str], object]
 ) -> None:
-    """`on_ready` hears the address, which is the secret, once the page can be opened."""
+    """`on_ready` receives the address, which is the secret, once the page can be opened."""
 
     async def logs(member: str, lines: int) -> list[str]:
         return [line.text for line in await cluster.logs(member, lines)][-lines:]

@@ -63,7 +63,7 @@ class PageData:
 
     deployment: str
     program: str = "drillyard"  # as this person calls it
-    picture: Picture | None = None  # None: nobody has looked yet
+    picture: Picture | None = None  # None: not observed yet
     trouble: Trouble | None = None
     episodes: tuple[Episode, ...] = ()
     entries: tuple[Entry, ...] = ()
@@ -113,21 +113,21 @@ def _head(known: PageData, picture: Picture) -> State:
     if trouble is not None and trouble.is_down:
         fix = f"`{trouble.next_command}`"
         return {"tone": "bad", "title": trouble.text, "since": round(first, 3), "cost": cost.text, "fix": fix}
-    told = [cause.text] if cause is not None else []
-    told += [one.text for one in going_on if cause is None or one.cause != cause]
-    if not told and closed is not None:
-        told = [closed.text]
+    texts = [cause.text] if cause is not None else []
+    texts += [one.text for one in going_on if cause is None or one.cause != cause]
+    if not texts and closed is not None:
+        texts = [closed.text]
     serves = picture.readiness.of(Gate.DATA_PATH).status is Status.HOLDS
     return {
         "tone": "warn" if serves and cost.is_over else "bad",
-        "title": told[0],
+        "title": texts[0],
         "since": round(first, 3),
         "cost": cost.text,
         "data": cause.data if cause is not None else "",
         "fix": cause.fix if cause is not None else "",
         "members": list(cause.members) if cause is not None else _members_of(going_on),
         "meaning": list(dict.fromkeys(MEANINGS[one.incident.finding.symptom].description for one in going_on)),
-        "others": told[1:],
+        "others": texts[1:],
     }
 
 
@@ -248,7 +248,7 @@ def _events(known: PageData, now: float) -> Iterator[State]:
         words = " ".join((act.name, *map(str, act.arguments.values())))
         text = f"{words}: {act.outcome}" + (f" ({act.why})" if act.why else "")
         text += f". Reason: {act.reason}" if act.reason else ""
-        yield {"lane": "action", "tone": "tell", "at": round(act.at, 3), "text": text, "member": ""}
+        yield {"lane": "action", "tone": "notice", "at": round(act.at, 3), "text": text, "member": ""}
     for entry in known.entries:
         tone = TONES.get(entry.what, "")
         yield {"lane": "member" if entry.member else "gate", "tone": tone, "at": round(entry.at, 3)} | {

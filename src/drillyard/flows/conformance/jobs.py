@@ -56,10 +56,10 @@ class TargetCluster:
         return None
 
     async def comes_true(self, holds: Callable[[], Awaitable[bool]]) -> bool:
-        async def look() -> bool | None:
+        async def check() -> bool | None:
             return True if await holds() else None
 
-        return bool(await until(look, Deadline.after(self.clock, OBEYED_S)))
+        return bool(await until(check, Deadline.after(self.clock, OBEYED_S)))
 
 
 @dataclass(frozen=True, slots=True)
@@ -88,9 +88,9 @@ def _checks_from(ran: programs.ProgramResult) -> tuple[Check, ...]:
     checks = []
     for line in ran.out.splitlines():
         try:
-            told = json.loads(line)
-            why, note = str(told.get("why", "")), str(told.get("note", ""))
-            checks.append(Check(str(told["check"]), bool(told["passed"]), why, note))
+            result = json.loads(line)
+            why, note = str(result.get("why", "")), str(result.get("note", ""))
+            checks.append(Check(str(result["check"]), bool(result["passed"]), why, note))
         except (ValueError, TypeError, KeyError):
             continue
     if ran.code != 0 or not checks:
@@ -113,13 +113,13 @@ async def _bank(executable: str, subject: TargetCluster) -> tuple[Check, ...]:
     return _checks_from(await programs.run(command, subject.duration_s + LAST_COMMITS_S))
 
 
-def _python(package: str, script: str, area: str, told: str) -> Job:
-    return Job(package, told, partial(_package, package), partial(_script, script, area))
+def _python(package: str, script: str, area: str, title: str) -> Job:
+    return Job(package, title, partial(_package, package), partial(_script, script, area))
 
 
-def _golang(executable: str, area: str, told: str) -> Job:
+def _golang(executable: str, area: str, title: str) -> Job:
     return Job(
-        "client-go", told, partial(_printed_version, executable), partial(_compiled, executable, area), (executable,)
+        "client-go", title, partial(_printed_version, executable), partial(_compiled, executable, area), (executable,)
     )
 
 

@@ -94,7 +94,7 @@ async def files(endpoints: str, clock: Clock, duration_s: float) -> tuple[Check,
             await _until(clock, lambda: _answers(port), "WebDAV does not answer")
             steps = {"sync": partial(_sync, volume), "WebDAV": partial(_over_webdav, volume, port)}
             used = await _use(clock, duration_s, steps)
-        return (*used, *await _look_again(volume))
+        return (*used, *await _verify_files(volume))
 
 
 async def mounted(endpoints: str, clock: Clock, duration_s: float) -> tuple[Check, ...]:
@@ -109,7 +109,7 @@ async def mounted(endpoints: str, clock: Clock, duration_s: float) -> tuple[Chec
         finally:
             if await asyncio.to_thread(os.path.ismount, mount):
                 await volume.run("umount", "--force", mount)
-        return (*used, *await _look_again(volume))
+        return (*used, *await _verify_files(volume))
 
 
 @contextlib.asynccontextmanager
@@ -145,16 +145,16 @@ async def _checked(name: str, act: Callable[[], Awaitable[str | None]], note: st
     return Check(name, True, note=found or note)
 
 
-async def _look_again(volume: Volume) -> tuple[Check, ...]:
+async def _verify_files(volume: Volume) -> tuple[Check, ...]:
     compared = await _checked("every file is there, byte for byte", partial(_compare, volume))
     return compared, await _checked("fsck finds nothing", partial(volume.run, "fsck", volume.metadata))
 
 
 async def _until(clock: Clock, holds: Callable[[], Awaitable[bool]], otherwise: str) -> None:
-    async def look() -> bool | None:
+    async def check() -> bool | None:
         return await holds() or None
 
-    if not await until(look, Deadline.after(clock, READY_S)):
+    if not await until(check, Deadline.after(clock, READY_S)):
         raise JuiceFsFailed(otherwise)
 
 

@@ -19,7 +19,7 @@ JSON = ""  # what it prints is JSON, and no error
 
 @dataclass(frozen=True, slots=True)
 class PdCtlCommand:
-    """Its words, and what it prints when it has done what it was told: an expression, or JSON."""
+    """Its words, and what it prints on success: an expression, or JSON."""
 
     words: str
     prints: str = JSON

@@ -16,7 +16,7 @@ from drillyard.model.member import Ability, EndedBy
 OUT_OF_MEMORY = "out-of-memory"
 LAST_LINES_S = 60.0  # what was said longer before an end is about something else
 START_NOTED_S = 2.0  # a start is noted a moment after the process has begun
-LINES = 500  # how much of a log is worth looking at: a real PD writes about 200 lines while it stops
+LINES = 500  # how much of a log is worth reading: a real PD writes about 200 lines while it stops
 # PD's line, TiKV's and the emulated members'.
 _SIGNALLED = re.compile(
     r"got signal to exit|receive signal \S+, (?:stopping server|starting graceful shutdown)|received signal to exit",

@@ -11,7 +11,7 @@ from drillyard.model.observation import (
     TimestampsSeen,
 )
 
-SLEPT_S = 3.0  # nobody looks for so long by chance: our own longest answer takes less
+SLEPT_S = 3.0  # no observation is so late by chance: our own longest answer takes less
 CLOCK_SET_S = 2.0  # NTP slews, and never steps so far
 AWAKE_S = 30.0  # what a sleep disturbed is over by then
 

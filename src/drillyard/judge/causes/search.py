@@ -41,12 +41,12 @@ def _first_fit(facts: Facts) -> Cause | None:
     assert closed is not None
     lack = closed.lacks[0].text
     text = f"no known cause fits; gate {closed.gate} lacks this first: {lack}"
-    fix = f"look at the evidence, and wait if something moves: `drillyard verify --wait{facts.option}`"
+    fix = f"check the evidence, and wait if something moves: `drillyard verify --wait{facts.option}`"
     return Cause(UNKNOWN, text, "not known", fix, closed.members)
 
 
 def _with_starvation(cause: Cause, facts: Facts) -> Cause:
-    """A busy machine can look like these causes, but it must not hide them: they last when it is quiet again."""
+    """A busy machine can resemble these causes, but it must not hide them: they last when it is quiet again."""
     starved = progress.starved(facts)
     if starved is None:
         return cause

@@ -19,7 +19,7 @@ IS_ASYNCIO = sys.argv[1:2] != [] and sys.argv[1].endswith("-asyncio")
 Act = Callable[[], Awaitable[None]]
 
 
-def told(name: str, error: BaseException | None) -> None:
+def report(name: str, error: BaseException | None) -> None:
     line: dict[str, object] = {"check": name, "passed": error is None}
     if error is not None:
         line["why"] = f"{type(error).__name__}: {error}"
@@ -30,9 +30,9 @@ async def check(name: str, act: Act) -> None:
     try:
         await (asyncio.wait_for(act(), CHECK_S) if IS_ASYNCIO else act())
     except Exception as error:
-        told(name, error)
+        report(name, error)
     else:
-        told(name, None)
+        report(name, None)
 
 
 def expect(got: object, wanted: object) -> None:

@@ -72,8 +72,8 @@ def compares_and_swaps(endpoints: list[str]) -> None:
 def checksums(client: tikv.RawClient) -> None:
     client.put(b"py-sum-1", b"one")
     client.put(b"py-sum-2", b"two")
-    told = client.checksum(prefix=b"py-sum-")
-    expect((told.keys, told.size), (2, 22))
+    checksum = client.checksum(prefix=b"py-sum-")
+    expect((checksum.keys, checksum.size), (2, 22))
 
 
 def large_values(client: tikv.RawClient) -> None:
