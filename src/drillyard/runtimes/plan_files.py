@@ -44,7 +44,7 @@ def read_plan(path: Path, known_format: int, parse: Callable[[dict[str, Any]], T
     except Unreadable as error:
         if isinstance(error.__cause__, FileNotFoundError):
             return None
-        raise PlanUnreadable(error.problem, "see that you may read the directory of DRILLYARD_HOME") from error
+        raise (error.__cause__ or error) from None  # the home is at fault, not the plan
     except (ValueError, OverflowError, KeyError, TypeError, AttributeError, TopologyError) as error:
         fix = f"restore the file, or remove the deployment with its data ({removal_of(path.parent.name)})"
         why = error.problem if isinstance(error, BadInput) else f"{type(error).__name__}: {error}"

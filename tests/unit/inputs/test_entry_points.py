@@ -123,7 +123,8 @@ def test_a_file_beyond_its_limit_and_a_directory_are_refused(name, tmp_path):
         sparse.truncate(file.most_bytes + 1)
     with pytest.raises(file.refusal, match=f"larger than the limit of {file.most_bytes >> 20} MiB"):
         file.read(tmp_path / "file")
-    with pytest.raises(file.refusal, match="cannot be read"):
+    refusal, words = (OSError, "Is a directory") if name == "plan" else (file.refusal, "cannot be read: Is a directory")
+    with pytest.raises(refusal, match=words):
         file.read(tmp_path)
 
 
