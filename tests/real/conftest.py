@@ -1,33 +1,12 @@
 from __future__ import annotations
 
 import os
-import re
 import shutil
 from collections.abc import Iterator
 from pathlib import Path
-from typing import Any
 
 import pytest
 from real_pd import RealPd
-from xdist.scheduler import LoadScopeScheduling
-
-IN_CONTAINERS = re.compile(r"test_(compose_\w+|\w+_links)\.py")
-WITH_OWN_NAMES = re.compile(r"test_(compose_failures|compose_file_plain|\w+_links)\.py")
-
-
-class ByParts(LoadScopeScheduling):
-    """Three parts of about the same length. Tests with containers mostly wait, so they are two of them; those that may
-    use the same names in Docker are in the same part."""
-
-    def _split_scope(self, nodeid: str) -> str:
-        if WITH_OWN_NAMES.search(nodeid):
-            return "containers with names of their own"
-        return "containers" if IN_CONTAINERS.search(nodeid) else "processes"
-
-
-@pytest.hookimpl(optionalhook=True)
-def pytest_xdist_make_scheduler(config: pytest.Config, log: Any) -> ByParts:
-    return ByParts(config, log)
 
 
 @pytest.fixture(scope="session")

@@ -41,6 +41,7 @@ def ended(process: subprocess.Popen[str]) -> str:
 
 
 @pytest.mark.timeout(2 * PATIENCE_S)
+@pytest.mark.alone
 def test_commands_loads_and_drills_share_a_home(drillyard: Shell, tmp_path: Path) -> None:
     home, drill = drillyard.home, tmp_path / "gone.toml"
     drill.write_text(DRILL)

@@ -28,6 +28,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ClientCluster]
         yield cluster
 
 
+@pytest.mark.alone
 @pytest.mark.timeout(300)
 def test_it_agrees_with_an_independent_client(cluster: ClientCluster) -> None:
     reports: list[OutageReport] = []

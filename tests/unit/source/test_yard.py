@@ -97,5 +97,5 @@ def test_a_named_python_is_taken_or_refused(tmp_path, minor, expected):
 def test_the_tests_that_it_names_are_there() -> None:
     text = (ROOT / "yard").read_text()
     named = set(re.findall(r"tests/[\w/.]+", text))
-    assert len(named) > 10
+    assert named >= {"tests/unit", "tests/cluster", "tests/real"}
     assert [path for path in sorted(named) if not (ROOT / path.rstrip(".")).exists()] == []
