@@ -19,10 +19,10 @@ from bench.figures import Figure, Results
 from bench.plan import BenchFailed
 from bench.residue import CALM_S, PDS, STORES, Killer
 from drillyard.faces.api import Cluster, Yard
-from drillyard.faults.links import PATH
 from drillyard.judge.incidents import Change, IncidentEvent
 from drillyard.judge.report import Ending
 from drillyard.load import LoadPlan
+from drillyard.runtimes.local.links import PATH
 
 DETECTED = Figure("detected", "an incident is raised after a member was killed or paused", "s", 1.0, p95_target=2.0)
 DIRECT = Figure("read-direct", "CPU of a read, eight in flight: the stores together", "µs")

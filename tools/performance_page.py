@@ -1,9 +1,8 @@
 """What was measured, in docs/performance.md, README and docs/plots: from the kept results in bench/results.
 
 Rules: prose is written by hand, in those documents; what stands between `<!-- measured: WHAT -->` and `<!-- end -->`
-is made here, and so is every plot. WHAT is `machine`, `taken BENCH` (when and at which commit), `table NAME` (a list of
-keys below), `sizes BENCH` (a sweep, a column for each size) or `costs NAME` (CPU time of operations, a column for each
-process). A figure that was not measured has no row; what is missing is named below its table.
+is made here, and so is every plot. WHAT is `machine`, `headlines`, `table NAME` (a list of keys below) or `sizes BENCH`
+(a sweep, a column for each size). A figure that was not measured has no row; what is missing is named below its table.
 """
 
 from __future__ import annotations
@@ -14,8 +13,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from bench import figures, kept, peers, spread, start, throughput
-from bench.costs import PARTS, cost
+from bench import kept, peers, throughput
 from bench.figures import wanted, written
 from bench.load import Client
 from tools.plot import Line, Panel, Point, svg
@@ -29,50 +27,35 @@ Row = Mapping[str, Any]
 Kept = Mapping[str, Mapping[str, Any]]
 
 LIFE = ("up", "lag", "stop", "help", "status", "fresh", "reset")
-STEPS = (*(figures.step(what).key for what in start.ALL_STEPS), "up-members-cpu", "up-command-cpu")
-LOSS = ("store-lost", "pd-elected", "pd-lost")
-MEMORY = ("rss-idle", "pss-idle", "pss-imports", "pss-after", "soak-memory")
+LOSS = ("store-lost", "pd-lost", "detected")
+MEMORY = ("rss-idle", "pss-idle", "pss-after")
 SERVED = ("puts-unary", "gets-unary", "puts-batch", "gets-batch")
 ALONE = tuple(f"{act}-alone-{how}-{p}" for how in ("unary", "batch") for act in ("put", "get") for p in ("p50", "p99"))
-SPREAD = tuple(
-    figure.key
-    for client in Client
-    for action in spread.ACTIONS
-    for count in spread.REGIONS
-    for figure in spread.ratios(client, action, count)
-)
-COMMANDS = ("fresh-gone", *(figures.command(words).key for words in start.COMMANDS))
 LARGE = tuple(
     throughput.large(client, action)[one].key for action in throughput.LARGE for client in Client for one in (0, 1)
 )
 PURE = ("simulation-three-stores", "simulation-all-cores", "simulation", "checker", "checker-troubled", "bank")
 TABLES: Mapping[str, tuple[str, ...]] = {
     "life": LIFE,
-    "commands": COMMANDS,
     "loss": LOSS,
-    "steps": STEPS,
-    "drills": ("detected", "read-direct", "read-relayed", "drill-residue"),
-    "memory": (*MEMORY, "soak-growth"),
+    "memory": MEMORY,
     "calls": (*SERVED, *ALONE),
-    "wire": ("call-unary", "call-message"),
-    "spread": SPREAD,
-    "forks": tuple(figure.key for figure in start.FORKED),
     "large": LARGE,
     "pure": PURE,
     "peers": tuple(
-        figure.key
-        for table in (peers.RATES, peers.TAILS, peers.LATENCIES, peers.SPREAD, peers.THEIRS)
-        for figure in table.values()
+        figure.key for table in (peers.RATES, peers.TAILS, peers.LATENCIES, peers.SPREAD) for figure in table.values()
     ),
-    "readme": ("up", "fresh", "store-lost", "peer-put", "peer-get", "peer-put-spread", "soak-memory"),
 }
-
-# Operations whose costs are told, each with the figure of its rate.
-COSTS: Mapping[str, tuple[tuple[Client, str, str], ...]] = {
-    "calls": tuple((client, action, figure.key) for (client, action), figure in throughput.RATES.items()),
-    "large": tuple(
-        (client, action, throughput.large(client, action)[0].key) for action in throughput.LARGE for client in Client
-    ),
+# README's figures, in words for users.
+HEADLINES = {
+    "up": "`up`, until six members are proven healthy",
+    "fresh": "a fresh cluster for a test",
+    "reset": "emptying a cluster between two tests",
+    "store-lost": "writes fail after the leading store is killed",
+    "peer-put": "puts on one region, compared with a three-node etcd",
+    "peer-put-spread": "puts on 16 regions, compared with etcd",
+    "peer-get": "gets on one region, compared with etcd",
+    "pss-idle": "memory of an idle member",
 }
 
 
@@ -88,46 +71,11 @@ class Drawn:
     is_y_log: bool = False
 
 
-def _calls(what: str, p: str = "rate") -> tuple[tuple[str, str], ...]:
-    return (
-        (f"{what}, unary", f"in-flight-{what}-unary-{p}"),
-        (f"{what}, batch", f"in-flight-{what}-batch-{p}"),
-    )
-
-
-def _latency(what: str) -> Drawn:
-    lines = tuple((f"{how} {p}", f"in-flight-{what}-{how}-{p}") for how in ("unary", "batch") for p in ("p50", "p99"))
-    return Drawn(f"A {what}", "operations in flight", "ms", lines, is_y_log=True)
-
-
-def _members(title: str, what: str, unit: str) -> Drawn:
-    lines = (("stores, beside 3 PD", f"members-stores-{what}"), ("PD, beside 3 stores", f"members-pd-{what}"))
-    return Drawn(title, "members of that kind", unit, lines, is_x_log=False)
-
-
 def _regions(title: str, unit: str, *lines: tuple[str, str]) -> Drawn:
     return Drawn(title, "regions", unit, lines)
 
 
 DRAWN: Mapping[str, tuple[str, tuple[Drawn, ...]]] = {
-    "in-flight": (
-        "Operations a second and their latency, by operations in flight",
-        (
-            Drawn("Puts", "operations in flight", "operations / s", _calls("put")),
-            Drawn("Linearizable gets", "operations in flight", "operations / s", _calls("get")),
-            _latency("put"),
-            _latency("get"),
-        ),
-    ),
-    "keys": (
-        "Operations a second, memory and restart, by keys",
-        (
-            Drawn("64 in flight, unary", "keys", "operations / s", (("put", "keys-put"), ("get", "keys-get"))),
-            Drawn("Scans of 100 pairs, 64 in flight", "keys", "scans / s", (("scan", "keys-scan"),)),
-            Drawn("Memory of the largest member", "keys", "MB, proportional", (("PSS", "keys-pss"),)),
-            Drawn("Start of the stopped cluster", "keys", "s", (("up, six gates", "keys-restart"),)),
-        ),
-    ),
     "regions": (
         "CPU, memory, loop lag and recovery, by regions",
         (
@@ -135,15 +83,6 @@ DRAWN: Mapping[str, tuple[str, tuple[Drawn, ...]]] = {
             _regions("Memory of the largest member", "MB, proportional", ("idle", "regions-pss")),
             _regions("Loop lag, 99 %", "ms", ("idle", "idle-loop-lag"), ("after a SIGKILL", "lost-loop-lag")),
             _regions("All regions served after SIGKILL of a store", "s", ("served", "regions-served")),
-        ),
-    ),
-    "members": (
-        "Start, CPU, memory and a put, by members",
-        (
-            _members("Start, command to six gates", "up", "s"),
-            _members("CPU of all members, idle", "cpu", "% of a core"),
-            _members("Memory of all members", "pss", "MB, proportional"),
-            _members("A put, one in flight, p50", "put", "ms"),
         ),
     ),
 }
@@ -201,6 +140,12 @@ def _table(name: str, results: Kept) -> str:
     return "\n".join(lines) + _missing(set(TABLES[name]), results)
 
 
+def _headlines(_: str, results: Kept) -> str:
+    rows = {row["key"]: row for row in _rows(results)}
+    lines = [f"| {what} | {written(rows[key]['median'], rows[key]['unit'])} |" for key, what in HEADLINES.items()]
+    return "\n".join(["| | median |", "| --- | ---: |", *lines])
+
+
 def _missing(keys: set[str], results: Kept) -> str:
     """Which of the table's benches did without something, or ended early."""
     benches = [one for one in results.values() if any(row["key"] in keys for row in one["figures"])]
@@ -225,39 +170,11 @@ def _sizes(bench: str, results: Kept) -> str:
     return "\n".join(lines) + _missing(set(named), results)
 
 
-def _taken(bench: str, results: Kept) -> str:
-    if bench not in results:
-        return NOTHING
-    one = results[bench]
-    return f"Taken by `{one['command']}` on {one['date'].partition(' ')[0]}, at `{one['commit']}`."
-
-
-def _costs(name: str, results: Kept) -> str:
-    """What each process spends, and the rate that this allows: a process has one core, and all have those there are."""
-    medians = {row["key"]: row["median"] for row in _rows(results)}
-    lines = ["| µs | leader | a follower | three stores | PD's leader | client | allowed | measured |"]
-    lines.append("| --- |" + " ---: |" * 7)
-    for client, action, rate in COSTS[name]:
-        keys = [cost(action, client, part).key for part in PARTS]
-        if any(key not in medians for key in (*keys, rate)):
-            continue
-        leader, follower, pd, own = (float(medians[key]) for key in keys)
-        stores = leader + 2 * follower
-        cores = results["throughput"]["machine"]["cores"]
-        bounds = {"the leader's process": 1e6 / leader, f"{cores} cores": cores * 1e6 / (stores + pd + own)}
-        by = min(bounds, key=lambda one: bounds[one])
-        cells = [written(value, "") for value in (leader, follower, stores, pd, own)]
-        told = (*cells, f"{written(bounds[by], '/s')} by {by}", written(medians[rate], "/s"))
-        lines.append(f"| {action} ({client.value}) | {' | '.join(told)} |")
-    return "\n".join(lines) if len(lines) > 2 else NOTHING
-
-
 BLOCKS: Mapping[str, Callable[[str, Kept], str]] = {
     "machine": _machine,
-    "taken": _taken,
+    "headlines": _headlines,
     "table": _table,
     "sizes": _sizes,
-    "costs": _costs,
 }
 
 

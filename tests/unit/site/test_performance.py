@@ -13,7 +13,6 @@ import pytest
 
 import bench
 from bench import kept
-from bench.costs import PARTS, cost
 from bench.figures import Figure
 from tools import performance_page, plot
 from tools.performance_page import BLOCK, DRAWN, PAGE, README, TABLES, renewed
@@ -79,7 +78,6 @@ def test_every_key_that_a_page_asks_for_is_a_figure() -> None:
     modules = [importlib.import_module(f"bench.{found.name}") for found in pkgutil.iter_modules(bench.__path__)]
     declared = {one.key for module in modules for one in vars(module).values() if isinstance(one, Figure)}
     made = {
-        *TABLES["steps"],
         *TABLES["large"],
         *TABLES["peers"],
     }
@@ -87,18 +85,6 @@ def test_every_key_that_a_page_asks_for_is_a_figure() -> None:
     asked = {key for keys in TABLES.values() for key in keys}
     asked |= {key for _, panels in DRAWN.values() for panel in panels for _, key in panel.lines}
     assert asked <= declared | made | there
-
-
-def test_what_an_operation_costs_tells_what_bounds_its_rate() -> None:
-    client, action, rate = performance_page.COSTS["calls"][0]
-    costs = dict(zip(PARTS, (100.0, 20.0, 0.0, 60.0), strict=True))
-    rows = [ROW | {"key": cost(action, client, part).key, "median": value} for part, value in costs.items()]
-    told = {"throughput": TOLD | {"figures": [*rows, ROW | {"key": rate, "median": 4000.0}]}}
-    made = renewed("<!-- measured: costs calls -->\n<!-- end -->", told)
-    assert "| 100 | 20.0 | 140 | 0.00 | 60.0 | 10,000/s by the leader's process | 4,000/s |" in made
-    rows[-1] |= {"median": 160.0}
-    made = renewed("<!-- measured: costs calls -->\n<!-- end -->", told | {"x": TOLD | {"figures": rows}})
-    assert "6,667/s by 2 cores" in made
 
 
 @pytest.mark.parametrize(
