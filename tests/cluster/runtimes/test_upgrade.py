@@ -67,7 +67,7 @@ def test_after_an_upgrade_commands_work_or_name_down_and_up(drillyard: Shell, tm
 @pytest.mark.parametrize("role", ["pd", "tikv"])
 def test_a_member_exits_under_a_keeper_that_names_no_release(role: str) -> None:
     member = [sys.executable, "-m", f"drillyard.emulator.{role}.server", "--version"]
-    keeper = [sys.executable, "-c", f"import subprocess; exit(subprocess.call({member}))", release.KEEPER]
+    keeper = [sys.executable, "-c", f"import subprocess; exit(subprocess.call({member}))", release.FIRST_KEEPER]
     ran = subprocess.run(keeper, capture_output=True, text=True, timeout=60, check=False)
     assert ran.returncode == 1
     assert "another release" in ran.stderr
