@@ -15,7 +15,7 @@ from drillyard.drills.cluster import ClusterParts
 from drillyard.drills.grading import Grade, grade
 from drillyard.drills.recording import Recorder, read
 from drillyard.drills.trial import TrialPlan, run
-from drillyard.errors import Misuse
+from drillyard.errors import DrillyardError, Misuse
 from drillyard.faults import inject
 from drillyard.faults.fault import check_abilities, options_of
 from drillyard.faults.kinds import kind_of
@@ -109,7 +109,12 @@ async def run_drill(
     with closing(path.open("a", encoding="utf-8")) as out:
         recorder = Recorder(out, on_event)
         parts = ClusterParts(scope.access(request.name), path.with_suffix(".history"), request)
-        found = await run(parts, TrialPlan(drill, order.operator, order.seed), recorder, scope.clock.monotonic)
+        try:
+            found = await run(parts, TrialPlan(drill, order.operator, order.seed), recorder, scope.clock.monotonic)
+        except DrillyardError:
+            if len(recorder.events) == 1:  # the cluster was refused, and there was no trial
+                path.unlink()
+            raise
     return GradedTrial(found, path, recorder.events)
 
 

@@ -19,6 +19,7 @@ def _own_ports(monkeypatch: pytest.MonkeyPatch) -> None:
     base = 21000 + os.getpid() % 97 * 100
     starts = {key: (base + at * 20, 1) for at, key in enumerate(PREFERRED_PORTS)}
     monkeypatch.setattr("drillyard.system.ports.PREFERRED_PORTS", starts)
+    monkeypatch.delenv("DRILLYARD_PORT_OFFSET", raising=False)  # with it there may be no port left
 
 
 @pytest.fixture

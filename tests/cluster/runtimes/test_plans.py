@@ -7,6 +7,7 @@ import json
 import os
 import re
 import socket
+import sys
 from collections.abc import Callable
 from pathlib import Path
 
@@ -15,8 +16,10 @@ from standins import STAND_INS, run, up
 
 from drillyard.errors import ExecutableUnusable, Misuse, PlanDiffers, PlanUnreadable, PortTaken, StartRefused
 from drillyard.model.deployment import Operation
+from drillyard.model.member import Ability
 from drillyard.model.topology import PREFERRED_PORTS, Member, Profile, Purpose, Role, Topology
 from drillyard.runtimes.choice import Runtimes
+from drillyard.runtimes.contract import UpRequest
 from drillyard.runtimes.home import default_home
 from drillyard.runtimes.local import plans
 from drillyard.runtimes.local.plans import Executable, Executables
@@ -315,5 +318,20 @@ def test_the_keeper_holds_the_ports_on(tmp_path: Path) -> None:
         assert not ports.Hold().take(host, int(port))
         await runtime.stop("a")
         assert ports.Hold().take(host, int(port))
+
+    run(scenario())
+
+
+def test_relays_are_remembered_and_change_no_advertised_address(runtime: LocalRuntime) -> None:
+    async def store_after(request: UpRequest) -> tuple[bool, bool, str]:
+        await runtime.prepare(request)
+        store = (await runtime.deployment()).member("tikv0")
+        return Ability.LINK_RULES in store.abilities, f"--addr={store.address}" not in store.argv, store.address
+
+    async def scenario() -> None:
+        *plain, address = await store_after(UpRequest(tikv_binary=sys.executable))
+        assert plain == [False, False]
+        for request in (UpRequest(relays=True), UpRequest()):
+            assert await store_after(request) == (True, True, address)
 
     run(scenario())

@@ -1,12 +1,14 @@
 """The cluster that a drill gets, and what is refused before it starts."""
 
+import asyncio
 from dataclasses import replace
 
 import pytest
 
 from drillyard.drills import drill as drills
 from drillyard.drills.run import request_for
-from drillyard.errors import Misuse
+from drillyard.errors import ExecutableUnusable, Misuse
+from drillyard.faces.api import Yard
 from drillyard.faults.fault import FaultRefused
 from drillyard.model.member import EMULATED
 from drillyard.model.topology import Profile, Topology
@@ -42,3 +44,11 @@ def test_a_fault_that_a_runtime_cannot_have_is_refused(monkeypatch):
     monkeypatch.setitem(registry.RUNTIMES, "bare", bare)
     with pytest.raises(FaultRefused, match="tikv0 cannot have its links cut or slowed, which the fault cut needs"):
         request_for(CUT, UpRequest(runtime="bare"))
+
+
+def test_a_binary_that_is_missing_leaves_no_cluster_and_no_tape(tmp_path):
+    yard = Yard(tmp_path)
+    with pytest.raises(ExecutableUnusable):
+        asyncio.run(yard.drill("store-lost", tikv_binary=str(tmp_path / "tikv-server")))
+    assert not yard.exists("drill")
+    assert not list(tmp_path.glob("tapes/*"))
