@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from drillyard.emulator.simulation.raft_groups import RaftResult, RaftScale, Violation, simulate
+from raft_groups import RaftResult, RaftScale, Violation, simulate
+
 from drillyard.judge import consistency
 
 

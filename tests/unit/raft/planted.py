@@ -13,6 +13,7 @@ from dataclasses import dataclass
 
 import pytest
 from msgspec.structs import replace
+from raft_groups import RaftScale
 
 from drillyard.emulator.placement.replication import Replication, SnapshotPolicy
 from drillyard.emulator.raft import (
@@ -34,7 +35,6 @@ from drillyard.emulator.raft import (
 from drillyard.emulator.raft import configuration as arithmetic
 from drillyard.emulator.raft.leadership import Leadership
 from drillyard.emulator.raft.log import EntryLog
-from drillyard.emulator.simulation.raft_groups import RaftScale
 from drillyard.emulator.simulation.world import FaultRates
 
 Patch = Callable[[pytest.MonkeyPatch], None]

@@ -5,8 +5,7 @@ from __future__ import annotations
 import pytest
 from histories import run
 from planted import PLANTED, Planted
-
-from drillyard.emulator.simulation.raft_groups import Violation
+from raft_groups import Violation
 
 
 @pytest.mark.parametrize("bug", PLANTED, ids=lambda bug: bug.name)

@@ -20,8 +20,8 @@ from planted import (
     SMALL_STEPS,
     STRAGGLING_SNAPSHOTS,
 )
+from raft_groups import RaftScale, simulate
 
-from drillyard.emulator.simulation.raft_groups import RaftScale, simulate
 from drillyard.emulator.simulation.world import Random
 
 FIRST = int(os.environ.get("DRILLYARD_FIRST_SEED", "0"))

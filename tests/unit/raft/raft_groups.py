@@ -113,7 +113,7 @@ def simulate(seed: int, scale: RaftScale | None = None) -> RaftResult:
     try:
         return RaftSimulation(seed, scale).run()
     except Exception as failure:
-        failure.add_note(f"seed {seed}: replay with drillyard.emulator.simulation.raft_groups.simulate({seed})")
+        failure.add_note(f"seed {seed}: replay with raft_groups.simulate({seed})")
         raise
 
 
