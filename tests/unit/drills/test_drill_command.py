@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import json
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -18,6 +19,7 @@ from drillyard.drills.run import GradedTrial
 from drillyard.faces import cli
 from drillyard.faces.api import Yard
 from drillyard.model.tape import Kind, TapeEvent
+from drillyard.runtimes.registry import LOCAL, RUNTIMES
 
 Ran = list[tuple[str, int]]
 ENDS_AT = 20  # trials: then somebody presses Ctrl-C
@@ -54,8 +56,11 @@ def test_trials_have_different_seeds_and_are_summed_up(ran: Ran, capsys: pytest.
     assert "store-lost  3 of 3  44 to 100 %" in out
 
 
-def test_all_drills_are_those_that_the_runtime_can_have(ran: Ran, capsys: pytest.CaptureFixture[str]) -> None:
-    call("--all", "--runtime", "compose")
+def test_all_drills_are_those_that_the_runtime_can_have(
+    ran: Ran, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setitem(RUNTIMES, "bare", replace(LOCAL, name="bare", abilities={}))
+    call("--all", "--runtime", "bare")
     assert [name for name, _ in ran] == [name for name in names() if name != "store-full"]
     assert "store-full is left out: tikv0 cannot have its disk space limited" in capsys.readouterr().err
 
