@@ -13,6 +13,7 @@ import re
 
 import pytest
 from hypothesis import HealthCheck, settings
+from xdist.scheduler import LoadScopeScheduling
 
 settings.register_profile("drillyard", deadline=None, derandomize=True, suppress_health_check=[HealthCheck.too_slow])
 settings.load_profile("drillyard")
@@ -21,26 +22,28 @@ if worker := re.fullmatch(r"gw([0-9]+)", os.environ.get("PYTEST_XDIST_WORKER", "
     os.environ["DRILLYARD_PORT_OFFSET"] = str((int(worker[1]) % 10 + 1) * 1000)
 
 
-# The tests of a file with containers share names in Docker. These files share the name "default", too.
-_IN_CONTAINERS = re.compile(r"test_(compose_\w+|\w+_links)\.py")
-_GROUPS = {"test_compose_examples": "test_compose_life"}
+class Queue(LoadScopeScheduling):
+    """One queue for all workers. A file stays with one worker, because its tests may share a cluster or names in
+    Docker. Those of `APART` share nothing."""
+
+    APART = re.compile(r"tests/(unit|cluster/(causes|compat|docs|drills))/")
+    SAME_NAMES = re.compile(r"tests/real/test_compose_(examples|life)\.py")
+
+    def _split_scope(self, nodeid: str) -> str:
+        if self.SAME_NAMES.match(nodeid):
+            return "the deployment named default"
+        return nodeid if self.APART.match(nodeid) else nodeid.partition("::")[0]
 
 
-@pytest.hookimpl(tryfirst=True)
+@pytest.hookimpl(optionalhook=True)
+def pytest_xdist_make_scheduler(config, log):
+    return Queue(config, log)
+
+
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """One queue for all workers (`--dist loadgroup`). Tests that share a cluster or names stay with one worker. Files
-    whose tests are allowed the most time begin first, so that no worker is left alone with one at the end."""
-    if not worker:
-        return
+    """Files whose tests are allowed the most time begin first, so that no worker is left alone with one at the end."""
     allowed: dict[object, float] = {}
-    for item in items:
+    for item in items if worker else ():
         limit = item.get_closest_marker("timeout")
         allowed[item.path] = max(allowed.get(item.path, 0), limit.args[0] if limit else 0)
-        if _shares_a_fixture(item) or (item.path.parent.name == "real" and _IN_CONTAINERS.fullmatch(item.path.name)):
-            item.add_marker(pytest.mark.xdist_group(_GROUPS.get(item.path.stem, item.path.stem)))
-    items.sort(key=lambda item: -allowed[item.path])
-
-
-def _shares_a_fixture(item: pytest.Item) -> bool:
-    definitions = item._fixtureinfo.name2fixturedefs.values()
-    return any(one[-1].scope in ("class", "module") for one in definitions)
+    items.sort(key=lambda item: -allowed.get(item.path, 0))

@@ -119,13 +119,13 @@ def test_the_bank_keeps_its_money_through_kills_and_pauses(cluster: ClientCluste
         await bank.found()
         work = bank.start()
         for fault in BANK_FAULTS:
-            before = bank.tally.transfers
+            transfers, reads = bank.tally.transfers, bank.tally.reads
             member = await asyncio.to_thread(fault.choose, cluster)
             await asyncio.to_thread(fault.strike, cluster.cluster, member)
             await asyncio.sleep(0.8)  # the fault lasts
             await asyncio.to_thread(fault.undo, cluster.cluster, member)
-            async with asyncio.timeout(20):
-                while bank.tally.transfers < before + 10:
+            async with asyncio.timeout(60):
+                while bank.tally.transfers < transfers + 10 or bank.tally.reads < reads + 3:
                     assert not any(task.done() for task in work), "somebody has found a wrong sum"
                     await asyncio.sleep(0.02)
         await bank.close()
