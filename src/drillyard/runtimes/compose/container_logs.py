@@ -76,7 +76,7 @@ async def diagnostics(
         containers = await look()
         records = {one["Id"]: one for one in await docker.inspect("container", *(c.id for c in containers))}
         kept["docker/version.json"] = (await docker.run("version", "--format", "{{json .}}")).encode()
-        kept["docker/events.txt"] = await _events_text(docker, plan.project)
+        kept["docker/events.txt"] = await _events_text(docker, plan.project, containers)
     except DockerRefused as refused:
         return {**kept, "docker/refused.txt": f"{refused}\n{refused.output}\n".encode()}
     by_service = plan.members_by_service
@@ -92,9 +92,18 @@ async def diagnostics(
     return {name: content for name, content in kept.items() if content}
 
 
-async def _events_text(docker: Docker, project: str) -> bytes:
-    told = []
-    for event in await docker.past_events(project, "1h"):
+async def _events_text(docker: Docker, project: str, containers: tuple[Container, ...]) -> bytes:
+    """The health checks of a few clusters fill the daemon's list of events within seconds. An exit that is no longer in
+    it is taken from the container."""
+    events = await docker.past_events(project, "1h")
+    lines = []
+    for event in events:
         more = f" code {event.exit_code}" if event.exit_code is not None else f" {event.signal}".rstrip()
-        told.append(f"{event.at:.3f} {event.service} {event.action}{more}\n")
-    return "".join(told).encode()
+        lines.append((event.at, f"{event.service} {event.action}{more}"))
+    ended = {event.service for event in events if event.action == "die"}
+    lines += [
+        (one.finished_at, f"{one.service} die code {'unknown' if one.is_running else one.exit_code}")
+        for one in containers
+        if one.finished_at is not None and one.service not in ended
+    ]
+    return "".join(f"{at:.3f} {text}\n" for at, text in sorted(lines, key=lambda line: line[0])).encode()
