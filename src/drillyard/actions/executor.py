@@ -64,7 +64,7 @@ class ActionExecutor:
         approve: Approve = nobody,
         record: Record = lambda request, answer: None,
     ) -> None:
-        self.cluster = cluster
+        self.cluster: ClusterAccess = cluster.cluster if isinstance(cluster, released.Hands) else cluster
         self.policy = policy
         self.approve = approve
         self.record = record
@@ -124,6 +124,11 @@ class ActionExecutor:
             for task in late:
                 task.cancel()
             await asyncio.gather(*late, return_exceptions=True)
+
+    @property
+    def is_changing(self) -> bool:
+        """Whether a change has begun and is not finished."""
+        return bool(self._running)
 
     def was_operating(self, member: str, at: float) -> bool:
         """Whether one of its actions was starting or stopping this member at this time."""
@@ -236,7 +241,7 @@ def _changes(name: str) -> bool:
 
 
 def _why_held(cost: Cost) -> str:
-    why = "it would cost a quorum" if cost.breaks_quorum else "it needs the consent of a person"
+    why = "it would cost a quorum, so it needs consent" if cost.breaks_quorum else "it needs the consent of a person"
     return " ".join((f"{why}, and nobody gave it.", *cost.warnings[cost.breaks_quorum :])).removesuffix(".")
 
 

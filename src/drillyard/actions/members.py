@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Annotated
 from drillyard.actions.cost import Cost, loss_of, observe
 from drillyard.actions.parameters import MemberName
 from drillyard.actions.table import Call, OwnCommand, Undo, action
+from drillyard.errors import WrongState
 
 if TYPE_CHECKING:
     from drillyard.access import ClusterAccess
@@ -93,7 +94,12 @@ async def replace(cluster: ClusterAccess, member: MemberName) -> Report:
 async def _cost_of_restarting_all(cluster: ClusterAccess) -> Cost:
     from drillyard.model.topology import Role
 
+    for one in cluster.deployment.members:
+        if not one.running or one.paused:
+            raise WrongState(f"{one.name} does not serve, so no other member can be restarted", "bring it back first")
     _, found = await observe(cluster, *Role)
+    if critical := [loss.member for role in Role for loss in found.of(role).critical]:
+        raise WrongState(f"a restart of {critical[0]} would cost a quorum", "restart members by name, if that may be")
     names = tuple(member.name for member in cluster.deployment.members)
     return Cost(names, is_unknown=not all(map(found.is_known, Role)), is_in_turn=True)
 

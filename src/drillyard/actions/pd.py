@@ -12,6 +12,7 @@ from drillyard.actions.parameters import Least, OfRole, PdName, StoreName
 from drillyard.actions.table import Call, Undo, action
 from drillyard.errors import Misuse
 from drillyard.inputs.documents import parse_json
+from drillyard.inputs.quantities import seconds
 
 if TYPE_CHECKING:
     from drillyard.access import ClusterAccess
@@ -27,6 +28,7 @@ SETTINGS = (  # those that an operator on call may need
     "schedule.region-schedule-limit",
     "schedule.replica-schedule-limit",
 )
+LONG_DOWN_S = 24 * 3600  # a longer wait for a lost store counts as never replacing its replicas
 EVICTION = "evict-leader-scheduler"
 _WITH_ARGUMENTS = ("scatter-range", "grant-hot-region")  # schedulers that `add-scheduler` cannot make
 _MERGING = "random-merge-scheduler"
@@ -138,6 +140,8 @@ async def _cost_of_setting(cluster: ClusterAccess, setting: str, value: object) 
     number = _as_pd_takes_it(value)
     if setting == "replication.max-replicas" and isinstance(number, int | float):
         return Cost(lowers_redundancy=number < await cluster.pd.max_replicas())
+    if setting == "schedule.max-store-down-time":
+        return Cost(lowers_redundancy=seconds(value, setting) > LONG_DOWN_S)
     return Cost(lowers_redundancy=setting == "schedule.replica-schedule-limit" and number == 0)  # none is replaced
 
 

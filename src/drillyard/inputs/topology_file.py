@@ -89,9 +89,12 @@ def _members(file: _File, role: Role) -> list[Member]:
 
 
 def _meant(error: ValidationError) -> list[dict[str, Any]]:
-    """The errors, without the one that a list of tables is no count: the file has tables on purpose."""
-    found = [dict(one) for one in error.errors()]
-    return [one for one in found if one["type"] != "int_type" or not isinstance(one["input"], list)] or found
+    """The errors, without the one that a list of tables is no count: the file has tables on purpose. Of a
+    value that is neither, only the count is named."""
+    found: list[dict[str, Any]] = [dict(one) for one in error.errors()]
+    meant = [one for one in found if one["type"] != "int_type" or not isinstance(one["input"], list)] or found
+    counts = {one["loc"][0] for one in meant if one["type"] == "int_type"}
+    return [one for one in meant if one["type"] != "list_type" or one["loc"][0] not in counts]
 
 
 def _problem(error: dict[str, Any]) -> Problem:

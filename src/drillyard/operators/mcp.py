@@ -32,7 +32,7 @@ from drillyard.inputs.quantities import seconds
 from drillyard.operators.session import OperatorSession, members_in
 from drillyard.system.http_server import LOOPBACK
 
-PAGER_WAIT_S = 20.0
+PAGER_WAIT_S, USUAL_WAIT_S = 20.0, 4.0  # some clients give up on a call after 5 s
 INSTRUCTIONS = """A TiKV cluster: PD members and TiKV stores. Inspect before you act, take the smallest step that helps,
 and give a reason."""
 _CONSENT: dict[str, Any] = {
@@ -106,7 +106,7 @@ def _answering(session: OperatorSession) -> list[types.Tool]:
     causes = {"type": "string", "enum": list(session.causes), "description": "the root cause"}
     members = {"type": "array", "items": {"type": "string"}, "description": "the members that it is about"}
     after = {"type": "integer", "default": 0, "description": "number of the last message that you have read"}
-    wait = {"type": "number", "default": PAGER_WAIT_S, "maximum": PAGER_WAIT_S, "description": "seconds to wait"}
+    wait = {"type": "number", "default": USUAL_WAIT_S, "maximum": PAGER_WAIT_S, "description": "seconds to wait"}
     return [
         types.Tool(
             name="pages",
@@ -137,7 +137,7 @@ async def _answer(session: OperatorSession, name: str, arguments: dict[str, Any]
         if not isinstance(after, int):
             return _result(f"after must be a whole number, not {after!r}", is_error=True)
         try:
-            wait_s = seconds(arguments.get("wait_s", PAGER_WAIT_S), "wait_s")
+            wait_s = seconds(arguments.get("wait_s", USUAL_WAIT_S), "wait_s")
         except BadInput as error:
             return _result(str(error), is_error=True)
         pages = await session.pages_after(after, min(wait_s, PAGER_WAIT_S))

@@ -3,6 +3,11 @@
 from __future__ import annotations
 
 import asyncio
+import signal
+
+from shell import Shell
+from shell import drillyard as drillyard
+from tikv_members import wait_until
 
 from drillyard import SyncCluster
 from drillyard.access import Scope
@@ -43,3 +48,18 @@ def test_a_killed_store_is_an_incident_and_comes_back(fresh_tikv_cluster: SyncCl
     assert seen[0] == ("health", "1")
     assert seen[1] == ("opened", "store-down/tikv1")
     assert seen[-1] == ("closed", "store-down/tikv1")
+
+
+def test_an_interrupted_act_finishes_and_says_so(drillyard: Shell) -> None:
+    assert drillyard("up").code == 0
+
+    def pids() -> set[int]:
+        return {one["pid"] for one in drillyard("status", "--json").document["deployment"]["members"]}
+
+    before = pids()
+    acting = drillyard.begin("act", "rolling-restart")
+    wait_until("the first restart", lambda: pids() != before)
+    acting.send_signal(signal.SIGINT)
+    _, said = acting.communicate(timeout=100)
+    assert "rolling-restart has begun, and is finished first\ndone: rolling-restart" in said
+    assert (acting.returncode, pids() & before) == (130, set())

@@ -283,3 +283,19 @@ def test_the_released_ways_to_the_cluster_still_work(cluster: FakeCluster, execu
         assert await executor.hands.old_locks(10) == []
 
     asyncio.run(scenario())
+
+
+def test_a_rolling_restart_is_refused_at_once_while_a_member_is_away(executor: ActionExecutor) -> None:
+    executor.policy = Policy.ALL
+    answer = call(executor, "rolling-restart")
+    assert (answer.outcome, "does not serve" in answer.why) == (Outcome.REFUSED, True)
+
+
+@pytest.mark.parametrize(("value", "needs_consent"), [("2h30m", False), ("100000h", True)])
+def test_never_replacing_a_lost_store_needs_consent(executor: ActionExecutor, value: str, needs_consent: bool) -> None:
+    predicted = asyncio.run(executor.predict("set", {"setting": "schedule.max-store-down-time", "value": value}))
+    assert (predicted.refusal, predicted.needs_consent) == ("", needs_consent)
+
+
+def test_an_executor_can_be_made_from_the_released_hands(executor: ActionExecutor) -> None:
+    assert call(ActionExecutor(executor.hands), "members").outcome is Outcome.DONE

@@ -104,7 +104,7 @@ def _end_on_signals(running: Running) -> None:
 def _line_text(line: Line) -> str:
     match line["kind"]:
         case "started":
-            return "writing the records"
+            return "preparing the records"
         case "ready":
             ignored = f"; without effect: {', '.join(line['ignored'])}" if line["ignored"] else ""
             return f"the load begins{ignored}"

@@ -120,7 +120,9 @@ def act(action: str | None, arguments: tuple[str, ...], **more: Any) -> int:
 
     Without an ACTION it lists all of them. Each says why it cannot be done now, and what it would cost.
     """
-    from drillyard.actions.requests import Outcome, Policy
+    import asyncio
+
+    from drillyard.actions.requests import Answer, Outcome, Policy
     from drillyard.actions.table import actions
     from drillyard.faces import console, exits
 
@@ -132,7 +134,15 @@ def act(action: str | None, arguments: tuple[str, ...], **more: Any) -> int:
     async def work() -> int:
         policy = Policy.ALL if more["is_allowed"] else Policy.SAFE
         async with yard.cluster(more["name"]).executor(policy) as executor:
-            answer = await executor.call(action, given, more["reason"])
+            answers: list[Answer] = []
+            try:
+                answer = await executor.call(action, given, more["reason"], on_answer=answers.append)
+            except asyncio.CancelledError:
+                if executor.is_changing:
+                    console.complain(f"{action} has begun, and is finished first")
+                    await executor.finish()
+                    console.complain(f"{answers[0].outcome.value}: {answers[0].why or action}")
+                raise
         is_done = answer.outcome is Outcome.DONE
 
         def show() -> None:
