@@ -49,6 +49,11 @@ def objects_of(project: str) -> list[str]:
     return found
 
 
+def kill_project(project: str) -> None:
+    """Before a test's cluster is removed. A real PD takes 12 s to end by itself; other tests check that it does."""
+    docker("compose", "-p", project, "kill", check=False)
+
+
 def remove_project(project: str) -> None:
     """By force; for what a failed test left."""
     label = f"label=com.docker.compose.project={project}"
@@ -90,6 +95,7 @@ class ComposeSubject(Subject):
 
     async def clear(self) -> None:
         if NAME in self.runtime.names():
+            kill_project(f"drillyard-{NAME}")
             await self.runtime.stop(NAME, delete_data=True)
         remove_project(f"drillyard-{NAME}")
 

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from compose_subject import inspect, remove_project
+from compose_subject import inspect, kill_project, remove_project
 from shell import Shell
 
 from drillyard.runtimes.contract import Images
@@ -25,6 +25,7 @@ def containers(home: Path, name: str, images: Images) -> Iterator[Shell]:
         assert ran.code == 0, ran
         yield shell
     finally:
+        kill_project(f"drillyard-{name}")
         shell("down", "--name", name, "--delete-data")
         remove_project(f"drillyard-{name}")
 

@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from compose_subject import REAL_PD, remove_project
+from compose_subject import REAL_PD, kill_project, remove_project
 from shell import Shell
 
 from drillyard.faces import exits
@@ -26,6 +26,7 @@ def yard(tmp_path: Path) -> Iterator[Shell]:
     published = ("PD_PORT", "TIKV_PORT", "TIKV_STATUS_PORT")
     shell.env |= {name: str(port) for name, port in zip(published, free_ports(len(published)), strict=True)}
     yield shell
+    kill_project(f"drillyard-{NAME}")
     shell("down", "--name", NAME, "--delete-data")
     remove_project(f"drillyard-{NAME}")
 

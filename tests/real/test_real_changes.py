@@ -105,7 +105,7 @@ def test_an_eviction_lasts_through_elections_and_is_healed_during_one(cluster: R
 def test_actions_and_faults_mean_the_new_store_of_a_replaced_member(cluster: RealCluster) -> None:
     cluster.up(pd=1, tikv=3)
     for kind in ("replica", "region"):  # the old store stays listed
-        cluster.run(f"act set setting=schedule.{kind}-schedule-limit value=0")
+        cluster.run(f"act set setting=schedule.{kind}-schedule-limit value=0 --yes")
 
     def stores() -> set[int]:
         return {one["store"]["id"] for one in cluster.pd("/stores")["stores"]}

@@ -17,6 +17,7 @@ from drillyard.probes.space import SpaceProbe
 pytestmark = pytest.mark.timeout(600)
 provokes = pytest.mark.provokes
 FIRST, LAST = map(int, os.environ.get("DRILLYARD_VERDICT_SEEDS", "1-2").split("-"))
+LONG = [pytest.param(seed, marks=pytest.mark.long) for seed in range(LAST + 1, LAST + 9)]
 ROUNDS = 5
 KINDS = ("cut", "cut", "cut", "low-space", "latency", "pause", "kill")
 BETWEEN_FOLLOWERS = Fault("cut", "tikv1", {"peer": "tikv2"})
@@ -37,7 +38,7 @@ def critical(margin):
     return {loss.member for loss in margin.critical}
 
 
-@pytest.mark.parametrize("seed", range(FIRST, LAST + 1))
+@pytest.mark.parametrize("seed", [*range(FIRST, LAST + 1), *LONG])
 def test_verdicts_hold_after_random_faults(tmp_path, seed):
     chance = random.Random(seed)
     with many_regions(tmp_path / "home", stores=3 if seed % 2 else 5) as cluster:
