@@ -25,7 +25,7 @@ from drillyard.model.topology import Role
 from drillyard.probes.processes import process_readings, started_of
 from drillyard.runtimes.choice import Runtimes
 from drillyard.runtimes.cluster_ids import recorded_cluster_id
-from drillyard.runtimes.contract import Disks, Links, Reach, Runs
+from drillyard.runtimes.contract import Disks, MemberLinks, Reach, Runs
 from drillyard.system.waiting import Clock
 
 if TYPE_CHECKING:
@@ -128,7 +128,7 @@ class ClusterAccess:
         return self.runtime.runs(self.name)
 
     @property
-    def links(self) -> Links:
+    def links(self) -> MemberLinks:
         return self.runtime.links(self.name)
 
     @property

@@ -211,10 +211,10 @@ async def _checked(ledger: Ledger, cluster: ClusterAccess, kind: FaultKind, faul
     check_release(cluster.deployment)
     await _check_guard(cluster.scope, ledger)
     try:
-        things = kind.resources(cluster, fault)
-        await _wait_for_ending(ledger, cluster, things)
+        resources = kind.resources(cluster, fault)
+        await _wait_for_ending(ledger, cluster, resources)
         with _taken():
-            ledger.check_free(cluster.name, things)
+            ledger.check_free(cluster.name, resources)
         undo: Undo = await kind.plan(cluster, fault)
         if not force:
             await check_quorum(cluster, kind, fault)
@@ -222,14 +222,14 @@ async def _checked(ledger: Ledger, cluster: ClusterAccess, kind: FaultKind, faul
         raise FaultRefused(f"{fault.kind} cannot be prepared: {failed.text}", "see `drillyard verify`") from failed
     pid = os.getpid()
     owner = Owner(pid, identity(pid) or "")
-    return Intent(cluster.name, kind.name, fault.target, fault.options, fault.for_s, things, undo, owner)
+    return Intent(cluster.name, kind.name, fault.target, fault.options, fault.for_s, resources, undo, owner)
 
 
-async def _wait_for_ending(ledger: Ledger, cluster: ClusterAccess, things: tuple[str, ...]) -> None:
-    """Wait for faults on the same things whose time is nearly over, so that short faults can follow each other."""
+async def _wait_for_ending(ledger: Ledger, cluster: ClusterAccess, resources: tuple[str, ...]) -> None:
+    """Wait for faults on the same resources whose time is nearly over, so that short faults can follow each other."""
     soon = cluster.clock.now() + ENDING_S
     for other in ledger.open_faults(cluster.name):
-        if set(things) & set(other.intent.things) and _end_of(other) <= soon:
+        if set(resources) & set(other.intent.resources) and _end_of(other) <= soon:
             with suppress(FaultFailed):  # the new fault is refused then
                 await _wait_undone(cluster.scope, ledger, other.id, ENDING_S + ANNOUNCE_S)
             await cluster.refresh()
@@ -265,7 +265,7 @@ def _taken() -> Iterator[None]:
         yield
     except Taken as taken:
         other = taken.entry
-        wrong = f"fault {other.id} ({other.intent.kind} on {other.intent.target}) is about {taken.thing} already"
+        wrong = f"fault {other.id} ({other.intent.kind} on {other.intent.target}) is about {taken.resource} already"
         raise FaultRefused(
             wrong, f"heal it first (`drillyard fault heal {other.id}{name_option(other.intent.deployment)}`)"
         ) from taken

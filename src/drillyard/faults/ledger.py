@@ -109,7 +109,7 @@ class Owner:
 
 @dataclass(frozen=True, slots=True)
 class Intent:
-    """A fault before anything is touched. `things` are what it touches: no two open faults may share one. It belongs to
+    """A fault before anything is touched. No two open faults may share one of their `resources`. It belongs to
     its owner's process, or to nobody; `for_s` is None when it has no end of its own."""
 
     deployment: str
@@ -117,7 +117,7 @@ class Intent:
     target: str
     options: Mapping[str, Any]
     for_s: float | None
-    things: tuple[str, ...]
+    resources: tuple[str, ...]
     undo: Mapping[str, Any]
     owner: Owner | None = None
 
@@ -142,11 +142,11 @@ class FaultEntry:
 
 
 class Taken(Exception):
-    """An open fault touches the same thing."""
+    """An open fault touches the same resource."""
 
-    def __init__(self, thing: str, entry: FaultEntry) -> None:
-        super().__init__(f"{thing} has fault {entry.id} already")
-        self.thing = thing
+    def __init__(self, resource: str, entry: FaultEntry) -> None:
+        super().__init__(f"{resource} has fault {entry.id} already")
+        self.resource = resource
         self.entry = entry
 
 
@@ -184,7 +184,7 @@ class Ledger:
     def intend(self, intent: Intent) -> int:
         """Write a fault down before anything of it is done, and give its number. Raises Taken."""
         with self._transaction():
-            self.check_free(intent.deployment, intent.things)
+            self.check_free(intent.deployment, intent.resources)
             owner = intent.owner
             written = self._database.execute(
                 "INSERT INTO faults (deployment, kind, target, options, for_s, things, undo, owner_pid, owner_identity,"
@@ -195,7 +195,7 @@ class Ledger:
                     intent.target,
                     json.dumps(dict(intent.options)),
                     intent.for_s,
-                    json.dumps(intent.things),
+                    json.dumps(intent.resources),
                     json.dumps(dict(intent.undo)),
                     owner.pid if owner else None,
                     owner.identity if owner else None,
@@ -283,12 +283,12 @@ class Ledger:
 
     # --- looking -----------------------------------------------------------------------------------------------------
 
-    def check_free(self, deployment: str, things: Collection[str]) -> None:
-        """Raises Taken when an open fault touches one of these things."""
+    def check_free(self, deployment: str, resources: Collection[str]) -> None:
+        """Raises Taken when an open fault touches one of these resources."""
         for entry in self.open_faults(deployment):
-            for thing in entry.intent.things:
-                if thing in things:
-                    raise Taken(thing, entry)
+            for resource in entry.intent.resources:
+                if resource in resources:
+                    raise Taken(resource, entry)
 
     def fault(self, number: int) -> FaultEntry | None:
         return next(iter(self._entries("faults.id = ?", number)), None) if abs(number) < 1 << 63 else None
@@ -392,10 +392,10 @@ def exists(home: Path) -> bool:
 
 
 def _entry(row: Sequence[Any]) -> FaultEntry:
-    number, deployment, kind, target, options, for_s, things, undo, pid, identity = row[:10]
+    number, deployment, kind, target, options, for_s, resources, undo, pid, identity = row[:10]
     state, since, effect, by, note, changed_at = row[10:]
     owner = Owner(pid, identity) if pid is not None else None
     intent = Intent(
-        deployment, kind, target, json.loads(options), for_s, tuple(json.loads(things)), json.loads(undo), owner
+        deployment, kind, target, json.loads(options), for_s, tuple(json.loads(resources)), json.loads(undo), owner
     )
     return FaultEntry(number, intent, FaultState(state), since, effect, by, note, changed_at)

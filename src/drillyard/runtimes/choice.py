@@ -18,7 +18,7 @@ from drillyard.runtimes import registry
 from drillyard.runtimes.contract import (
     Adopting,
     Disks,
-    Links,
+    MemberLinks,
     Notify,
     Reach,
     Resizing,
@@ -128,7 +128,7 @@ class Runtimes:
     def runs(self, name: str) -> Runs:
         return self._of(name).runs(name)
 
-    def links(self, name: str) -> Links:
+    def links(self, name: str) -> MemberLinks:
         return self._of(name).links(name)
 
     def disks(self, name: str) -> Disks:

@@ -120,7 +120,7 @@ class Runtime(Protocol):
 
     def runs(self, name: str) -> Runs: ...
 
-    def links(self, name: str) -> Links:
+    def links(self, name: str) -> MemberLinks:
         """The same object for each call."""
 
     def disks(self, name: str) -> Disks: ...
@@ -167,7 +167,7 @@ class Runs(Protocol):
         """For how much of the time it is stopped while it stutters, as measured: from 0 to 1."""
 
 
-class Links(Protocol):
+class MemberLinks(Protocol):
     """The network between the members of one deployment, and to their clients. Needs `Ability.LINK_RULES`."""
 
     @property

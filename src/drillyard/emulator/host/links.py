@@ -32,7 +32,7 @@ MAX_TTL_S = 3600.0
 RETRANSMIT_MS, MOST_RETRANSMITS = 200.0, 6  # the shortest timeout of Linux; it doubles each time
 
 
-class LinkCondition(Struct, frozen=True, forbid_unknown_fields=True):
+class RuleCondition(Struct, frozen=True, forbid_unknown_fields=True):
     """Delay, loss or cut of bytes in one direction."""
 
     delay_ms: float = 0.0
@@ -52,8 +52,8 @@ class Rule(Struct, frozen=True, forbid_unknown_fields=True):
 
     pids: tuple[int, ...]
     is_inverted: bool = False
-    incoming: LinkCondition | None = None  # bytes that come from them
-    outgoing: LinkCondition | None = None  # bytes that go to them
+    incoming: RuleCondition | None = None  # bytes that come from them
+    outgoing: RuleCondition | None = None  # bytes that go to them
 
 
 class LinkRules(Struct, frozen=True, forbid_unknown_fields=True):
@@ -91,7 +91,7 @@ class _Queue:
     def __init__(self, deliver: Callable[[bytes], None]) -> None:
         self.size = self.packets = self.lost = 0
         self._longest_s = 0.0
-        self.condition = LinkCondition()
+        self.condition = RuleCondition()
         self._deliver = deliver
         self._held: deque[tuple[float, float, bytes]] = deque()
         self._endings: list[Callable[[], None]] = []
@@ -114,7 +114,7 @@ class _Queue:
         self.size += len(data)
         self._go_on()
 
-    def change(self, condition: LinkCondition) -> None:
+    def change(self, condition: RuleCondition) -> None:
         """Set the condition; data that is held goes on as soon as the new one lets it."""
         if condition == self.condition:
             return
@@ -153,7 +153,7 @@ class _Queue:
 
     def drop(self) -> None:
         self._endings.clear()
-        self.condition = LinkCondition(is_cut=True)
+        self.condition = RuleCondition(is_cut=True)
         self._held.clear()
         self.size = 0
 
@@ -175,16 +175,16 @@ class Link(asyncio.Transport, asyncio.Protocol):
 
     def follow(self, rule: Rule) -> None:
         self.rule = rule
-        self._change(rule.incoming or LinkCondition(), rule.outgoing or LinkCondition())
+        self._change(rule.incoming or RuleCondition(), rule.outgoing or RuleCondition())
 
-    def _change(self, incoming: LinkCondition, outgoing: LinkCondition) -> None:
+    def _change(self, incoming: RuleCondition, outgoing: RuleCondition) -> None:
         self._incoming.change(incoming)
         self._outgoing.change(outgoing)
         self._steer()
 
     def remove(self) -> None:
         """Gives everything on at once and leaves the two to each other."""
-        self._change(LinkCondition(), LinkCondition())
+        self._change(RuleCondition(), RuleCondition())
         self._protocol.transport = self._real
         if not self._real.is_closing():
             self._real.set_protocol(cast(asyncio.BaseProtocol, self._protocol))

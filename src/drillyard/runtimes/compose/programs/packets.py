@@ -84,7 +84,7 @@ def check(link: socket.socket) -> None:
         raise OSError(error, os.strerror(error))
 
 
-class Table:
+class NftTable:
     """The rules in the kernel."""
 
     def __init__(self) -> None:
@@ -174,7 +174,7 @@ class PacketQueue:
 
 class Shaper:
     def __init__(self) -> None:
-        self._table = Table()
+        self._table = NftTable()
         self._rules: list[dict[str, Any]] = []
         self._queues: dict[tuple[str, str], PacketQueue] = {}
 
