@@ -116,7 +116,7 @@ class Runtime(Protocol):
         """The way that starts nothing; None when this machine does not reach the members so."""
 
     async def prepare_faults(self) -> None:
-        """Fetch what `Links`, `Disks` and `Runs.stutter` need. It may take long the first time."""
+        """Fetch what `MemberLinks`, `Disks` and `Runs.stutter` need. It may take long the first time."""
 
     def runs(self, name: str) -> Runs: ...
 

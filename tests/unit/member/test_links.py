@@ -18,7 +18,7 @@ import pytest
 
 from drillyard.emulator.host import far_sockets
 from drillyard.emulator.host.http import Router, text_response
-from drillyard.emulator.host.links import HELD_BYTES, PATH, LinkCondition, LinkRules, Links, Rule
+from drillyard.emulator.host.links import HELD_BYTES, PATH, LinkRules, Links, Rule, RuleCondition
 from drillyard.emulator.host.logs import open_log
 from drillyard.emulator.host.member import PortListener
 from drillyard.wire import kvrpcpb, services
@@ -26,7 +26,7 @@ from drillyard.wire.rpc import Channel
 
 ME = (os.getpid(),)
 SHORT_S = 0.3  # in which an answer would have come
-CUT = LinkCondition(is_cut=True)
+CUT = RuleCondition(is_cut=True)
 
 
 @pytest.fixture(params=["asyncio", "uvloop"])
@@ -92,7 +92,7 @@ def test_a_cut_link_goes_on_where_it_was(run: Any, tmp_path: Path, rule: Rule) -
 def test_a_delay_counts_for_each_direction(run: Any, tmp_path: Path) -> None:
     async def scenario() -> None:
         async with member(tmp_path) as (links, channel, _):
-            late = LinkCondition(delay_ms=100, jitter_ms=5)
+            late = RuleCondition(delay_ms=100, jitter_ms=5)
             links.order(LinkRules((Rule(ME, incoming=late, outgoing=late),), 60))
             began = time.monotonic()
             await get(channel, b"k")
@@ -104,7 +104,7 @@ def test_a_delay_counts_for_each_direction(run: Any, tmp_path: Path) -> None:
 def test_a_delayed_link_reads_on_after_it_held_too_much(run: Any, tmp_path: Path) -> None:
     async def scenario() -> None:
         async with member(tmp_path) as (links, channel, _):
-            links.order(LinkRules((Rule(ME, incoming=LinkCondition(delay_ms=300)),), 60))
+            links.order(LinkRules((Rule(ME, incoming=RuleCondition(delay_ms=300)),), 60))
             assert len(await get(channel, bytes(2 * HELD_BYTES))) == 2 * HELD_BYTES
 
     run(scenario())
@@ -113,7 +113,7 @@ def test_a_delayed_link_reads_on_after_it_held_too_much(run: Any, tmp_path: Path
 def test_what_was_sent_before_a_connection_is_closed_arrives(run: Any, tmp_path: Path) -> None:
     async def scenario() -> None:
         async with member(tmp_path) as (links, _, url), httpx.AsyncClient(base_url=url, timeout=20) as client:
-            late = LinkCondition(delay_ms=50)
+            late = RuleCondition(delay_ms=50)
             links.order(LinkRules((Rule(ME, incoming=late, outgoing=late),), 60))
             assert (await client.get("/page", headers={"Connection": "close"})).text == "hello"
 

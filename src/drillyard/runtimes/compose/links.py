@@ -1,4 +1,4 @@
-"""Links of containers, as `contract.Links` has them: side containers in the members' network namespaces.
+"""Links of containers, as `contract.MemberLinks` has them: side containers in the members' network namespaces.
 
 A packet is delayed or lost where it arrives: TCP counts one that waits at its sender against the sender's buffer, and
 slows down. Only packets to clients have to wait there. A cut is made at both ends, so it holds while one of them starts

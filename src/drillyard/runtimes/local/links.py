@@ -1,4 +1,4 @@
-"""Links of local members, as `contract.Links` has them.
+"""Links of local members, as `contract.MemberLinks` has them.
 
 An emulated member, and the relay of a real one, apply rules to the connections that were made to them
 (emulator/host/links.py), so each end of a link gets its half. Rules name processes, and end by themselves after a
