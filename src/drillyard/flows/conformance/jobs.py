@@ -172,14 +172,20 @@ async def _control(subject: TargetCluster, words: str) -> programs.ProgramResult
 
 
 async def _commands(areas: Sequence[str], subject: TargetCluster) -> tuple[Check, ...]:
-    return tuple([await _command(subject, one) for area in areas for one in pd_ctl.AREAS[area]])
+    checks = []
+    for area in areas:
+        spare = (await _names(subject))["spare"]
+        checks += [await _command(subject, one, spare) for one in pd_ctl.AREAS[area]]
+    return tuple(checks)
 
 
-async def _command(subject: TargetCluster, command: PdCtlCommand) -> Check:
+async def _command(subject: TargetCluster, command: PdCtlCommand, spare: str) -> Check:
+    """PD may move a replica to the `spare` store meanwhile, but a command that undoes another must name the same one.
+    Only an operator needs a store that is spare now."""
     await subject.comes_true(partial(_is_led_by_a_pd, subject))  # the command before may have moved PD's leader
-    if command.words.startswith("operator add"):
+    if is_operator := command.words.startswith("operator add"):
         await subject.comes_true(partial(_is_calm, subject))  # no operator is in its way
-    words = command.words.format_map(await _names(subject))
+    words = command.words.format_map(await _names(subject) | ({} if is_operator else {"spare": spare}))
     ran = await _control(subject, words)
     failure = pd_ctl.failure_of(command, ran.code, ran.out, ran.errors)
     return Check(command.words, not failure, failure)
