@@ -30,6 +30,7 @@ from drillyard.errors import (
     NoSuchDeployment,
     NoSuchMember,
     PlanUnreadable,
+    PortTaken,
     WrongState,
 )
 from drillyard.model.deployment import (
@@ -65,6 +66,7 @@ from drillyard.system.waiting import CLOCK, Deadline, to_its_end, until
 from drillyard.wire import tls
 
 MEMBER_MARGIN_S = 10.0  # what a request may take on top of the member's grace
+RELAY_END_S = 10.0
 STOP_MARGIN_S = 10.0  # what a stop may take on top of the graces of both roles
 KEEPER_LEAVES_S = 5.0
 ABILITIES = frozenset(Operation)
@@ -221,7 +223,7 @@ class LocalRuntime:
         if operation in (Operation.START, Operation.RESTART):
             releases.check_start(_deployment(plan, state), member)
         if operation in (Operation.START, Operation.RESTART) and run is not None and run["pid"] is None:
-            await asyncio.to_thread(ports.check_free, [plan.topology.member(member)], {})
+            await _check_ports(plan.topology.member(member), RELAY_END_S if plan.executables.has_relays else 0.0)
         await self._ask_member(name, operation.value, member)
         return (await self.deployment(name)).member(member)
 
@@ -562,3 +564,15 @@ def _prove(directory: Path, known: list[tuple[int, str | None]], topology: Topol
         checked_pids=tuple(pid for pid, _ in known),
         checked_ports=tuple(port for _, port in addresses),
     )
+
+
+async def _check_ports(member: Member, patience_s: float) -> None:
+    """Raises PortTaken. A relay ends a moment after its server, and has the member's ports until then."""
+    deadline = Deadline.after(CLOCK, patience_s)
+    while True:
+        try:
+            return await asyncio.to_thread(ports.check_free, [member], {})
+        except PortTaken:
+            if deadline.left_s <= 0:
+                raise
+        await asyncio.sleep(0.02)
