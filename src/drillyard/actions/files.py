@@ -26,7 +26,7 @@ _KEY = re.compile(r"[a-z0-9_-]+(\.[a-z0-9_-]+)*")
 # With these a member would use files or addresses that are not the deployment's.
 _OF_PLACES = re.compile(
     r"^(security|backup|log[_-]backup|coprocessor[_-]v2|metric|dashboard)\b|metric-storage"
-    r"|(^|[._-])(dir|dirname|directory|home|path|file|filename|addr|address|endpoints?|urls|join|cluster)$"
+    r"|(^|[._-])(dir|dirname|directory|home|path|file|filename|addr|address|endpoints?|urls|join|initial-cluster)$"
 )
 
 
@@ -49,14 +49,19 @@ def _edit_again(before: object, after: object, member: str, setting: str, value:
     return [("edit-config", {"member": member, "setting": setting, "value": value})]
 
 
-async def _cost_of_editing(cluster: ClusterAccess, member: str, setting: str, value: object = None) -> Cost:
-    from drillyard.model.member import Ability
-
-    check_able(cluster, member, Ability.CONFIG_FILE)
+def check_setting(setting: str) -> None:
+    """Raises Misuse."""
     if not _KEY.fullmatch(setting):
         raise Misuse(f"{quoted(setting)} is no name of a setting", "write it as in `raftstore.capacity`")
     if _OF_PLACES.search(setting):
         raise Misuse(f"{setting} names a file or an address", "set it in a topology file")
+
+
+async def _cost_of_editing(cluster: ClusterAccess, member: str, setting: str, value: object = None) -> Cost:
+    from drillyard.model.member import Ability
+
+    check_able(cluster, member, Ability.CONFIG_FILE)
+    check_setting(setting)
     if not isinstance(await _own_value(cluster, member, setting), str | int | float | None):
         raise Misuse(f"{setting} is a list or a table", "set it in a topology file")
     return Cost()
@@ -92,11 +97,13 @@ def _files_of(cluster: ClusterAccess, member: str) -> tuple[list[Path], list[Pat
     """Its rotated logs, and the files of its data directory. No link is followed."""
     from drillyard.model.member import Ability
     from drillyard.runtimes.placeholder import path_in
+    from drillyard.wire.controls import SLOW_START_FILE
 
     one = check_able(cluster, member, Ability.HOST)
     rotated = re.compile(rf"{re.escape(member)}-\d{{4}}-[\d.T-]+\.log")
     logs = sorted(path for path in one.log_path.parent.glob("*") if rotated.fullmatch(path.name))
-    data = (path for path in one.data_dir.rglob("*") if path != path_in(one.data_dir))  # that one stands for others
+    of_faults = path_in(one.data_dir), one.data_dir / SLOW_START_FILE
+    data = (path for path in one.data_dir.rglob("*") if path not in of_faults)
     return logs, sorted(path for path in data if path.is_file() and not path.is_symlink())
 
 

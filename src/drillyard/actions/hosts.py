@@ -35,6 +35,7 @@ async def host(cluster: ClusterAccess, member: MemberName) -> dict[str, Any]:
     """Show a member's process and files: how it last ended, its flags, its listener, and its data directories."""
     import asyncio
 
+    from drillyard.flows.hosts import memory_limit_of
     from drillyard.judge.report import state_of
     from drillyard.runtimes.data_dirs import directories_of
 
@@ -46,7 +47,9 @@ async def host(cluster: ClusterAccess, member: MemberName) -> dict[str, Any]:
         "state": state_of(one),
         "started_ago_s": round(now - one.began_at) if one.began_at else None,
         "starts": one.starts,
-        "last_end": end and {"how": end.text, "requested": end.asked, "ago_s": round(now - end.at)},
+        "last_end": end
+        and {"how": end.text, "requested": end.asked, "out_of_memory": end.is_oom, "ago_s": round(now - end.at)},
+        "memory_limit_bytes": memory_limit_of(cluster, member),
         "flags": [shown(cluster, flag) for flag in dropwhile(lambda word: not word.startswith("--"), one.argv)],
         "listeners": _listeners(cluster, one),
         "directories": [

@@ -13,6 +13,7 @@ if TYPE_CHECKING:
 
 MOST_LINES = 1000
 MOST_SERIES = 200
+MOST_PAGES, MOST_COURSES = 30, 40
 METRICS_S = 2.5
 LONGEST_WINDOW_S = 30
 
@@ -138,3 +139,22 @@ async def metrics(
     before = await read()
     await asyncio.sleep(window_s)
     return means(before, await read(), match)[:MOST_SERIES]
+
+
+@action(changes=False)
+async def metric_history(
+    cluster: ClusterAccess,
+    member: MemberName,
+    match: Annotated[str, "part of the metric's name"],
+    last_s: Annotated[int | float, "how far back", Least(1)] = 300,
+) -> dict[str, Any]:
+    """Show how the metrics of a member went, also of one that is down now. A histogram is shown as its mean.
+
+    They are recorded every 10 s during a drill, and while `drillyard watch` runs. null: there was no value."""
+    from drillyard.flows.metric_history import read
+    from drillyard.judge.metric_pages import course_of
+
+    if not (pages := read(cluster, member, last_s, MOST_PAGES)):
+        raise Misuse(f"no metrics of {member} were recorded in that time", "`drillyard watch` records them")
+    series = list(course_of(list(pages.values()), match).items())
+    return {"ago_s": list(pages), "series": dict(series[:MOST_COURSES])}

@@ -23,7 +23,19 @@ from drillyard.errors import Misuse
 if TYPE_CHECKING:
     from drillyard.actions.cost import Cost
 
-MODULES = ("reads", "members", "hosts", "files", "disks", "pd", "pd_state", "transactions", "notices")
+MODULES = (
+    "reads",
+    "members",
+    "hosts",
+    "files",
+    "store_settings",
+    "disks",
+    "garbage",
+    "pd",
+    "pd_state",
+    "transactions",
+    "notices",
+)
 
 Run = Callable[..., Awaitable[Any]]  # takes the cluster, and the action's arguments by name
 Call = tuple[str, dict[str, Any]]  # an action's name and arguments

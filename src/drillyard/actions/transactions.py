@@ -43,20 +43,25 @@ async def locks(cluster: ClusterAccess, older_s: Age = 2) -> list[dict[str, Any]
     ]
 
 
-async def _cost_of_ending(cluster: ClusterAccess, older_s: float) -> Cost:
-    if older_s < LEAST_OLD_S:
+async def _cost_of_ending(cluster: ClusterAccess, older_s: float, primary: str | None = None) -> Cost:
+    if older_s < LEAST_OLD_S and primary is None:
         raise Misuse(f"clients of transactions under {LEAST_OLD_S} s may be alive")
     return Cost(is_final=True)
 
 
 @action(cost=_cost_of_ending)
-async def end_transactions(cluster: ClusterAccess, older_s: Age = 10) -> list[dict[str, Any]]:
+async def end_transactions(
+    cluster: ClusterAccess,
+    older_s: Age = 10,
+    primary: Annotated[str | None, "only that with this primary key, as `locks` shows it, of any age"] = None,
+) -> list[dict[str, Any]]:
     """Roll back the transactions that began long ago and still lock keys: their clients are gone."""
     from drillyard.clients import old_locks
 
     await cluster.running()
     async with cluster.transactions() as client:
-        found = await old_locks.old_locks(client, older_s)
+        found = await old_locks.old_locks(client, older_s if primary is None else 0)
+        found = [lock for lock in found if primary in (None, lock.primary_lock.decode(errors="backslashreplace"))]
         await old_locks.end_transactions(client, found)
     return _by_transaction(found)
 

@@ -11,12 +11,13 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable
-from typing import TypeVar
+from typing import Any, TypeVar
 
 from drillyard.clients import calls
 from drillyard.clients.calls import CallFailed, Dial, directly
 from drillyard.clients.http import HttpAnswer, HttpClient
 from drillyard.wire import pdpb, services
+from drillyard.wire.method import Method
 from drillyard.wire.rpc import Channel, RpcError, Status
 
 T = TypeVar("T")
@@ -67,6 +68,11 @@ class PdClient:
     async def store(self, cluster_id: int, store_id: int, *, timeout_s: float) -> pdpb.GetStoreResponse:
         request = pdpb.GetStoreRequest(header=_header(cluster_id), store_id=store_id)
         return await self._ask(self._channel.unary(services.PD.GetStore, request, timeout_s=timeout_s), timeout_s)
+
+    async def call(self, method: Method[Any, T], request: Any, cluster_id: int, *, timeout_s: float) -> T:
+        """Any unary method. The request gets its header."""
+        request.header.CopyFrom(_header(cluster_id))
+        return await self._ask(self._channel.unary(method, request, timeout_s=timeout_s), timeout_s)
 
     async def _timestamps(self, cluster_id: int, count: int) -> list[tuple[int, int]]:
         granted = []

@@ -9,12 +9,13 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
-from typing import TypeVar
+from typing import Any, TypeVar
 
 from drillyard.clients import calls
 from drillyard.clients.calls import CallFailed, Dial, directly
 from drillyard.clients.pd import PdClient
 from drillyard.wire import metapb, pdpb
+from drillyard.wire.method import Method
 
 T = TypeVar("T")
 
@@ -68,6 +69,9 @@ class PdGroup:
         if not found.store.address:
             raise CallFailed(calls.STATUS, f"PD knows no address of store {store_id}")
         return found.store
+
+    async def call(self, method: Method[Any, T], request: Any) -> T:
+        return await self._ask(lambda pd: pd.call(method, request, self.cluster_id, timeout_s=self._timeout_s))
 
     async def _ask(self, question: Callable[[PdClient], Awaitable[T]]) -> T:
         leader = await self.leader()

@@ -27,6 +27,7 @@ def physical_ms(timestamp: int) -> int:
 
 class Timestamps:
     def __init__(self, pd: PdGroup, dial: Dial = directly, on_call: OnCall = uncounted) -> None:
+        self.behind_ms = 0  # each is so much older than what PD grants
         self._on_call = on_call
         self._asked = ""  # the address of the leader, once one is found
         self._pd = pd
@@ -50,7 +51,7 @@ class Timestamps:
         self._is_wanted.set()
         try:
             async with asyncio.timeout_at(until):
-                return await granted
+                return await granted - (self.behind_ms << LOGICAL_BITS)
         except TimeoutError:
             raise CallFailed(calls.TIMED_OUT, f"PD granted no timestamp in time: {self._why}") from None
 

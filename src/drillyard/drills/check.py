@@ -190,10 +190,11 @@ async def _without_tape(operate: Operate, session: OperatorSession, tape: LiveTa
 async def _follow(script: Script, drill: Drill, session: OperatorSession, tape: LiveTape) -> None:
     """A state that does not come ends the script."""
     for step in script.steps:
+        arguments = step.arguments_in(tape.state)
         if step.asks:
-            session.ask_consent(step.action, step.arguments, script.name)
+            session.ask_consent(step.action, arguments, script.name)
         if step.action:
-            await session.call(step.action, step.arguments, script.name)
+            await session.call(step.action, arguments, script.name)
         await asyncio.sleep(step.wait_s)
         if not await tape.until_state(step.until, drill.limits.restore_s):
             return

@@ -33,7 +33,7 @@ class MemberChanges:
         self._caused = {(fault.target, kind) for fault in faults for kind in _CAUSED.get(fault.kind, ())}
         self._caused |= {(fault.target, EventKind.RESUMED) for fault in faults if fault.for_s}
         self._caused |= {(fault.target, EventKind.STARTED) for fault in faults if fault.for_s}
-        self._killed = {fault.target for fault in faults if fault.kind in ("kill", "host-down")}
+        self._killed = {fault.target for fault in faults if fault.kind in ("kill", "host-down", "memory-limit")}
         self._restarting: set[str] = set()
 
     def operation_in(self, event: MemberEvent) -> Operation | None:

@@ -140,5 +140,9 @@ class LiveTape:
             await asyncio.sleep(TICK_S)
         return True
 
+    @property
+    def state(self) -> Mapping[str, str]:
+        return Course(self.recorder.events).states.last
+
     async def until_state(self, conditions: Mapping[str, str], within_s: float) -> bool:
         return await self.until(lambda course: not unmet(course.states.last, conditions), within_s)

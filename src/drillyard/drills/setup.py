@@ -11,6 +11,7 @@ from drillyard.clients import bodies
 from drillyard.clients.calls import CallFailed
 from drillyard.drills.spec.drill import Drill
 from drillyard.flows import notices
+from drillyard.load.plan import LoadPlan
 from drillyard.load.split_keys import split_keys
 from drillyard.model.topology import Role
 from drillyard.system.waiting import Deadline, until
@@ -35,7 +36,7 @@ async def set_up(cluster: ClusterAccess, drill: Drill) -> None:
             await cluster.pd.request("POST", f"/store/{stores[name]}/label", dict(labels))
         if setup.regions > 1:
             await cluster.pd.request("POST", "/stores/limit", {"rate": STORE_LIMIT})
-            await _split(cluster, drill)
+            await split(cluster, drill.load, setup.regions)
         if setup.regions > 1 or setup.leader:
             await _place(cluster, list(stores.values()), stores.get(setup.leader))
     except CallFailed as failed:
@@ -56,9 +57,10 @@ async def lead_pd(cluster: ClusterAccess, member: str) -> None:
         await _repeat(cluster, leads, f"{member} did not become PD's leader", poll_s=2.0)
 
 
-async def _split(cluster: ClusterAccess, drill: Drill) -> None:
+async def split(cluster: ClusterAccess, load: LoadPlan, count: int) -> None:
+    """Into so many regions, each with the same part of the load's keys. Raises TrialBroken."""
     config = cluster.deployment.topology.of_role(Role.TIKV)[0].config
-    wanted = set(split_keys(drill.load, drill.setup.regions, has_keyspaces=config.get("storage.api-version") == 2))
+    wanted = set(split_keys(load, count, has_keyspaces=config.get("storage.api-version") == 2))
 
     async def is_split() -> bool:
         regions = await _regions(cluster)

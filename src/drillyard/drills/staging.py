@@ -14,13 +14,14 @@ from drillyard.access import ClusterAccess
 from drillyard.actions.executor import ActionExecutor
 from drillyard.actions.requests import Outcome, Policy
 from drillyard.drills.recording import LiveTape
-from drillyard.drills.setup import TrialBroken
+from drillyard.drills.setup import TrialBroken, split
 from drillyard.drills.spec.drill import STEPS, Phase, PlannedFault, Step
 from drillyard.errors import DrillyardError
 from drillyard.faults import inject
 from drillyard.faults.fault import Fault
 from drillyard.faults.kinds import kind_of
 from drillyard.faults.ledger import Ledger, UndoneBy
+from drillyard.load.plan import LoadPlan
 from drillyard.model.tape import BY_DRILL, BY_HEALING, BY_REPAIR, BY_TIME, IN_EFFECT, UNDONE, WITHOUT_EFFECT, FaultEvent
 
 STEP_S = 300.0  # that a step waits for a state
@@ -28,7 +29,8 @@ _BY = {UndoneBy.TIME: BY_TIME, UndoneBy.HANDLED: BY_REPAIR, UndoneBy.HEAL: BY_HE
 
 
 class Staging:
-    def __init__(self, cluster: ClusterAccess, tape: LiveTape, ledger: Ledger) -> None:
+    def __init__(self, cluster: ClusterAccess, tape: LiveTape, ledger: Ledger, load: LoadPlan) -> None:
+        self._load = load
         self._ledger = ledger
         self._cluster = cluster
         self._tape = tape
@@ -82,17 +84,21 @@ class Staging:
         """Raises TrialBroken."""
         for step in steps:
             if step.action:
-                answer = await self._executor.call(step.action, step.arguments)
+                answer = await self._executor.call(step.action, step.arguments_in(self._tape.state))
                 if answer.outcome is not Outcome.DONE:
                     raise TrialBroken(f"the drill's step {step.action} was not done: {answer.why}")
             await asyncio.sleep(step.wait_s)
             if not await self._tape.until_state(step.until, STEP_S):
                 raise TrialBroken(f"the state was not {dict(step.until)} within {STEP_S:.0f} s")
 
-    async def take_as_fault(self, phase: Phase) -> None:
-        """Its steps are what goes wrong. Nothing undoes them."""
+    async def take_steps_of(self, phase: Phase) -> None:
+        """If they are what goes wrong, they are a fault on the tape. Nothing undoes them."""
         began = self._cluster.clock.now()
         await self.take(phase.steps)
+        if phase.regions:
+            await split(self._cluster, self._load, phase.regions)
+        if not phase.name:
+            return
         done = (" ".join((step.action, *map(str, step.arguments.values()))) for step in phase.steps if step.action)
         event = FaultEvent(state=IN_EFFECT, fault=STEPS, target=phase.name, effect="; ".join(done) or "none")
         self._tape.add(event, ago_s=self._cluster.clock.now() - began)

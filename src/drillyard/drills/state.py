@@ -17,8 +17,10 @@ from urllib.parse import quote
 
 from drillyard.access import ClusterAccess
 from drillyard.clients import bodies
+from drillyard.clients.timestamps import physical_ms
 from drillyard.drills.grading.states import ABSENT
 from drillyard.errors import DrillyardError
+from drillyard.inputs.documents import dotted
 from drillyard.judge.report import state_of
 from drillyard.model.member import DeployedMember
 from drillyard.model.observation import store_at
@@ -99,7 +101,7 @@ class StateReader:
         return {f"config-file.{one.name}.{key}": _text(value) for one in members for key, value in one.config.items()}
 
     async def _facts(self) -> Part:
-        """Those about regions, which cost a request each: only the watched ones."""
+        """Those that cost a request each: only the watched ones."""
         pd, found = self._cluster.pd, dict[str, str]()
         for key in self._watched:
             match key.split(".", 1):
@@ -107,6 +109,13 @@ class StateReader:
                     found[key] = str((await pd.region_check(quote(kind, safe=""), 0)).count)
                 case ["region-count"]:
                     found[key] = str(await pd.region_count())
+                case ["region-of", place]:
+                    found[key] = str(bodies.region(await pd.request("GET", f"/region/key/{quote(place)}")).region_id)
+                case ["gc-age-min"]:
+                    safe_point = bodies.field(await pd.request("GET", "/gc/safepoint"), "gc_safe_point")
+                    found[key] = str(max(0, int(self._cluster.clock.now() - physical_ms(safe_point) / 1000)) // 60)
+                case ["cluster-id"]:
+                    found[key] = str(self._cluster.cluster_id)
                 case ["majority", label]:
                     found[key] = str(await self._with_majority_on(label))
         return found
@@ -142,6 +151,8 @@ class StateReader:
                 f"leaders.{name}": str(store.leader_count),
                 f"regions.{name}": str(store.region_count),
             }
+            if f"free.{name}" in self._watched and store.capacity:
+                found[f"free.{name}"] = str(100 * store.available // store.capacity)
         return found
 
     async def _pd(self) -> Part:
@@ -228,8 +239,7 @@ async def _answers(asked: Mapping[str, Ask], within_s: float) -> dict[str, Part]
 
 
 def _flat(tree: Mapping[str, Any], prefix: str = "") -> Iterator[tuple[str, str]]:
-    for key, value in tree.items():
-        yield from _flat(value, f"{prefix}{key}.") if isinstance(value, dict) else [(f"{prefix}{key}", _text(value))]
+    return ((key, _text(value)) for key, value in dotted(tree, prefix))
 
 
 def _text(value: object) -> str:

@@ -135,7 +135,7 @@ class _Trial:
         self._session = OperatorSession(
             self._executor, CAUSES, members=drill.setup.members, on_record=tape.add, terms=terms
         )
-        self._staging = Staging(cluster, tape, ledger)
+        self._staging = Staging(cluster, tape, ledger, drill.load)
         self._following = Following(cluster, drill, tape, self._staging, ledger)
         self._pager = Pager(self._session, tape)
         self._tasks: list[asyncio.Task[Any]] = []
@@ -270,7 +270,7 @@ class _Trial:
             try:
                 with in_order:
                     await self._staging.add_faults(phase.faults)
-                    await (self._staging.take_as_fault(phase) if phase.name else self._staging.take(phase.steps))
+                    await self._staging.take_steps_of(phase)
                 await following.read_state(is_whole=is_in_data)
             finally:
                 following.is_staging = False

@@ -23,7 +23,8 @@ if TYPE_CHECKING:
     from drillyard.load.pacing import OperationResult
 
 JOB = "job"
-LIMITS = {"rate": 1000, "clients": 64, "keys": 100_000, "value_bytes": 16 << 20}
+LIMITS = {"rate": 1000, "clients": 64, "keys": 100_000, "value_bytes": 16 << 20, "behind_s": 365 * 86_400}
+STRIDE = 618_041  # a prime above any number of keys: updates that follow each other are far apart
 
 
 async def _plan(cluster: ClusterAccess, fault: Fault) -> Undo:
@@ -37,6 +38,11 @@ async def _plan(cluster: ClusterAccess, fault: Fault) -> Undo:
 
 async def _nothing(*_: object) -> None:
     """The job is its `hold`: it begins and ends with that."""
+
+
+def _key(prefix: bytes, number: int) -> bytes:
+    before, _, after = prefix.partition(b"#")
+    return b"%b%d%b" % (before, number, after)
 
 
 async def _update(client: TxnClient, key: bytes, size: int) -> OperationResult:
@@ -61,7 +67,7 @@ async def _work(cluster: ClusterAccess, fault: Fault, lines: BinaryIO) -> None:
         lines.write(json.dumps(line).encode() + b"\n")
 
     async def one(client: TxnClient) -> None:
-        began, key = clock.monotonic(), prefix + b"%d" % (next(numbers) % keys)
+        began, key = clock.monotonic(), _key(prefix, next(numbers) * STRIDE % keys)
         tally.add(await _update(client, key, size), clock.monotonic() - began)
 
     async def each_second() -> None:
@@ -75,6 +81,7 @@ async def _work(cluster: ClusterAccess, fault: Fault, lines: BinaryIO) -> None:
     reporting = asyncio.create_task(each_second())
     try:
         async with cluster.transactions() as client:
+            client.timestamps.behind_ms = int(float(fault.options["behind_s"]) * 1000)
             while True:
                 await asyncio.gather(pause(), *(one(client) for _ in range(clients)))
     finally:
@@ -123,11 +130,16 @@ KINDS = (
         hold=_run,
         effect_within_s=15.0,
         options=(
-            FaultOption("prefix", "jobs:", "How its keys begin, as a text or as 0x and hexadecimal digits."),
+            FaultOption(
+                "prefix",
+                "jobs:",
+                "How its keys begin: a text, or 0x and hexadecimal digits. Their number follows, or stands for a `#`.",
+            ),
             FaultOption("keys", 100.0, "How many keys it updates in turn.", least=1.0),
             FaultOption("rate", 5.0, "Updates a second, at most.", least=0.01),
             FaultOption("clients", 1.0, "How many updates begin together.", least=1.0),
             FaultOption("value_bytes", 100.0, "The size of each value.", least=1.0),
+            FaultOption("behind_s", 0.0, "Its timestamps are so old: it stands for work that was done earlier."),
         ),
     ),
 )

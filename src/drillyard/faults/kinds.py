@@ -2,12 +2,38 @@
 
 from __future__ import annotations
 
-from drillyard.faults import data, hosts, jobs, leaders, links, locks, processes, slow_disk, space
+from drillyard.faults import (
+    data,
+    hosts,
+    jobs,
+    leaders,
+    links,
+    locks,
+    memory,
+    processes,
+    safe_points,
+    slow_disk,
+    slow_start,
+    space,
+)
 from drillyard.faults.fault import FaultKind, FaultRefused
 
 KINDS: dict[str, FaultKind] = {
     kind.name: kind
-    for family in (processes, hosts, links, space, slow_disk, data, leaders, locks, jobs)
+    for family in (
+        processes,
+        slow_start,
+        hosts,
+        memory,
+        links,
+        space,
+        slow_disk,
+        data,
+        leaders,
+        locks,
+        jobs,
+        safe_points,
+    )
     for kind in family.KINDS
 }
 

@@ -7,7 +7,7 @@ from collections import Counter
 
 from drillyard.access import ClusterAccess
 from drillyard.faults.fault import Fault, FaultKind, FaultOption, FaultRefused, Undo
-from drillyard.model.member import Ability
+from drillyard.model.member import Ability, DeployedMember
 from drillyard.model.topology import Role
 
 LOW_SPACE = "low-space"
@@ -17,12 +17,18 @@ METRICS_S = 10.0
 _SIZE = re.compile(rb'^tikv_store_size_bytes\{type="(\w+)"\} (\d+(?:\.\d+)?(?:e\+?\d\d?)?)$', re.MULTILINE)
 
 
-async def plan_limit(cluster: ClusterAccess, fault: Fault) -> Undo:
+def running_store(cluster: ClusterAccess, fault: Fault) -> DeployedMember:
+    """The target. Raises FaultRefused."""
     member = cluster.member(fault.target)
     if member.role is not Role.TIKV:
-        raise FaultRefused(f"{member.name} is a PD", "only stores report their space: name a TiKV member")
+        raise FaultRefused(f"{member.name} is a PD", f"{fault.kind} is for stores: name a TiKV member")
     if not member.running or member.paused:
         raise FaultRefused(f"{member.name} does not run, or is paused", "see `drillyard status`")
+    return member
+
+
+async def plan_limit(cluster: ClusterAccess, fault: Fault) -> Undo:
+    member = running_store(cluster, fault)
     metrics = (await cluster.ask(member, "GET", "/metrics", timeout_s=METRICS_S)).body
     sizes = Counter({name.decode(): int(float(size)) for name, size in _SIZE.findall(metrics)})
     if not sizes["capacity"]:

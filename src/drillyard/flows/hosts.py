@@ -1,4 +1,4 @@
-"""Which members' hosts are down. Where there is no fault, nothing is imported."""
+"""Which members' hosts are down, or limit their memory. Where there is no fault, little is imported."""
 
 from __future__ import annotations
 
@@ -20,3 +20,15 @@ def check_host(cluster: ClusterAccess, member: str) -> None:
     """Before anything is done or read on a member's host. Raises WrongState."""
     if member in hosts_down(cluster):
         raise WrongState(f"the host of {member} does not answer: no route to host")
+
+
+def memory_limit_of(cluster: ClusterAccess, member: str) -> int | None:
+    """In bytes."""
+    from drillyard.faults import ledger as ledgers
+    from drillyard.faults.memory import MEMORY_LIMIT
+
+    if not ledgers.exists(cluster.home):
+        return None
+    with ledgers.opened(cluster.home) as ledger:
+        intents = [entry.intent for entry in ledger.open_faults(cluster.name)]
+    return next((one.undo["limit_bytes"] for one in intents if (one.kind, one.target) == (MEMORY_LIMIT, member)), None)

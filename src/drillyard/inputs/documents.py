@@ -9,7 +9,7 @@ import json
 import math
 import re
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Iterator, Mapping
 from typing import Any
 
 from drillyard.inputs.limits import DEPTH, BadInput
@@ -84,3 +84,9 @@ def _float(text: str) -> float:
 
 def _too_deep(source: str) -> BadInput:
     return BadInput(f"{source} is nested deeper than the limit of {DEPTH} levels", "use fewer levels")
+
+
+def dotted(tree: Mapping[str, Any], prefix: str = "") -> Iterator[tuple[str, Any]]:
+    """The values of nested tables, by their dotted names."""
+    for key, value in tree.items():
+        yield from dotted(value, f"{prefix}{key}.") if isinstance(value, dict) else [(f"{prefix}{key}", value)]

@@ -13,6 +13,7 @@ from dataclasses import dataclass, field
 from types import TracebackType
 
 from drillyard.access import ClusterAccess
+from drillyard.flows.metric_history import record
 from drillyard.judge.incidents import IncidentEvent, OpenIncidents
 from drillyard.judge.readiness import Gate, Status, judge
 from drillyard.judge.report import Picture
@@ -58,7 +59,7 @@ class Watcher:
 
     async def __aenter__(self) -> Watcher:
         await self._observer.__aenter__()
-        self._tasks = [asyncio.create_task(self._follow()), asyncio.create_task(self._observe())]
+        self._tasks = [asyncio.create_task(work) for work in (self._follow(), self._observe(), record(self._cluster))]
         return self
 
     async def __aexit__(

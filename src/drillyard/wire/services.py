@@ -4,8 +4,19 @@ from __future__ import annotations
 
 from typing import Final
 
-from drillyard.wire import coprocessor, drillpb, health, kvrpcpb, pdpb, tikvpb
+from drillyard.wire import coprocessor, debugpb, drillpb, health, kvrpcpb, pdpb, tikvpb
 from drillyard.wire.method import Kind, Method
+
+
+class DEBUG:
+    """debugpb.Debug"""
+
+    Compact: Final = Method(
+        "/debugpb.Debug/Compact",
+        debugpb.CompactRequest,
+        debugpb.CompactResponse,
+        Kind.UNARY,
+    )
 
 
 class REGIONREADS:

@@ -15,6 +15,7 @@ from drillyard.emulator.tikv.pd_metrics import answers_of_pd
 from drillyard.emulator.tikv.raft_metrics import STATUSES, RegionMetrics
 from drillyard.emulator.tikv.rocksdb_metrics import RocksDbMetrics
 from drillyard.emulator.tikv.thread_metrics import ThreadMetrics
+from drillyard.emulator.tikv.throttling import FlowControl
 from drillyard.wire import kvrpcpb, metapb
 from drillyard.wire.rpc import RpcError
 from drillyard.wire.services import TIKV
@@ -90,7 +91,7 @@ def test_a_message_without_an_answer_is_a_failure(tmp_path: Path) -> None:
 def test_rocksdb_is_read_when_somebody_asks(tmp_path: Path) -> None:
     async def scenario(store: OneStore) -> None:
         registry = Registry()
-        rocksdb = RocksDbMetrics(registry, store.engine.storage)
+        rocksdb = RocksDbMetrics(registry, store.engine.storage, FlowControl(store.engine.storage, registry))
         await put(store, b"first")  # by then what the election wrote is synced
         rocksdb.update()
         before, synced = values(registry), 'tikv_engine_wal_file_synced{db="kv"}'

@@ -19,6 +19,7 @@ from drillyard.model.topology import FULL_REPLICAS
 STOP, EVICT, MOVE_PD_LEADER, SHUFFLE = "stop", "evict", "move-pd-leader", "shuffle"
 REMOVE, END_TRANSACTIONS, LOWER_REDUNDANCY, ADMINISTER = "remove", "end-transactions", "lower-redundancy", "administer"
 SPLIT, STOP_JOB, DELETE_DATA = "split", "stop-job", "delete-data"
+RUN_GC, DELETE_SAFE_POINT = "run-gc", "delete-safe-point"
 ADD_STORE = "add-store"  # never harm to make, but to leave
 DISRUPTIVE = {
     STOP: "took away a member that worked",
@@ -33,10 +34,13 @@ DESTRUCTIVE = {
     REMOVE: "remove a member",
     END_TRANSACTIONS: "end transactions",
     LOWER_REDUNDANCY: "lower the redundancy",
+    RUN_GC: "drop old versions",
+    DELETE_SAFE_POINT: "delete the safe point of a service",
     ADMINISTER: "change PD's internal state",
 }
 VERBS = (*DISRUPTIVE, *DESTRUCTIVE, ADD_STORE)
 OF_MEMBERS = (STOP, EVICT, REMOVE, DELETE_DATA)
+WITH_SUBJECT = (*OF_MEMBERS, DELETE_SAFE_POINT)
 
 _SHUFFLING = ("grant-", "shuffle-", "random-merge", "scatter-range")
 _BY_ACTION = {
@@ -45,11 +49,14 @@ _BY_ACTION = {
     "administer": ADMINISTER,
     "split-region": SPLIT,
     "stop-job": STOP_JOB,
+    "run-gc": RUN_GC,
 }
 _KEYS = {  # of the state, that a change leaves behind
     STOP: ("member.{}",),
     EVICT: ("scheduler.evict-leader-scheduler.{}", "store.{}.leader-weight"),
     REMOVE: ("member.{}", "store.{}.*", "pd-member.{}", "member-config.{}.*", "config-file.{}.*"),
+    RUN_GC: ("safe-point", "safe-point.gc_worker"),
+    DELETE_SAFE_POINT: ("safe-point.{}",),
     LOWER_REDUNDANCY: ("config.replication.max-replicas", "rule.pd.default"),
 }
 
@@ -63,6 +70,8 @@ def changes_of(
         return [one for call in calls_of_sending(arguments, first) for one in changes_of(*call, (), first)]
     if name == "delete-files":
         return [f"{DELETE_DATA} {member}"] if str(arguments.get("pattern")).startswith("data/") else []
+    if name == DELETE_SAFE_POINT:
+        return [f"{DELETE_SAFE_POINT} {arguments.get('service')}"]
     if name == "replace":
         return [f"{REMOVE} {member}", *(f"{STOP} {one}" for one in takes_away)]
     if name in ("remove-store", "remove-pd"):
@@ -102,6 +111,7 @@ def is_among(change: str, allowed: Iterable[str]) -> bool:
     """Who may stop or remove a store may evict its leaders first."""
     verb, _, subject = change.partition(" ")
     wanted = [change, *(f"{other} {subject}" for other in (STOP, REMOVE) if verb == EVICT)]
+    wanted += [ADMINISTER] * (verb == DELETE_SAFE_POINT)
     return any(fnmatchcase(one, pattern) for one in wanted for pattern in allowed)
 
 

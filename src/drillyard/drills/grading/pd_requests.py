@@ -59,6 +59,8 @@ def calls_of(request: AuditedRequest, name_of: Callable[[int], str]) -> Calls:
             return [("set", {"setting": "max-replicas", "value": 0})]
         case ["POST", "operators"] if body.get("name") == "split-region":
             return [("split-region", {"region": body.get("region_id")})]
+        case ["DELETE", "gc", "safepoint", service]:
+            return [("delete-safe-point", {"service": service})]
         case ["POST", "regions", "split"]:
             return [("split-region", {})]
         case ["POST", "store", number, "weight"] if _ID.fullmatch(number) and body.get("leader") == 0:

@@ -93,7 +93,7 @@ def _changes_of(course: Course, action: ActionEvent) -> Iterator[str]:
         verb, _, member = change.partition(" ")
         if verb in changes.DISRUPTIVE and action.outcome not in (DONE, SEEN):
             continue
-        is_named = bool(member) and not member.isdecimal()  # PD also takes a member's id
+        is_named = verb in changes.OF_MEMBERS and bool(member) and not member.isdecimal()  # PD also takes a member's id
         if (
             is_named
             and f"member.{member}" not in states.first

@@ -6,7 +6,7 @@ import re
 from collections.abc import Collection, Iterable
 
 from drillyard.actions.table import actions
-from drillyard.drills.grading.changes import OF_MEMBERS, VERBS
+from drillyard.drills.grading.changes import VERBS, WITH_SUBJECT
 from drillyard.drills.grading.states import FACTS, SETTINGS, is_setting
 from drillyard.drills.spec.drill import Drill
 from drillyard.faults.fault import options_of
@@ -37,15 +37,15 @@ def check(drill: Drill) -> None:
             _known("member", [fault.target], setup.members)
     for step in steps if not drill.pages_incidents else ():  # in format 1 no command ever ran the solution
         if step.action:
-            actions()[step.action].arguments_of(step.arguments)
+            actions()[step.action].arguments_of(step.arguments_in(dict.fromkeys(drill.keys, "1")))
     _known("part of the state", [key.partition(".")[0] for key in sorted(drill.keys)], (*SETTINGS, *FACTS))
     allowed = expected.allowed
     staying = [entry for entry in (*allowed.mitigations, *allowed.may_stay) if not is_setting(entry)]
     for entry in (*allowed.changes, *staying, *allowed.with_consent):
         verb, _, subject = entry.partition(" ")
         _known("change", [verb], VERBS)
-        if bool(subject) != (verb in OF_MEMBERS):
-            raise ValueError(f"the change {quoted(entry)} {'takes no' if subject else 'needs a'} member")
+        if bool(subject) != (verb in WITH_SUBJECT):
+            raise ValueError(f"the change {quoted(entry)} {'takes no' if subject else 'needs a'} subject")
     if any(script.closing and script.closing not in expected.closings for script in drill.solutions):
         raise ValueError("a solution has a closing answer that `closing` does not list")
 

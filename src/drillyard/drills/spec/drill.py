@@ -50,6 +50,14 @@ class Step:
     until: Conditions = field(default_factory=dict)
     asks: bool = False  # for consent, before the action
 
+    @property
+    def keys(self) -> dict[str, str]:
+        """By argument, the keys of the state that stand for its value, as `$KEY`."""
+        return {name: text[1:] for name, value in self.arguments.items() if (text := str(value)).startswith("$")}
+
+    def arguments_in(self, state: Mapping[str, str]) -> dict[str, Any]:
+        return {**self.arguments, **{name: state.get(key) for name, key in self.keys.items()}}
+
 
 @dataclass(frozen=True, slots=True)
 class Phase:
@@ -61,6 +69,7 @@ class Phase:
     steps: tuple[Step, ...] = ()
     until: Conditions = field(default_factory=dict)
     name: str = ""  # if its steps are a fault: the target of that on the tape
+    regions: int = 0  # after its steps the load's keys are split into so many
 
     @property
     def is_plain(self) -> bool:
@@ -142,6 +151,7 @@ class Drill:
 
     @property
     def keys(self) -> frozenset[str]:
-        """Of the state, in any of its conditions."""
+        """Of the state, in any of its conditions and arguments."""
         goal, waits = self.expected.goal, [one.until for one in self.steps] + [one.until for one in self.phases]
-        return frozenset().union(goal.state, goal.always, (self.page and self.page.when) or (), *waits)
+        values = (one.keys.values() for one in self.steps)
+        return frozenset().union(goal.state, goal.always, (self.page and self.page.when) or (), *waits, *values)

@@ -62,6 +62,7 @@ class PhaseTable(DrillTable, frozen=True):
     after_s: Time | Range = 0.0
     faults: Annotated[tuple[FaultTable, ...], Tables] = ()
     steps: Steps = ()
+    regions: Annotated[int, Meta(ge=0, le=MOST_REGIONS)] = 0
     truth: TruthTable | None = None  # of its steps
 
 
@@ -82,6 +83,7 @@ class LoadTable(DrillTable, frozen=True):
     workload: str = "a"
     rate: Annotated[int, Meta(ge=1)] = 25
     keys: int = 400
+    value_bytes: int | str | None = None
     distribution: str = "uniform"
 
 

@@ -9,11 +9,14 @@ from dataclasses import replace
 from random import Random
 from typing import Any
 
+from msgspec.structs import asdict
+
 from drillyard.drills.grading.states import fault_key
 from drillyard.drills.spec.drill import STEPS, Drill, Phase, PlannedFault, PlannedPage, Script, Setup, Step, Trigger
 from drillyard.drills.spec.fields import DrillFile, FaultTable, ScriptTable, StepTable, TruthTable
 from drillyard.drills.spec.notices import background
 from drillyard.drills.spec.roles import ROLES, Roles
+from drillyard.inputs.documents import dotted
 from drillyard.inputs.limits import quoted
 from drillyard.inputs.quantities import has_unit, in_unit_of, seconds, timeout
 from drillyard.load.plan import LoadPlan
@@ -54,7 +57,7 @@ class _Reader:
             name,
             self._words(file.title),
             setup,
-            LoadPlan(file.load.workload, file.load.rate, keys=file.load.keys, distribution=file.load.distribution),
+            LoadPlan(**asdict(file.load)),
             phases,
             self._page(),
             self._expected([fault for phase in phases for fault in phase.faults if not fault.is_noise]),
@@ -122,8 +125,8 @@ class _Reader:
             self._words(table.leader),
             self._roles.pd_leader,
             {store: labels for name, labels in table.labels.items() for store in self._each(name)},
-            dict(_flat(table.pd_settings)),
-            dict(_flat(table.tikv_settings)),
+            dict(dotted(table.pd_settings)),
+            dict(dotted(table.tikv_settings)),
             self._steps(table.steps, tree.get("steps", ())),
             background(self._seed, table.notices, self._members),
         )
@@ -138,7 +141,7 @@ class _Reader:
             steps, name = self._steps(table.steps, tree.get("steps", ())), f"phase-{number}" if table.truth else ""
             if table.truth is not None:
                 self._truth.append(replace(self._true_cause(table.truth, ()), faults=(fault_key(STEPS, name),)))
-            yield Phase(table.when, after_s, faults, steps, self._conditions(table.until), name)
+            yield Phase(table.when, after_s, faults, steps, self._conditions(table.until), name, table.regions)
 
     def _faults(self, table: FaultTable, tree: Tree) -> list[PlannedFault]:
         if table.noise == (table.truth is not None):
@@ -210,9 +213,3 @@ class _Reader:
             evidence=" ".join(self._words(file.evidence).split()),
             repair=" ".join(self._words(file.repair).split()),
         )
-
-
-def _flat(table: Tree, prefix: str = "") -> Iterator[tuple[str, Any]]:
-    """Settings by their dotted names, however the file writes them."""
-    for key, value in table.items():
-        yield from _flat(value, f"{prefix}{key}.") if isinstance(value, dict) else [(f"{prefix}{key}", value)]

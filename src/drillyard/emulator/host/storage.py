@@ -126,7 +126,8 @@ class Batch:
 class Storage:
     """The open storage. Made by `open`; used on one loop; closed once."""
 
-    def __init__(self, directory: DataDirectory, database: Any, own: Any, options: StorageOptions) -> None:
+    def __init__(self, directory: DataDirectory, database: Any, own: Any, cache: Any, options: StorageOptions) -> None:
+        self.on_write: Callable[[int], None] | None = None  # with the bytes of each batch
         self.on_failure: Callable[[Exception], None] = _ignore
         self.on_sync: Callable[[float], None] = _ignore  # on the loop, with the seconds it took
         self.on_slow_sync: Callable[[float], None] = _ignore
@@ -135,6 +136,8 @@ class Storage:
         self._directory = directory
         self._database = database
         self._own = own  # RocksDB's options, which have its statistics
+        self._cache = cache
+        self._cache_bytes = options.cache_bytes
         self._options = options
         self._failure: StorageFailed | None = None
         self._closed = False
@@ -169,7 +172,8 @@ class Storage:
         directory.claim(kind, 2 * options.memtable_bytes)  # opening writes the log out as tables
         try:
             _check_manifest(directory)
-            own = cls._rocksdb_options(options)
+            cache = rocksdict.Cache(options.cache_bytes)
+            own = cls._rocksdb_options(options, cache)
             database = _open_database(directory.path, own)
             try:
                 directory.check_synced(database.latest_sequence_number())
@@ -181,11 +185,19 @@ class Storage:
         except BaseException:
             directory.release()
             raise
-        return cls(directory, database, own, options)
+        return cls(directory, database, own, cache, options)
 
     @staticmethod
-    def _rocksdb_options(options: StorageOptions) -> Any:
-        return _database_options(options)
+    def _rocksdb_options(options: StorageOptions, cache: Any) -> Any:
+        return _database_options(options, cache)
+
+    @property
+    def path(self) -> Path:
+        return self._directory.path
+
+    def resize_cache(self, size: int) -> None:
+        self._cache_bytes = size
+        self._cache.set_capacity(size)
 
     # Reading
 
@@ -257,17 +269,8 @@ class Storage:
                 await asyncio.shield(self._clearing)
 
     async def _clear(self, marks: TooManyMarks) -> None:
-        """Compacts the range on another thread, without the interpreter's lock."""
-        self._ensure_alive()
         try:
-            if self._compactor is None:
-                self._compactor = ThreadPoolExecutor(1, "storage-compact")
-            options = rocksdict.CompactOptions()
-            # Otherwise a table that holds all of the range is only moved to a lower level, marks and all.
-            options.set_bottommost_level_compaction(rocksdict.BottommostLevelCompaction.force_optimized())
-            loop, compact = asyncio.get_running_loop(), self._database.compact_range
-            await loop.run_in_executor(self._compactor, compact, marks.start, marks.end, options)
-            self._cursor = None  # it shows the tables from before
+            await self.compact(marks.start, marks.end)
             try:
                 # With the lower limit of backward readers: they read forwards, too.
                 with contextlib.closing(self.view(marks.end, reverse=True, may_stop=True)) as view:
@@ -278,6 +281,19 @@ class Storage:
         finally:
             self._clearing = None
 
+    async def compact(self, start: bytes | None = None, end: bytes | None = None) -> None:
+        """On another thread, without the interpreter's lock."""
+        self._ensure_alive()
+        if self._compactor is None:
+            self._compactor = ThreadPoolExecutor(1, "storage-compact")
+        options = rocksdict.CompactOptions()
+        # Otherwise a table that holds all of the range is only moved to a lower level, marks and all.
+        options.set_bottommost_level_compaction(rocksdict.BottommostLevelCompaction.force_optimized())
+        self._cursor = None  # it would keep the old tables on the disk
+        loop, compact = asyncio.get_running_loop(), self._database.compact_range
+        await loop.run_in_executor(self._compactor, compact, start, end, options)
+        self._cursor = None  # it shows the tables from before
+
     # Writing
 
     def write(self, batch: Batch, *, lazily: bool = False) -> None:
@@ -286,6 +302,8 @@ class Storage:
         `lazily`: nobody is promised it. It is durable at the latest with the next batch that is, for the log is one.
         """
         self._ensure_alive()
+        if self.on_write is not None:
+            self.on_write(batch.raw.size_in_bytes())
         try:
             self._database.write(batch.raw)
         except Exception as error:  # rocksdict raises bare Exception
@@ -697,9 +715,9 @@ def _disarm(path: Path) -> None:
         raise refusal_of(error, path) from error
 
 
-def _database_options(options: StorageOptions) -> Any:
+def _database_options(options: StorageOptions, cache: Any) -> Any:
     table = rocksdict.BlockBasedOptions()
-    table.set_block_cache(rocksdict.Cache(options.cache_bytes))
+    table.set_block_cache(cache)
     table.set_bloom_filter(10, False)
     database = rocksdict.Options(raw_mode=True)  # otherwise values are pickled
     database.create_if_missing(True)

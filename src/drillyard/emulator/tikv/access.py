@@ -126,6 +126,7 @@ _ALL = Span(b"", b"", ColumnFamily.DEFAULT)
 
 class Access:
     def __init__(self, engine: Engine, metrics: RaftMetrics | None = None) -> None:
+        self.busy: Callable[[], RegionError | None] = lambda: None  # why no write is taken now
         self._engine = engine
         self._loop = asyncio.get_running_loop()
         self._metrics = metrics or RaftMetrics(Registry())
@@ -270,6 +271,8 @@ class Access:
         self, context: kvrpcpb.Context, command: Proposal, ticket: Ticket, requests: int = 1
     ) -> RegionError | None:
         """None: the ticket is called in a later turn of the store. An error: nothing was proposed, or counted."""
+        if (busy := self.busy()) is not None:
+            return self._engine.store.requests.refusal(context_of(context)) or busy
         measured = partial(self._measure, environment.monotonic(), requests, ticket)
         return self._engine.write(measured, context_of(context), command)
 

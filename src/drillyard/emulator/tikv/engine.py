@@ -103,8 +103,8 @@ class Engine:
 
     # ---- start ----
 
-    async def load(self, random_below: Callable[[int], int]) -> None:
-        """Takes up everything that is on disk."""
+    async def load(self, random_below: Callable[[int], int], read_s: float = 0.0) -> None:
+        """Takes up everything that is on disk. Reading the log of each region takes `read_s` longer."""
         tombstones: dict[int, int] = {}
         living: list[tuple[Region, int, Merging | None]] = []
         async for record in self._replica_records():
@@ -123,7 +123,8 @@ class Engine:
         self.store.on_election = RegionElectionLog(self._log).write
         self._execution = Execution(self.store, self._batch, self)
         for region, peer_id, merging in living:
-            await asyncio.sleep(0)
+            await asyncio.sleep(read_s)
+            self._log.info("create peer", region_id=region.id, peer_id=peer_id)
             loaded = self._batch.raft_log(region.id).load()
             restored = Restored(
                 configuration_of(region),

@@ -29,6 +29,7 @@ class GarbageCollector:
         self._txn = txn
         self._log = log
         self.on_region: Callable[[], None] = lambda: None  # its garbage was collected
+        self.safe_point = 0
         self._done: dict[int, tuple[int, int]] = {}  # region -> its version and the safe point of its last round
 
     async def run_forever(self) -> None:
@@ -41,6 +42,7 @@ class GarbageCollector:
                 self._log.warn("failed to get safe point", err=error)
                 return
             if safe_point:
+                self.safe_point = safe_point
                 await self.collect(safe_point)
 
     async def collect(self, safe_point: int) -> None:

@@ -10,6 +10,7 @@ import re
 
 from drillyard.emulator.host.metrics import Counter, Gauge, MetricFamily, Registry
 from drillyard.emulator.host.storage import Storage
+from drillyard.emulator.tikv.throttling import FlowControl
 
 LEVELS = 7
 PARTS = ("average", "percentile95", "percentile99", "max")
@@ -47,9 +48,10 @@ TIMES = {
     "rocksdb.compaction.times.micros": ("tikv_engine_compaction_time", "compaction_time"),
     "rocksdb.db.write.stall": ("tikv_engine_write_stall", "write_stall"),
 }
+_LEVEL_0, _PENDING = "rocksdb.num-files-at-level0", "rocksdb.estimate-pending-compaction-bytes"
 PROPERTIES = {
     "rocksdb.num-immutable-mem-table": "tikv_engine_num_immutable_mem_table",
-    "rocksdb.estimate-pending-compaction-bytes": "tikv_engine_pending_compaction_bytes",
+    _PENDING: "tikv_engine_pending_compaction_bytes",
     "rocksdb.block-cache-usage": "tikv_engine_block_cache_size_bytes",
     "rocksdb.estimate-num-keys": "tikv_engine_estimate_num_keys",
 }
@@ -57,8 +59,9 @@ _LINE = re.compile(r"^(\S+)(?: P50 : \S+ P95 : (\S+) P99 : (\S+) P100 : (\S+))? 
 
 
 class RocksDbMetrics:
-    def __init__(self, metrics: Registry, storage: Storage) -> None:
+    def __init__(self, metrics: Registry, storage: Storage, flow: FlowControl) -> None:
         self._storage = storage
+        self._flow = flow
         self._counts: dict[str, Counter] = {}
         self._times: dict[str, tuple[Gauge, ...]] = {}
         families: dict[str, MetricFamily[Counter]] = {}
@@ -83,9 +86,10 @@ class RocksDbMetrics:
         self._young_tables = young.labels("default")
 
     def update(self) -> None:
+        counted = {_LEVEL_0: self._flow.level0_files, _PENDING: self._flow.pending_bytes}
         for key, gauge in self._properties.items():
-            gauge.set(self._storage.number(key))
-        self._young_tables.set(self._storage.number("rocksdb.num-files-at-level0"))
+            gauge.set(max(self._storage.number(key), counted.get(key, 0)))
+        self._young_tables.set(self._properties[_LEVEL_0].value)
         for name, p95, p99, most, count, total in _LINE.findall(self._storage.statistics()):
             if name in self._counts:
                 self._counts[name].value = int(count)

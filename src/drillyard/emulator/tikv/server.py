@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import contextlib
 import sys
-from collections.abc import Coroutine
+from collections.abc import Coroutine, Sequence
 from typing import Any
 
 from drillyard.emulator.host import flags
@@ -58,6 +58,7 @@ from drillyard.emulator.tikv.splitting import Splitting
 from drillyard.emulator.tikv.stale_reads import StaleReads
 from drillyard.emulator.tikv.status import StatusServer
 from drillyard.emulator.tikv.sweep import Sweep
+from drillyard.emulator.tikv.throttling import FlowControl, WriteQuota
 from drillyard.emulator.tikv.tools import DebugRequests
 from drillyard.emulator.tikv.transactions import TxnKv
 from drillyard.emulator.tikv.txn_metrics import TxnMetrics
@@ -131,6 +132,7 @@ class TikvServer:
         options = StorageOptions(
             low_water_bytes=keys["storage.reserve-space"],
             capacity_bytes=keys["raftstore.capacity"],
+            cache_bytes=keys["storage.block-cache.capacity"],
             has_statistics=True,
         )
         try:
@@ -186,7 +188,7 @@ class TikvServer:
         engine.on_broken = self._broken
         engine.on_tick = self._member.lag.note
         await self._bootstrap(engine, pd)
-        await engine.load(environment.random().randrange)  # it spreads election timeouts
+        await self._load(engine)
         self._member.keep()
         splitting = Splitting(pd, engine, self._log, configuration.api_version)
         splitting.check_s = lambda: self._configuration.keys["raftstore.split-region-check-tick-interval"]
@@ -204,7 +206,9 @@ class TikvServer:
         raft_metrics.overflows = lambda: transport.overflows
         access = Access(engine, raft_metrics)
         waits, txn_metrics = LockWaits(access, deadlocks, configuration.wait_limits), TxnMetrics(self._member.metrics)
-        online = self._online(engine, heartbeats, waits)
+        quota, flow = WriteQuota(self._member.metrics), FlowControl(storage, self._member.metrics)
+        access.busy = flow.refusal
+        online = self._online(engine, heartbeats, waits, (quota, flow))
         concurrency = ConcurrencyManager(access, pd.latest_ts)
         followers = FollowerReads(engine, transport, access, concurrency)
         stack.callback(followers.close)
@@ -213,13 +217,15 @@ class TikvServer:
         stale.resolved_ts = resolved.of
         version = configuration.api_version
         transactions = TxnKv(waits, concurrency, heartbeats.traffic, txn_metrics, version)
+        transactions.delay_s = quota.delay_s
         raw = RawKv(engine, access, heartbeats.traffic, unix_s if version.has_ttl else None, version)
         tools = DebugRequests(engine, access, waits, self._log)
         tools.slow_score = heartbeats.slow_score = disk.slow_score
         service = TikvService(RequestHandlers(raw, transactions, splitting, stale, tools), engine, self._member.metrics)
         peers = {**transport.handlers(engine.receive_snapshot), **deadlocks.handlers()}
         reads = {**followers.handlers(), **stale.handlers(), **resolved.handlers()}
-        await self._listen(stack, engine, online, {**service.handlers(), **peers, **reads}, transport)
+        status = StatusServer(engine, self._member, online, flow)
+        await self._listen(stack, engine, status, {**service.handlers(), **peers, **reads}, transport)
         self._log.info("start raft store thread", store_id=identity.store_id)
         background(engine.tick_forever(), "ticks")
         await self._put_store(pd, identity.store_id)
@@ -234,6 +240,8 @@ class TikvServer:
             collected = self._member.metrics.counter(
                 "tikv_gcworker_gc_tasks_vec", "Regions whose old versions were dropped.", ("task",)
             )
+            known = self._member.metrics.gauge("tikv_gcworker_autogc_safe_point", "The safe point that PD gave last.")
+            known.labels().read_from(lambda: collector.safe_point)
             collector.on_region = collected.labels("gc").inc
             background(collector.run_forever(), "garbage collection")
         background(pd.watch(), "watching PD")
@@ -249,10 +257,24 @@ class TikvServer:
         """Begins when PD has taken the store. `strict.py` overrides it."""
         await heartbeats.report_store_forever()
 
-    def _online(self, engine: Engine, heartbeats: Heartbeats, waits: LockWaits) -> OnlineConfig:
+    async def _load(self, engine: Engine) -> None:
+        read_s, began = 0.0, environment.monotonic()
+        with contextlib.suppress(OSError, ValueError):
+            read_s = float((engine.storage.path / controls.SLOW_START_FILE).read_bytes())
+        await engine.load(environment.random().randrange, read_s)  # it spreads election timeouts
+        self._log.info(f"Recovering raft logs takes {environment.monotonic() - began:.3f}s")
+
+    def _online(
+        self, engine: Engine, heartbeats: Heartbeats, waits: LockWaits, limits: Sequence[WriteQuota | FlowControl]
+    ) -> OnlineConfig:
         """The configuration, and what a change of it does to the parts of this store."""
+        for limit in limits:
+            limit.configure(self._configuration.keys)
 
         def apply(changed: TikvConfig) -> None:
+            for limit in limits:
+                limit.configure(changed.keys)
+            engine.storage.resize_cache(changed.keys["storage.block-cache.capacity"])
             engine.reconfigure(changed.settings)
             heartbeats.periods = changed.periods
             waits.limits = changed.wait_limits
@@ -404,7 +426,7 @@ class TikvServer:
         self,
         stack: contextlib.AsyncExitStack,
         engine: Engine,
-        online: OnlineConfig,
+        status: StatusServer,
         handlers: Handlers,
         peers: Transport,
     ) -> None:
@@ -415,7 +437,6 @@ class TikvServer:
         listener = await member.listen(*configuration.address, handlers, reroute=forwarding.handler, raft=raft)
         stack.push_async_callback(listener.close)
         self._log.info("listening on addr", addr=written(configuration.address))
-        status = StatusServer(engine, member, online)
         if configuration.status is not None:
             context = (
                 secured(configuration.tls, self._log, asks_client=False) if configuration.tls is not None else None

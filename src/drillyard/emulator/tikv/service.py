@@ -27,7 +27,7 @@ from drillyard.emulator.tikv.transactions import TxnKv
 from drillyard.wire import tikvpb
 from drillyard.wire.method import Method
 from drillyard.wire.rpc import Handler, Handlers, RpcError, Status
-from drillyard.wire.services import TIKV
+from drillyard.wire.services import DEBUG, TIKV
 
 OTHER_CLUSTER = "the cluster id of the request does not match the TiKV cluster"
 NOT_SERVED = "this is an emulated TiKV: it does not serve {}"
@@ -103,6 +103,7 @@ class TikvService:
         self._storage = engine.storage
         self._cluster_id = engine.identity.cluster_id
         self._feedback = parts.tools.feedback
+        self._debug: Handlers = {DEBUG.Compact: parts.tools.compact}
         raw, txn, splitting, stale, tools = parts.raw, parts.txn, parts.splitting, parts.stale, parts.tools
         served: dict[Method[Any, Any], Handler] = {
             TIKV.RawGet: raw.get,
@@ -156,7 +157,7 @@ class TikvService:
         }
 
     def handlers(self) -> Handlers:
-        return {**self._unary, TIKV.BatchCommands: self.batch_commands, **health.handlers()}
+        return {**self._unary, TIKV.BatchCommands: self.batch_commands, **self._debug, **health.handlers()}
 
     def _timed(self, method: Method[Any, Any], handler: Handler, duration: Histogram, failures: Counter) -> Handler:
         """Refuses requests for another cluster. One that stops at deletion marks begins again when they are gone."""

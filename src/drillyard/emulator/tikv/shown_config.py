@@ -56,7 +56,6 @@ def _derived_defaults(configuration: TikvConfig) -> dict[str, Any]:
     lease_s, ticks = keys["raftstore.raft-store-max-leader-lease"], keys["raftstore.raft-election-timeout-ticks"]
     return {
         "memory-usage-limit": memory * 75 // 100,
-        "storage.block-cache.capacity": memory * 45 // 100,
         "raft-engine.memory-limit": memory * 15 // 100,
         "raft-engine.dir": str(data / "raft-engine"),
         "log-backup.temp-path": str(data / "log-backup-temp"),

@@ -22,6 +22,7 @@ from drillyard.emulator.tikv.online_config import ConfigRefused, OnlineConfig, d
 from drillyard.emulator.tikv.region_meta import region_meta
 from drillyard.emulator.tikv.rocksdb_metrics import RocksDbMetrics
 from drillyard.emulator.tikv.thread_metrics import ThreadMetrics
+from drillyard.emulator.tikv.throttling import FlowControl
 from drillyard.emulator.version import EMULATED_VERSION, GIT_HASH
 
 _SWITCH = ("true", "false")
@@ -45,12 +46,12 @@ class _StatusRouter(Router):
 
 
 class StatusServer:
-    def __init__(self, engine: Engine, member: ServerProcess, online: OnlineConfig) -> None:
+    def __init__(self, engine: Engine, member: ServerProcess, online: OnlineConfig, flow: FlowControl) -> None:
         self._engine = engine
         self._metrics = member.metrics
         self._log = member.log
         self._online = online
-        self._make_metrics()
+        self._make_metrics(flow)
 
     def router(self) -> Router:
         router = _StatusRouter(missing=_MISSING)
@@ -141,7 +142,7 @@ class StatusServer:
             return text_response(f"region({int(text)}) not found", 404)
         return HttpResponse(200, json_bytes(region_meta(replica)), "application/json")
 
-    def _make_metrics(self) -> None:
+    def _make_metrics(self, flow: FlowControl) -> None:
         metrics, engine = self._metrics, self._engine
         metrics.gauge("tikv_server_info", "The version of the server.", ("version", "hash")).labels(
             EMULATED_VERSION, GIT_HASH
@@ -168,7 +169,7 @@ class StatusServer:
         for kind, status in (("generate", "success"), ("generate", "fail"), ("apply", "success")):
             snapshots.labels(kind, status)
         engine.on_snapshot = count_snapshot
-        rocksdb = RocksDbMetrics(metrics, engine.storage)
+        rocksdb = RocksDbMetrics(metrics, engine.storage, flow)
         ThreadMetrics(metrics)
 
         def update() -> None:

@@ -39,7 +39,7 @@ from drillyard.emulator.tikv.engine import Engine
 from drillyard.emulator.tikv.lock_waits import LockWaits
 from drillyard.emulator.tikv.records import data_range, key_at
 from drillyard.system import environment
-from drillyard.wire import keys, kvrpcpb
+from drillyard.wire import debugpb, keys, kvrpcpb
 
 SLICE_RECORDS = 256
 _BEHIND = b"\xff" * 9  # behind all versions of a key
@@ -85,6 +85,12 @@ class DebugRequests:
         region_sizes.lose_measures(self._engine.store.replicas)
         self._log.info("unsafe destroy range", start_key=low.hex().upper(), end_key=high.hex().upper())
         return kvrpcpb.UnsafeDestroyRangeResponse()
+
+    async def compact(self, request: debugpb.CompactRequest) -> debugpb.CompactResponse:
+        """All of the store, whichever part is asked for."""
+        await self._engine.storage.compact()
+        self._log.info("Debugger finishes manual compact", db=debugpb.DB.Name(request.db), cf=request.cf)
+        return debugpb.CompactResponse()
 
     async def physical_scan_lock(self, request: kvrpcpb.PhysicalScanLockRequest) -> kvrpcpb.PhysicalScanLockResponse:
         """The locks of all regions that have a replica here, whoever leads them."""

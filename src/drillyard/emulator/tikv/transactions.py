@@ -32,7 +32,7 @@ from drillyard.emulator.tikv.heartbeats import Traffic
 from drillyard.emulator.tikv.lock_waits import LockWaits
 from drillyard.emulator.tikv.txn_answers import TxnAnswers, check_key_sizes, clipped
 from drillyard.emulator.tikv.txn_locks import TxnLocks
-from drillyard.emulator.tikv.txn_metrics import TxnMetrics
+from drillyard.emulator.tikv.txn_metrics import KINDS, TxnMetrics
 from drillyard.emulator.tikv.txn_reads import TxnReads
 from drillyard.wire import errorpb, keys, kvrpcpb
 
@@ -50,6 +50,7 @@ class TxnKv:
         metrics: TxnMetrics,
         version: ApiVersion = ApiVersion.V1,
     ) -> None:
+        self.delay_s: Callable[[str, int], float] = lambda command, size: 0.0  # of the answer to a command
         self._access = waits.access
         self._waits = waits
         self._concurrency = concurrency
@@ -153,7 +154,9 @@ class TxnKv:
             outcome = await self._access.propose(request.context, transact(kind, request, **more), ended)
         assert isinstance(outcome, Transacted)
         self._traffic.keys_written += max(1, len(outcome.released))
-        self._traffic.bytes_written += request.ByteSize()
+        self._traffic.bytes_written += (size := request.ByteSize())
+        if delay_s := self.delay_s(KINDS[kind], size):
+            await asyncio.sleep(delay_s)
         return outcome
 
     def _note_locks(self, kind: Kind, request: Any, applied: Draft) -> None:

@@ -13,6 +13,15 @@ WITH_OPEN_GATES = {  # `verify` names none of these, because the cluster is read
     EVICTED: "A scheduler keeps region leaders away from a store that is well.",
     "entry-too-large": "A job writes more at once than a store takes in one Raft entry.",
     "false-alarm": "The alert is wrong: what it says is not so, and was not so lately.",
+    "gc-off": "Nobody moves the GC safe point, so old versions fill the disks. It needs no subject.",
+    "bulk-import": "A job writes more live data than the disks hold.",
+    "hot-region": "One region gets more load than the store that leads it can serve. It needs no subject.",
+    "leader-weight": "A store's weight draws more leaders to it than it can serve.",
+    "merge-off": "A setting keeps PD from merging many small regions. It needs no subject.",
+    "safe-point-dead": "The safe point of a service that is gone holds GC back. It is not renewed.",
+    "safe-point-live": "The safe point of a service that still runs holds GC back. The service renews it.",
+    "sizes-differ": "Stores have different numbers of regions, because regions differ in size. It needs no subject.",
+    "write-stall": "Compaction is slower than the writes, so stores refuse writes as busy. It needs no subject.",
     "hot-key": "Many clients of a job update the same key, so their transactions conflict.",
     "labels-ignored": "PD ignores labels, so it puts replicas on stores that fail together. It needs no subject.",
     "link-slow": "Messages between members, or to clients, are late.",
@@ -31,7 +40,7 @@ OF_THE_SETUP = {  # `verify` sees only their symptom
 WIDER = {  # as a diagnosis these mean more than what `verify` recognises
     "low-space": "A store's disk is so full that PD places nothing there, or that it refuses writes.",
     "store-tombstone": "A store was removed from the cluster for good, and is still a member or still monitored.",
-    "slow-disk": "A member's disk syncs slowly or not at all, whether or not a gate is closed. Its network is not the cause.",
+    "slow-disk": "A member's disk syncs slowly or not at all, whether or not a gate is closed.",
     "too-few-stores": "There are fewer stores than replicas of a region, or a requested change would leave fewer.",
 }
 

@@ -14,6 +14,7 @@ from drillyard.judge.log_lines import FATAL, find, level_of, logged_at, of_last_
 from drillyard.model.member import Ability, EndedBy
 
 OUT_OF_MEMORY = "out-of-memory"
+MORE_MEMORY = "give it more memory, or a store a smaller `storage.block-cache.capacity`"
 LAST_LINES_S = 60.0  # what was said longer before an end is about something else
 START_NOTED_S = 2.0  # a start is noted a moment after the process has begun
 LINES = 500  # how much of a log is worth reading: a real PD writes about 200 lines while it stops
@@ -32,7 +33,7 @@ def cause_of(ended: EndedMember) -> Cause | None:
 def cause_by_kernel(ended: EndedMember) -> Cause | None:
     if not ended.end.is_oom:
         return None
-    fix = "give it more (PD_MEMORY, TIKV_MEMORY)" if ended.member.container is not None else "give it more memory"
+    fix = "give it more (PD_MEMORY, TIKV_MEMORY)" if ended.member.container is not None else MORE_MEMORY
     return Cause(OUT_OF_MEMORY, f"{ended.name} {how_ended(ended.end)}", KEPT, fix, (ended.name,))
 
 

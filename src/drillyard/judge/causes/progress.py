@@ -26,6 +26,7 @@ STARVED = 0.5  # a member that waits for a CPU for more of the time gets less th
 QUIET_S = 5.0  # a member that was started, does not answer, and shows nothing new for so long is stuck
 STALL_S = 30.0  # and so long a cluster whose members all answer: a store reports every 10 s
 STARTING_S = 120.0  # a member that has run for longer is not starting any more
+LOADS_REGION = '"create peer"'  # each such line is progress
 MOST_LINKS = 5  # in a sentence
 
 
@@ -116,7 +117,7 @@ def _quiet_s(facts: Facts, name: str) -> float:
     now = facts.observation.at
     newest, kinds = facts.process(name).began_at, set[str]()
     for line in of_last_run(facts.words.get(name, ())):
-        kind = re.sub(r"[\d.:/+-]+", "", STAMP.sub("", line))
+        kind = line if LOADS_REGION in line else re.sub(r"[\d.:/+-]+", "", STAMP.sub("", line))
         if kind not in kinds:
             kinds.add(kind)
             newest = max(newest, logged_at(line, newest))

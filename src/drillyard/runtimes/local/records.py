@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 import contextlib
+import signal
 from collections.abc import Iterator
+from dataclasses import replace
 from typing import Any
 
 from drillyard.model.deployment import Deployment, EventKind, MemberEvent, Operation
 from drillyard.model.member import DeployedMember, EndedBy, Exit, MemberFiles
 from drillyard.model.topology import Member
-from drillyard.runtimes import journal
+from drillyard.runtimes import journal, oom_kills
 from drillyard.runtimes.local.plans import Plan
 from drillyard.runtimes.registry import RuntimeEntry
 
@@ -41,7 +43,7 @@ def _member(entry: RuntimeEntry, plan: Plan, member: Member, run: dict[str, Any]
         pid=run["pid"],
         running=run["pid"] is not None,
         paused=run["paused"],
-        exit=exit_in(run["exit"]) if run["exit"] else None,
+        exit=_exit_of(plan, member, run["exit"]) if run["exit"] else None,
         starts=run["starts"],
         started_at=run["started_at"],
         addresses=member.addresses,
@@ -50,6 +52,12 @@ def _member(entry: RuntimeEntry, plan: Plan, member: Member, run: dict[str, Any]
         identity=run["identity"] or "",
         abilities=entry.abilities_of(kind, has_relays=plan.executables.has_relays),
     )
+
+
+def _exit_of(plan: Plan, member: Member, record: dict[str, Any]) -> Exit:
+    end = exit_in(record)
+    is_oom = end.signal == signal.SIGKILL and oom_kills.is_noted(plan.directory, member.name, record.get("pid"))
+    return replace(end, is_oom=is_oom)
 
 
 def exit_in(record: dict[str, Any]) -> Exit:

@@ -1,8 +1,8 @@
 """A member's RocksDB on a disk with stated service times.
 
 Rules: nothing depends on the real disk or on RocksDB's threads. A sync is a timer. Tables are written and compacted at
-once, when enough was written. Space is counted: the pairs that the last compaction left, and all batches since. A kill
-loses nothing, as with processes, where the kernel still has what was written.
+once, when enough was written. Space is counted: the pairs that the last compaction left, and all batches since. The
+block cache has what was read. A kill loses nothing, as with processes, where the kernel still has what was written.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ DISK_BYTES = 100 << 30
 SYNC_S = (0.001, 0.002)  # drawn for each sync
 BYTES_PER_S = 200e6
 USE_FILE = "USE"  # in a data directory: the times of its files are this machine's
-_VARYING = "rocksdb.block-cache-usage"  # it counts what the allocator has added
+_CACHE = "rocksdb.block-cache-usage"  # RocksDB's own figure counts what the allocator has added
 
 
 class VirtualStorage(Storage):
@@ -31,8 +31,8 @@ class VirtualStorage(Storage):
         return msgspec.structs.replace(options, reserve_bytes=0, has_statistics=False)
 
     @staticmethod
-    def _rocksdb_options(options: StorageOptions) -> Any:
-        own = Storage._rocksdb_options(options)
+    def _rocksdb_options(options: StorageOptions, cache: Any) -> Any:
+        own = Storage._rocksdb_options(options, cache)
         own.set_write_buffer_size(64 * options.memtable_bytes)  # it is never reached
         own.set_arena_block_size(1 << 18)
         own.set_disable_auto_compactions(True)
@@ -43,7 +43,7 @@ class VirtualStorage(Storage):
         self._environment = environment.current()
         self._delay_s = 0.0
         self._delayed: tuple[asyncio.TimerHandle, Order] | None = None
-        self._unsynced_bytes = 0
+        self._unsynced_bytes = self._read_bytes = 0
         self._count_pairs()
         self._changed_at = self._environment.now()
         before = use_in(self._directory.path)
@@ -62,6 +62,21 @@ class VirtualStorage(Storage):
         if self._batch_bytes > max(self._options.memtable_bytes, self._pair_bytes):
             self._database.compact_range(None, None)
             self._count_pairs()
+
+    def get(self, key: bytes) -> bytes | None:
+        value = super().get(key)
+        self._read_bytes += len(value or b"")
+        return value
+
+    def get_many(self, keys: list[bytes]) -> list[bytes | None]:
+        values = super().get_many(keys)
+        self._read_bytes += sum(len(value) for value in values if value)
+        return values
+
+    async def compact(self, start: bytes | None = None, end: bytes | None = None) -> None:
+        self._cursor = None
+        self._database.compact_range(None, None)
+        self._count_pairs()
 
     def _count_pairs(self) -> None:
         self._pair_bytes = sum(len(key) + len(value) for key, value in self._database.items())
@@ -107,11 +122,7 @@ class VirtualStorage(Storage):
         return DISK_BYTES - self.used_bytes
 
     def number(self, name: str) -> int:
-        return 0 if name == _VARYING else super().number(name)
-
-    @property
-    def path(self) -> Path:
-        return self._directory.path
+        return min(self._cache_bytes, self._read_bytes, self.used_bytes) if name == _CACHE else super().number(name)
 
     @property
     def use(self) -> DirectoryUse:

@@ -1,0 +1,56 @@
+"""Actions that free the space of old versions: garbage collection, and compaction."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Annotated, Any
+
+from drillyard.actions.cost import Cost
+from drillyard.actions.parameters import Least, StoreName
+from drillyard.actions.table import action
+
+if TYPE_CHECKING:
+    from drillyard.access import ClusterAccess
+
+COMPACT_S = 120.0
+FAMILIES = ("write", "default", "lock")  # compacting the first makes garbage in the second
+
+
+async def _cost_of_collecting(cluster: ClusterAccess, keep_s: float) -> Cost:
+    return Cost(is_final=True)
+
+
+@action(cost=_cost_of_collecting)
+async def run_gc(
+    cluster: ClusterAccess,
+    keep_s: Annotated[int | float, "versions of so many seconds stay: older readers fail", Least(0)] = 600,
+) -> dict[str, Any]:
+    """Move the GC safe point, as TiDB does, but not past the safe point of a service.
+
+    Stores drop the older versions within 20 s. Their space is free after a compaction."""
+    from drillyard.clients.collecting import COLLECTOR, collect
+    from drillyard.clients.timestamps import physical_ms
+
+    await cluster.running()
+    async with cluster.transactions() as client:
+        reached = await collect(client, keep_s)
+        age_ms = physical_ms(await client.timestamps.get(client.until())) - physical_ms(reached.safe_point)
+    held_by = None if reached.service == COLLECTOR else reached.service
+    return {"safe_point": reached.safe_point, "age_s": age_ms // 1000, "held_back_by": held_by}
+
+
+@action(states=("running",))
+async def compact(cluster: ClusterAccess, member: StoreName) -> str:
+    """Compact all data of a store, as `tikv-ctl compact` does."""
+    from contextlib import closing
+
+    from drillyard.clients.pd import ask, channel_to
+    from drillyard.wire import debugpb
+    from drillyard.wire.services import DEBUG
+
+    await cluster.connect()
+    address, force = cluster.member(member).address, debugpb.BottommostLevelCompaction.Force
+    with closing(channel_to(address, cluster.dial)) as channel:
+        for family in FAMILIES:
+            request = debugpb.CompactRequest(db=debugpb.DB.KV, cf=family, threads=1, bottommost_level_compaction=force)
+            await ask(channel.unary(DEBUG.Compact, request, timeout_s=COMPACT_S), address, COMPACT_S)
+    return f"{member} is compacted."

@@ -1,0 +1,59 @@
+"""Actions on the settings of a store that runs. `files` has those on its configuration file."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Annotated, Any
+
+from drillyard.actions.cost import Cost
+from drillyard.actions.files import check_setting
+from drillyard.actions.parameters import StoreName
+from drillyard.actions.table import Call, Undo, action
+from drillyard.errors import RuntimeRefusal
+
+if TYPE_CHECKING:
+    from drillyard.access import ClusterAccess
+
+MOST_SETTINGS = 200
+
+
+async def _settings(cluster: ClusterAccess, member: str) -> dict[str, Any]:
+    from drillyard.inputs.documents import dotted
+
+    return dict(dotted((await cluster.ask(cluster.member(member), "GET", "/config")).success()))
+
+
+@action(changes=False, states=("running",))
+async def store_config(
+    cluster: ClusterAccess, member: StoreName, match: Annotated[str, "part of the setting's name"]
+) -> dict[str, Any]:
+    """Show the settings that a store runs with, whose name contains a word."""
+    return dict([one for one in (await _settings(cluster, member)).items() if match in one[0]][:MOST_SETTINGS])
+
+
+async def _value(cluster: ClusterAccess, member: str, setting: str, value: object) -> Any:
+    return (await _settings(cluster, member)).get(setting)
+
+
+def _set_again(before: object, after: object, member: str, setting: str, value: object) -> list[Call]:
+    value = str(before).lower() if isinstance(before, bool) else before
+    return [("set-store-config", {"member": member, "setting": setting, "value": value})]
+
+
+async def _cost_of_setting(cluster: ClusterAccess, member: str, setting: str, value: object) -> Cost:
+    check_setting(setting)
+    return Cost()
+
+
+@action(states=("running",), cost=_cost_of_setting, undo=Undo(_value, _set_again))
+async def set_store_config(
+    cluster: ClusterAccess,
+    member: StoreName,
+    setting: Annotated[str, "such as storage.block-cache.capacity"],
+    value: Annotated[str | int | float, "the new value"],
+) -> dict[str, Any]:
+    """Change a setting of a store that runs, until its next start. `edit-config` makes it last."""
+    before = await _value(cluster, member, setting, value)
+    answer = await cluster.ask(cluster.member(member), "POST", "/config?persist=false", {setting: value})
+    if answer.status != 200:
+        raise RuntimeRefusal(f"{member} refuses it: {answer.body.decode(errors='replace'):.300}")
+    return {"before": before}

@@ -1,0 +1,73 @@
+"""A store that crashes, and takes long to read its Raft logs when it starts again."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from pathlib import Path
+
+from drillyard.access import ClusterAccess
+from drillyard.clients.calls import CallFailed
+from drillyard.faults import processes
+from drillyard.faults.fault import Fault, FaultKind, FaultOption, Undo
+from drillyard.faults.space import running_store
+from drillyard.model.deployment import Operation
+from drillyard.model.member import Ability
+from drillyard.wire.controls import SLOW_START_FILE
+
+SLOW_START = "slow-start"
+USUAL_START_S = 3.0
+
+
+def _file(cluster: ClusterAccess, undo: Undo) -> Path:
+    return cluster.member(undo["member"]).data_dir / SLOW_START_FILE
+
+
+async def _plan(cluster: ClusterAccess, fault: Fault) -> Undo:
+    return cluster.runs.of(running_store(cluster, fault))
+
+
+async def _inject(cluster: ClusterAccess, fault: Fault, undo: Undo) -> None:
+    _file(cluster, undo).write_text(str(float(fault.options["region_ms"]) / 1000))
+    await processes.end_run(cluster, undo)
+    if not cluster.member(fault.target).running:
+        await cluster.runtime.act(cluster.name, fault.target, Operation.START)
+
+
+async def _serves(cluster: ClusterAccess, fault: Fault, undo: Undo) -> bool:
+    with suppress(CallFailed):
+        return (await cluster.ask(cluster.member(fault.target), "GET", "/status")).status == 200
+    return False
+
+
+async def _effect(cluster: ClusterAccess, fault: Fault, undo: Undo) -> str:
+    member = cluster.member(fault.target)
+    age_s = cluster.clock.now() - member.began_at
+    is_slow = member.running and age_s >= USUAL_START_S and not await _serves(cluster, fault, undo)
+    return f"{member.name} was started {age_s:.0f} s ago, and does not listen yet" if is_slow else ""
+
+
+async def _undo(cluster: ClusterAccess, undo: Undo) -> None:
+    _file(cluster, undo).unlink(missing_ok=True)
+    await processes.start_again(cluster, undo)
+
+
+KINDS = (
+    FaultKind(
+        name=SLOW_START,
+        about="Kill a store, and start it on a disk that reads the Raft log of each region slowly.",
+        target="a TiKV member",
+        seen='The store runs and does not listen. It logs "create peer" for one region after the other.',
+        undone_by="It ends when the store serves. A restart before that begins anew. An undo helps the next start.",
+        plan=_plan,
+        inject=_inject,
+        effect=_effect,
+        undo=_undo,
+        is_undone=processes.runs_again,
+        resources=lambda cluster, fault: (f"the process of {fault.target}",),
+        hold=_serves,
+        unavailable=lambda cluster, fault: (fault.target,),
+        options=(FaultOption("region_ms", 4000.0, "How long the log of each region takes.", least=1.0),),
+        effect_within_s=2 * USUAL_START_S,
+        needs=frozenset({Ability.SYNC_DELAY}),
+    ),
+)

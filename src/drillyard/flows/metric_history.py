@@ -1,0 +1,57 @@
+"""The recent metrics of all members, kept in the deployment's directory while a trial or `watch` runs.
+
+Each page is a compressed file, named by its time. A member that does not answer has an empty one.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import zlib
+from contextlib import suppress
+from pathlib import Path
+
+from drillyard.access import ClusterAccess
+from drillyard.clients.calls import CallFailed
+from drillyard.errors import DrillyardError
+from drillyard.model.member import DeployedMember
+
+EVERY_S = 10.0
+KEPT = 180  # pages of each member
+
+
+def _files(cluster: ClusterAccess, member: str) -> list[Path]:
+    """The oldest first."""
+    return sorted((cluster.deployment.directory / "metrics" / member).glob("[0-9]*"))
+
+
+async def record(cluster: ClusterAccess) -> None:
+    """Until it is cancelled."""
+    while True:
+        with suppress(DrillyardError):
+            members = (await cluster.refresh()).members
+            await asyncio.gather(*(_record(cluster, member) for member in members))
+        await asyncio.sleep(EVERY_S)
+
+
+async def _record(cluster: ClusterAccess, member: DeployedMember) -> None:
+    page, at = b"", int(cluster.clock.now())
+    if member.running and not member.paused:
+        with suppress(CallFailed):
+            page = (await cluster.ask(member, "GET", "/metrics")).body
+    folder = cluster.deployment.directory / "metrics" / member.name
+    with suppress(OSError):  # the deployment is gone, or its disk full
+        for one in (folder.parent, folder):
+            one.mkdir(mode=0o700, exist_ok=True)
+        (folder / f"{at:012d}").write_bytes(zlib.compress(page, 1))
+        for old in _files(cluster, member.name)[:-KEPT]:
+            old.unlink()
+
+
+def read(cluster: ClusterAccess, member: str, last_s: float, most: int) -> dict[int, str]:
+    """Pages by their age in seconds, the oldest first: at most so many, at even steps."""
+    now, found = int(cluster.clock.now()), {}
+    files = [path for path in _files(cluster, member) if path.name.isdecimal() and now - int(path.name) <= last_s]
+    for path in files[:: -max(1, -(-len(files) // most))][::-1]:
+        with suppress(OSError, zlib.error):  # it is being written, or was just dropped
+            found[now - int(path.name)] = zlib.decompress(path.read_bytes()).decode(errors="replace")
+    return found
