@@ -41,7 +41,11 @@ async def move_leader(
     cluster: ClusterAccess, region: Annotated[int, "id of the region", Least(1)], member: StoreName
 ) -> Any:
     """Move the leader of a region to a store."""
-    return await cluster.pd.move_leader(region, (await cluster.store_of(member)).store_id)
+    store_id = (await cluster.store_of(member)).store_id
+    found = await cluster.pd.request("GET", f"/region/id/{region}")
+    if isinstance(found, dict) and (found.get("leader") or {}).get("store_id") == store_id:
+        return f"{member} leads it already."
+    return await cluster.pd.move_leader(region, store_id)
 
 
 # ---- schedulers ----
