@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import re
 
-from drillyard.judge.causes import ends, search
+from drillyard.judge.causes import concerns, ends, search
 from drillyard.judge.causes.catalogue import OF_DUPLICATE_ADDRESS, OF_THE_SETUP, OF_VERIFY, WIDER, WITH_OPEN_GATES
 from drillyard.judge.causes.cause import Cause
 from drillyard.judge.causes.end_rules import END_RULES, EndRule
@@ -40,10 +40,18 @@ Log lines support a cause and never make a gate pass. If no cause fits, it is `u
 missing. In the order of precedence:
 """
 
-OPEN_GATES = """\
+OPEN_GATES = f"""\
+## Concerns
+
+Some trouble closes no gate. Where PD's state and the stores' metrics decide it, `verify` and `watch` print a line
+`concern:` with its name and the fix, and `Cluster.concerns()` returns it. It does not change the exit code. A setting
+alone is no concern: its effect has to be there, too.
+
+{", ".join(f"`{name}`" for name in concerns.NAMES)}.
+
 ## Causes in drills
 
-In a [drill](drills.md), each cause above can be the diagnosis. So can these, which `verify` never names:
+In a [drill](drills.md), each cause above can be the diagnosis. So can these, which need not close a gate:
 """
 
 BEHIND = "\n`verify` reports these two as `duplicate-store-address`:\n"
@@ -180,7 +188,12 @@ def text() -> str:
     symptoms = "\n".join(["## By symptom", "", "| what is seen | may be |", "| --- | --- |", *rows, ""])
     sections = map(_section, names)
     others = [_listed(WITH_OPEN_GATES), BEHIND, _listed(OF_DUPLICATE_ADDRESS)]
-    others += ["\nOf these, `verify` names only a symptom, too.\n", _listed(OF_THE_SETUP), AS_DIAGNOSIS, _listed(WIDER)]
+    others += [
+        "\nWith these the closed gate has another cause, which is their symptom:\n",
+        _listed(OF_THE_SETUP),
+        AS_DIAGNOSIS,
+        _listed(WIDER),
+    ]
     return "\n".join([INTRODUCTION, f"{order}.\n", symptoms, *sections, OPEN_GATES, *others, ""])
 
 

@@ -6,10 +6,10 @@ from dataclasses import replace
 from pathlib import Path
 from random import Random
 
-from drillyard.drills.spec import format_1, format_2
+from drillyard.drills.spec import combining, format_1, format_2
 from drillyard.drills.spec.checks import check
 from drillyard.drills.spec.drill import BadDrill, Drill
-from drillyard.drills.spec.fields import FORMAT, DrillFile
+from drillyard.drills.spec.fields import FORMAT, CombinationFile, DrillFile
 from drillyard.errors import DrillyardError
 from drillyard.inputs.documents import parse_toml, storable
 from drillyard.inputs.files import Unreadable, read_text
@@ -19,7 +19,7 @@ from drillyard.inputs.records import convert
 FOLDER = Path(__file__).with_name("suites")
 TEMPLATE = FOLDER / "template.toml"
 BASICS = "basics"
-VERSIONS = {BASICS: 1, "oncall": 2}  # scores of one version of a suite can be compared
+VERSIONS = {BASICS: 1, "oncall": 2, "oncall-hard": 1}  # scores of one version of a suite can be compared
 SUITES = tuple(VERSIONS)
 FIX = "compare it with one that works (`drillyard drill show DRILL`), or see docs/drill-files.md"
 
@@ -74,6 +74,10 @@ def text_of(name: str) -> str:
         raise BadDrill(error.problem, error.fix) from error
 
 
+def _combinable(suite: str, seed: int) -> list[Drill]:
+    return [load(name, seed_in_suite(name, seed)) for name in names(suite) if "\n[hard]\n" in text_of(name)]
+
+
 def parse(name: str, text: str, seed: int) -> Drill:
     source = f"drill {name}"
     try:
@@ -81,16 +85,20 @@ def parse(name: str, text: str, seed: int) -> Drill:
         if (found := tree.get("format", 1)) not in (1, FORMAT):
             problem = f"{source}: its format is {quoted(found)}, and this version reads 1 and {FORMAT}"
             raise BadInput(problem, "use the version of drillyard that it was written for")
-        file = (
-            convert(tree, DrillFile, source, FIX)
-            if found == FORMAT
-            else convert(tree, format_1.OldDrillFile, source, FIX)
-        )
+        file: DrillFile | CombinationFile | format_1.OldDrillFile
+        if found != FORMAT:
+            file = convert(tree, format_1.OldDrillFile, source, FIX)
+        elif "combines" in tree:
+            file = convert(tree, CombinationFile, source, FIX)
+        else:
+            file = convert(tree, DrillFile, source, FIX)
     except BadInput as error:
         raise BadDrill(error.problem, error.fix) from error
     try:
         if isinstance(file, DrillFile):
             drill = format_2.drill_of(name, file, tree, seed)
+        elif isinstance(file, CombinationFile):
+            drill = combining.drill_of(name, file, tree, _combinable(file.combines, seed), seed)
         else:
             drill = format_1.drill_of(name, file, tree, seed)
         check(drill)

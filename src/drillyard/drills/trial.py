@@ -241,6 +241,8 @@ class _Trial:
         await self._play(first)
         if any(not fault.is_noise for fault in first.faults) and not Course(self._tape.recorder.events).faults:
             raise TrialBroken("the fault had no effect")
+        for _ in range(self._drill.opening - 1):
+            await self._play(others.pop(0))
         self._unplayed += others
         for phase in others:
             self._start(self._later(phase, began))

@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Any
 
 from drillyard.flows.hosts_file import block_of
 from drillyard.flows.inspect import Connection, Standing
+from drillyard.judge.causes.cause import Cause
 from drillyard.judge.report import (
     Diagnosis,
     DownReport,
@@ -180,6 +181,10 @@ def is_read() -> bool:
 def complain(text: str) -> None:
     """A line of error, on stderr."""
     print(text, file=sys.stderr, flush=True)
+
+
+def concern_words(concern: Cause) -> str:
+    return as_called(f"concern: {concern.name}: {concern.text}; next: {concern.fix}")
 
 
 def show_ready(report: Report) -> None:

@@ -7,8 +7,10 @@ many readers. Times are seconds since the epoch.
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any
 
+from drillyard.judge.causes.cause import Cause
 from drillyard.judge.report import (
     Diagnosis,
     DownReport,
@@ -54,6 +56,10 @@ def of_report(report: Report) -> dict[str, Any]:
         "timeline": [of_entry(entry) for entry in report.timeline],
         "survivability": of_survivability(report.survivability),
     }
+
+
+def of_concerns(concerns: Sequence[Cause]) -> dict[str, Any]:
+    return {"concerns": [cause_record(one) for one in concerns]} if concerns else {}
 
 
 def of_survivability(seen: Survivability | None) -> dict[str, Any] | None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import Counter
-from contextlib import closing
+from contextlib import closing, suppress
 from typing import Any
 
 from drillyard.access import ClusterAccess
@@ -16,7 +16,7 @@ from drillyard.judge.report import state_of
 from drillyard.model.member import DeployedMember
 from drillyard.model.topology import Role
 
-ANSWER_S = 2.0
+ANSWER_S, TIMESTAMP_S = 2.0, 0.4
 LINES = 5000
 LEADS = "leader is ready to serve"  # PD logs it at the start of each leadership; its API has no such time
 
@@ -29,7 +29,20 @@ async def pd_members(cluster: ClusterAccess) -> dict[str, Any]:
     named = Counter(row["names_leader"] for row in rows if row.get("names_leader") and row["healthy"])
     leader = next((name for name, _ in named.most_common(1)), None)
     since = await _leads_since(cluster, leader) if leader and leader in [pd.name for pd in pds] else 0.0
-    return {"leader": leader, "leads_for_s": round(cluster.clock.now() - since) if since else None, "members": rows}
+    return {
+        "leader": leader,
+        "leads_for_s": round(cluster.clock.now() - since) if since else None,
+        "timestamps_ahead_s": next(iter([await _ahead_s(cluster, pd) for pd in pds if pd.name == leader]), None),
+        "members": rows,
+    }
+
+
+async def _ahead_s(cluster: ClusterAccess, leader: DeployedMember) -> int | None:
+    """Of this machine's clock."""
+    with suppress(CallFailed), closing(PdClient(leader.name, leader.address, cluster.dial)) as client:
+        ((physical_ms, _),) = await client.timestamps(cluster.cluster_id, 1, timeout_s=TIMESTAMP_S)
+        return round(physical_ms / 1000 - cluster.clock.now())
+    return None
 
 
 async def _row(cluster: ClusterAccess, pd: DeployedMember) -> dict[str, Any]:

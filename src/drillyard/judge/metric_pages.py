@@ -10,7 +10,7 @@ from itertools import pairwise
 Series = dict[str, list[float | None]]  # by name and labels: a value for each page
 
 
-def _samples(page: str, match: str) -> Iterator[tuple[str, float]]:
+def samples(page: str, match: str) -> Iterator[tuple[str, float]]:
     for line in page.splitlines():
         if match in line and not line.startswith("#"):
             series, _, value = line.rpartition(" ")
@@ -21,14 +21,14 @@ def _samples(page: str, match: str) -> Iterator[tuple[str, float]]:
 
 def values_of(page: str, name: str) -> list[float]:
     """Of all series of one metric."""
-    return [value for series, value in _samples(page, name) if series.partition("{")[0] == name]
+    return [value for series, value in samples(page, name) if series.partition("{")[0] == name]
 
 
 def course_of(pages: Sequence[str], match: str) -> Series:
     """The series whose name or labels contain `match`. A histogram is the mean of what it got since the page before."""
     found: Series = {}
     for number, page in enumerate(pages):
-        for series, value in _samples(page, match):
+        for series, value in samples(page, match):
             if not series.partition("{")[0].endswith("_bucket"):
                 found.setdefault(series, [None] * len(pages))[number] = value
     for series in list(found):

@@ -69,3 +69,8 @@ class Expected:
     grading: Grading = Grading.FULL
     evidence: str = ""  # for people: what shows the cause
     repair: str = ""  # and what helps
+
+
+def weightiest(*closings: Closing) -> Closing:
+    """The answer for several causes: what is handed over in one is handed over."""
+    return max(closings, key=(Closing.NOTHING_WRONG, Closing.REPAIRED, Closing.HANDED_OVER).index)

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 from drillyard.errors import Misuse
 from drillyard.inputs.quantities import Duration, seconds
 from drillyard.judge.causes.catalogue import CAUSES
-from drillyard.operators import blind, person, program, prometheus, random_actions, rules, sandbox
+from drillyard.operators import blind, expert, person, program, prometheus, random_actions, rules, sandbox
 from drillyard.operators.session import OperatorSession
 from drillyard.operators.tools import SessionTools
 
@@ -26,6 +26,7 @@ PROGRAM_START_S = 120.0  # for what is started before the program
 INFORM_S = 15.0  # after the last trial, for an MCP client that is still at work to learn that it is over
 NAMES = {
     "rules": "a few readable rules: a good operator",
+    "expert": "rules that know the runbook, and read no page",
     "none": "no operator: shows which faults heal by themselves",
     "random": "any action, by chance",
     "blind": "tries every usual repair without a look at the cluster",
@@ -106,6 +107,8 @@ def operator_of(
     match name:
         case "rules":
             return Operator(name, rules.operate, is_built_in=True)
+        case "expert":
+            return Operator(name, expert.operate, is_built_in=True)
         case "none":
             return Operator(name, _nobody, is_built_in=True)
         case "random":

@@ -46,6 +46,10 @@ def check(drill: Drill) -> None:
         _known("change", [verb], VERBS)
         if bool(subject) != (verb in WITH_SUBJECT):
             raise ValueError(f"the change {quoted(entry)} {'takes no' if subject else 'needs a'} subject")
+    if drill.hard:
+        _known("member", [drill.hard.restarts], setup.members)
+        if len(drill.phases) != 1 or not drill.traps:
+            raise ValueError("a drill with [hard] needs exactly one phase, and a trap")
     if any(script.closing and script.closing not in expected.closings for script in drill.solutions):
         raise ValueError("a solution has a closing answer that `closing` does not list")
 

@@ -31,6 +31,23 @@ class Trigger(StrEnum):
     ANSWER = "answer"  # its closing answer
 
 
+class Layer(StrEnum):
+    """Where a drill's trouble is. Faults are added in this order, because the earlier ones need the later layers."""
+
+    STORE = "store"
+    TRANSACTIONS = "transactions"
+    PD = "pd"
+
+
+@dataclass(frozen=True, slots=True)
+class Combinable:
+    """What a drill needs beside one of another layer. `goal` shows its repair whatever the other one does."""
+
+    layer: Layer
+    restarts: str
+    goal: Conditions
+
+
 @dataclass(frozen=True, slots=True)
 class PlannedFault:
     kind: str
@@ -135,6 +152,8 @@ class Drill:
     calls: int | None = None  # the budget of an operator that is not built in
     source: str = ""
     targets: tuple[str, ...] = ()  # the members that the seed has chosen, in the order of the file
+    hard: Combinable | None = None
+    opening: int = 1  # so many phases are played one after the other before the page
 
     @property
     def faults(self) -> tuple[PlannedFault, ...]:

@@ -6,7 +6,7 @@ from typing import Annotated, Any, Literal
 
 from msgspec import Meta, Struct, field
 
-from drillyard.drills.spec.drill import Trigger
+from drillyard.drills.spec.drill import Layer, Trigger
 from drillyard.inputs.limits import TABLES
 from drillyard.model.expected import Closing
 
@@ -128,6 +128,12 @@ class ScriptTable(DrillTable, frozen=True):
     closing: Closing | None = None
 
 
+class HardTable(DrillTable, frozen=True):
+    layer: Layer
+    restarts: str
+    goal: dict[str, Condition] = field(default_factory=dict)
+
+
 class DrillFile(DrillTable, frozen=True):
     format: Literal[2]
     title: str
@@ -148,3 +154,16 @@ class DrillFile(DrillTable, frozen=True):
     goal: GoalTable = field(default_factory=GoalTable)
     allowed: AllowedTable = AllowedTable()
     limits: LimitsTable = LimitsTable()
+    hard: HardTable | None = None
+
+
+class ChangeTable(DrillTable, frozen=True):
+    steps: Steps
+
+
+class CombinationFile(DrillTable, frozen=True):
+    format: Literal[2]
+    title: str
+    combines: str  # a suite
+    hides: bool = False
+    changes: Annotated[tuple[ChangeTable, ...], Tables] = ()

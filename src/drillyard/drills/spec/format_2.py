@@ -12,7 +12,18 @@ from typing import Any
 from msgspec.structs import asdict
 
 from drillyard.drills.grading.states import fault_key
-from drillyard.drills.spec.drill import STEPS, Drill, Phase, PlannedFault, PlannedPage, Script, Setup, Step, Trigger
+from drillyard.drills.spec.drill import (
+    STEPS,
+    Combinable,
+    Drill,
+    Phase,
+    PlannedFault,
+    PlannedPage,
+    Script,
+    Setup,
+    Step,
+    Trigger,
+)
 from drillyard.drills.spec.fields import DrillFile, FaultTable, ScriptTable, StepTable, TruthTable
 from drillyard.drills.spec.notices import background
 from drillyard.drills.spec.roles import ROLES, Roles
@@ -48,7 +59,7 @@ class _Reader:
         self._truth = [self._true_cause(one, ()) for one in file.truth]
 
     def drill(self, name: str, tree: Tree) -> Drill:
-        file = self._file
+        file, hard = self._file, self._file.hard
         setup = self._setup(tree.get("setup", {}))
         phases = tuple(self._phases(tree.get("phases", ())))
         time_s = OWN_TIME_S if file.limits.time_s is None else timeout(file.limits.time_s, "limits.time_s")
@@ -69,6 +80,7 @@ class _Reader:
             calls=file.limits.calls or CALLS,
             source=file.source,
             targets=tuple(member for chosen in self._targets.values() for member in chosen),
+            hard=hard and Combinable(hard.layer, self._words(hard.restarts), self._conditions(hard.goal)),
         )
 
     # ---- what the seed decides ----

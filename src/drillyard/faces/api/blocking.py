@@ -63,6 +63,7 @@ class SyncCluster(BlockingActionMethods):
         return self._handle.pd_endpoints
 
     verify = _blocking(Cluster.verify)
+    concerns = _blocking(Cluster.concerns)
     diagnose = _blocking(Cluster.diagnose)
     status = _blocking(Cluster.status)
     connection = _blocking(Cluster.connection)

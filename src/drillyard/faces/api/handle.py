@@ -19,6 +19,7 @@ from drillyard.flows import inspect, operate, up
 from drillyard.flows.inspect import Connection, LogLine, Standing
 from drillyard.flows.reset import reset
 from drillyard.inputs.quantities import Duration, timeout, whole_seconds
+from drillyard.judge.causes.cause import Cause
 from drillyard.judge.report import Diagnosis, DownReport, MemberRow, Report, ResetReport
 from drillyard.model.deployment import Operation
 from drillyard.runtimes.contract import TIMEOUT_S
@@ -73,6 +74,12 @@ class Cluster(ActionMethods):
         report, also that it is down. Raises `NoSuchDeployment`."""
         self.report = await self._run(up.verify, None if wait_s is None else timeout(wait_s, "wait_s"))
         return self.report
+
+    async def concerns(self) -> tuple[Cause, ...]:
+        """Causes that need not close a gate, such as a setting that keeps PD from repairing. See docs/causes.md."""
+        from drillyard.flows.survey import concerns
+
+        return await self._run(concerns)
 
     async def diagnose(self) -> Diagnosis:
         """Observe everything once and keep it as evidence, with a page to read, whatever is found."""

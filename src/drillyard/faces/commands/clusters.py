@@ -50,7 +50,7 @@ def up(name: str, as_json: bool, **wanted: Any) -> int:
 @timeout_option("timeout")
 @json_option
 def verify(name: str, wait: bool, timeout: float, as_json: bool) -> int:
-    """Check all readiness gates."""
+    """Check all readiness gates, and name concerns that close none."""
     from drillyard.faces import console, document, exits
 
     command, yard = begin("verify", as_json, is_long=wait)
@@ -58,6 +58,7 @@ def verify(name: str, wait: bool, timeout: float, as_json: bool) -> int:
     async def work() -> int:
         report = await yard.cluster(name).verify(timeout if wait else None)
         trouble = report.trouble
+        concerns = await yard.cluster(name).concerns() if report.pd_leader else ()
 
         def show() -> None:
             is_down = trouble is not None and trouble.is_down
@@ -65,12 +66,15 @@ def verify(name: str, wait: bool, timeout: float, as_json: bool) -> int:
                 console.show_report(report)
             elif not is_down:
                 console.show_survivability(report.survivability)
+            for concern in concerns:
+                console.say(console.concern_words(concern))
             if trouble is None:
                 console.show_ready(report)
             else:
                 console.show_trouble(trouble)
 
-        return command.end(exits.OF_ENDING[report.ending], show, trouble, report=document.of_report(report))
+        parts = {"report": document.of_report(report), **document.of_concerns(concerns)}
+        return command.end(exits.OF_ENDING[report.ending], show, trouble, **parts)
 
     return finish(command, work)
 

@@ -13,7 +13,7 @@ if TYPE_CHECKING:
     from drillyard.drills.check import CheckedProof
 
 CLUSTER_OPTIONS = ("topology", "pd_binary", "tikv_binary", "runtime")
-suite_option = option("--suite", help="The drills of this suite: basics or oncall.", metavar="SUITE")
+suite_option = option("--suite", help="The drills of this suite: basics, oncall or oncall-hard.", metavar="SUITE")
 
 
 @click.command()

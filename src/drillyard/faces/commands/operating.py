@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from contextlib import AsyncExitStack
+from contextlib import AsyncExitStack, suppress
 from typing import TYPE_CHECKING, Any
 
 import click
@@ -13,9 +13,12 @@ from drillyard.faces.commands.common import begin, extra, finish, json_option, n
 if TYPE_CHECKING:
     from collections.abc import Callable
 
+    from drillyard.judge.causes.cause import Cause
     from drillyard.judge.incidents import IncidentEvent
     from drillyard.watch.receiver import Receiver
     from drillyard.watch.watcher import Health
+
+SURVEY_S = 10.0
 
 policy_option = option(
     "--policy",
@@ -40,7 +43,10 @@ policy_option = option(
 def watch(
     name: str, webhook: Receiver | None, alertmanager: Receiver | None, metrics: int | None, as_json: bool
 ) -> int:
-    """Watch a cluster, and print incidents as they open and close."""
+    """Watch a cluster, and print incidents as they open and close, and concerns as they come."""
+    import asyncio
+
+    from drillyard.errors import DrillyardError
     from drillyard.faces import console
     from drillyard.faces.runner import while_read
     from drillyard.runtimes.home import Home
@@ -65,6 +71,17 @@ def watch(
             else:
                 console.say(_incident(change, as_json))
 
+    async def survey() -> None:
+        """Each concern once, until it has been gone."""
+        known: set[tuple[str, tuple[str, ...]]] = set()
+        while True:
+            await asyncio.sleep(SURVEY_S)
+            with suppress(DrillyardError):  # `follow` reports it
+                found = {(one.name, one.members): one for one in await yard.cluster(name).concerns()}
+                for concern in (one for key, one in found.items() if key not in known):
+                    console.say(_concern(concern, as_json))
+                known = set(found)
+
     async def work() -> int:
         async with AsyncExitStack() as stack:
             if webhook is not None:
@@ -77,6 +94,8 @@ def watch(
                 exporter, address = await stack.enter_async_context(exporting(name, Home(yard.home), metrics))
                 listeners.append(exporter.on_change)
                 console.complain(f"metrics: {address}")
+            surveying = asyncio.create_task(survey())
+            stack.callback(surveying.cancel)
             await while_read(follow())
         return 0
 
@@ -100,6 +119,17 @@ def _incident(event: IncidentEvent, as_json: bool) -> str:
         return json.dumps({"at": event.at, "event": event.change.value, "key": incident.key, **fields, **times})
     what = finding.text if event.change == "opened" else f"after {incident.last - incident.first:.0f} s"
     return f"{_time(event.at)}  incident {event.change.value}: {incident.key}  {what}"
+
+
+def _concern(concern: Cause, as_json: bool) -> str:
+    import time
+
+    from drillyard.faces.console import concern_words
+    from drillyard.judge.report import cause_record
+
+    if as_json:
+        return json.dumps({"at": time.time(), "event": "concern", "concern": cause_record(concern)})
+    return f"{_time(time.time())}  {concern_words(concern)}"
 
 
 def _time(at: float) -> str:

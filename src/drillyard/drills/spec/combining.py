@@ -1,0 +1,129 @@
+"""Two drills as one: both go wrong, something else was changed lately, and a member restarts after the answer. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import astuple, replace
+from itertools import permutations
+from random import Random
+from typing import Any
+
+from drillyard.drills.spec.drill import Combinable, Drill, Layer, Phase, PlannedPage, Script, Setup, Step, Trigger
+from drillyard.drills.spec.fields import CombinationFile
+from drillyard.load.properties import BANK
+from drillyard.model.expected import Allowed, Expected, Goal, Objective, weightiest
+from drillyard.model.tape import Truth
+
+RESTART_AFTER_S, WATCHED_S = 6.0, 15.0
+RESTART_NOTICE = "Maintenance: a member will be restarted as soon as the next incident is closed."
+
+
+def pairs_of(drills: Sequence[Drill], *, hides: bool) -> list[tuple[Drill, Drill]]:
+    """Each in the order of its layers. Only trouble with a store is hidden."""
+    layers = list(Layer)
+    return [
+        (first, second)
+        for first, second in permutations([one for one in drills if one.hard], 2)
+        if layers.index(_hard(first).layer) < layers.index(_hard(second).layer)
+        and (not hides or _hard(first).layer is Layer.STORE)
+        and first.setup.members == second.setup.members
+        and _agree(first.setup.pd_settings, second.setup.pd_settings)
+        and _agree(first.setup.tikv_settings, second.setup.tikv_settings)
+    ]
+
+
+def _hard(drill: Drill) -> Combinable:
+    assert drill.hard is not None
+    return drill.hard
+
+
+def _agree(one: Mapping[str, Any], other: Mapping[str, Any]) -> bool:
+    return all(other.get(key, value) == value for key, value in one.items())
+
+
+def drill_of(name: str, file: CombinationFile, tree: Mapping[str, Any], drills: Sequence[Drill], seed: int) -> Drill:
+    """Raises ValueError."""
+    chance = Random(f"{seed} {file.hides}")  # noqa: S311  # repeatable on purpose
+    if not (pairs := pairs_of(drills, hides=file.hides)):
+        raise ValueError(f"no two drills of {file.combines} can be combined")
+    first, second = chance.choice(pairs)
+    change = chance.choice(tree["changes"])["steps"] if file.changes else ()
+    steps = tuple(Step(one.get("action", ""), {k: v for k, v in one.items() if k != "action"}) for one in change)
+    return replace(combined(first, second, steps, hides=file.hides), name=name, title=file.title)
+
+
+def combined(first: Drill, second: Drill, change: tuple[Step, ...] = (), *, hides: bool = False) -> Drill:
+    (opening,), (following,) = first.phases, second.phases
+    restart = Step("restart", {"member": _hard(first).restarts}), Step(wait_s=WATCHED_S)
+    return replace(
+        first,
+        setup=_setup(first.setup, second.setup, change),
+        load=second.load if second.load.workload == BANK else first.load,
+        phases=(
+            opening,
+            replace(following, after_s=opening.after_s),
+            Phase(Trigger.ANSWER, RESTART_AFTER_S, steps=restart),
+        ),
+        opening=2,
+        page=_page(first, second, hides),
+        expected=_expected(first, second),
+        truth=Truth(first.truth.causes + second.truth.causes, first.truth.members + second.truth.members),
+        solutions=(_both(second.solutions[0], first.solutions[0]),),
+        traps=tuple(_traps(first, second)),
+        source=f"the drills {first.name} and {second.name}",
+        targets=first.targets + second.targets,
+        hard=None,
+    )
+
+
+def _setup(first: Setup, second: Setup, change: tuple[Step, ...]) -> Setup:
+    notice = Step("post-notice", {"text": RESTART_NOTICE, "ago_s": 3600})
+    return replace(
+        first,
+        pd_leader=first.pd_leader or second.pd_leader,
+        pd_settings={**first.pd_settings, **second.pd_settings},
+        tikv_settings={**first.tikv_settings, **second.tikv_settings},
+        steps=(*first.steps, *(step for step in second.steps if step not in first.steps), notice, *change),
+    )
+
+
+def _page(first: Drill, second: Drill, hides: bool) -> PlannedPage:
+    one, other = first.page, second.page
+    assert one is not None
+    assert other is not None
+    if hides:
+        return other
+    text = f"{one.text.removesuffix('.')}. {other.text}"
+    return replace(other, key=f"{other.key}+{one.key}", text=text, members=one.members + other.members)
+
+
+def _expected(first: Drill, second: Drill) -> Expected:
+    """The objective is the laxer one."""
+    one, other = first.expected, second.expected
+    closings = (weightiest(mine, theirs) for mine in one.closings for theirs in other.closings)
+    limits = zip(astuple(one.objective), astuple(other.objective), strict=True)
+    laxer: list[Any] = [None if None in pair else max(pair) for pair in limits]
+    state = {**one.goal.state, **other.goal.state, **_hard(first).goal, **_hard(second).goal}
+    return replace(
+        one,
+        truth=one.truth + other.truth,
+        closings=tuple(dict.fromkeys(closings)),
+        objective=Objective(*laxer),
+        goal=Goal(one.goal.ready and other.goal.ready, state, {**one.goal.always, **other.goal.always}),
+        allowed=Allowed(*(a + b for a, b in zip(astuple(one.allowed), astuple(other.allowed), strict=True))),
+        evidence=f"{second.title}. {other.evidence} {first.title}. {one.evidence}",
+        repair=f"{other.repair} {one.repair}",
+    )
+
+
+def _both(one: Script, other: Script) -> Script:
+    return Script(f"{one.name}; {other.name}", (*one.steps, Step(wait_s=5.0), *other.steps))
+
+
+def _traps(first: Drill, second: Drill) -> Iterator[Script]:
+    """For each of the two: it is overlooked, or else its first trap, while the other one is repaired."""
+    for missed, repaired in ((first, second), (second, first)):
+        has_work = any(step.action for step in missed.solutions[0].steps)
+        wrong = Script(f"overlook {missed.name}", ()) if has_work else missed.traps[0]
+        solution = repaired.solutions[0]
+        yield _both(wrong, solution) if missed is second else _both(solution, wrong)

@@ -1,0 +1,81 @@
+"""What the expert has read of the cluster since its last repair. A read that fails gives nothing."""
+
+from __future__ import annotations
+
+import asyncio
+import re
+from collections.abc import Awaitable, Callable, Sequence
+from typing import Any
+
+from drillyard.model.expected import Closing
+from drillyard.operators.session import OperatorSession
+
+POLL_S, PATIENCE_S = 3.0, 240.0
+_MEAN = re.compile(r"mean ([\d.]+) ms")
+
+
+class View:
+    def __init__(self, session: OperatorSession) -> None:
+        self.session = session
+        self._read: dict[str, Any] = {}
+
+    async def read(self, action: str, **arguments: Any) -> Any:
+        if (key := f"{action} {arguments}") not in self._read:
+            self._read[key] = (await self.session.act(action, **arguments)).value or {}
+        return self._read[key]
+
+    async def do(self, action: str, **arguments: Any) -> Any:
+        return (await self.session.act(action, **arguments)).value
+
+    def name(self, cause: str, subjects: Sequence[str] = ()) -> None:
+        self.session.diagnose(cause, subjects)
+
+    async def until(self, is_so: Callable[[View], Awaitable[object]]) -> None:
+        """`is_so` gets a new view each time."""
+        for _ in range(int(PATIENCE_S / POLL_S)):
+            if await is_so(View(self.session)):
+                return
+            await asyncio.sleep(POLL_S)
+
+    async def members(self, role: str, *states: str) -> list[dict[str, Any]]:
+        listed = (await self.read("members")).get("members", ())
+        return [one for one in listed if one["role"] == role and one["state"] in states]
+
+    async def running(self, role: str) -> list[str]:
+        return [one["name"] for one in await self.members(role, "running")]
+
+    async def without_host(self, role: str) -> list[str]:
+        return [one["name"] for one in await self.members(role, "exited") if "host" in one.get("ended", "")]
+
+    async def stores(self) -> dict[str, dict[str, Any]]:
+        """By member, PD's entry with its status."""
+        listed = (await self.read("stores")).get("stores", ())
+        return {one["member"]: one["store"] | one["status"] for one in listed}
+
+    async def setting(self, section: str, key: str) -> Any:
+        return (await self.read("config")).get(section, {}).get(key)
+
+    async def log(self, member: str) -> str:
+        return "\n".join(await self.read("logs", member=member, lines=300))
+
+    async def jobs(self) -> list[dict[str, Any]]:
+        return [one for one in (await self.read("clients")).get("jobs", ()) if "last_30_s" in one]
+
+    async def metric(self, member: str, name: str, label: str = "") -> float:
+        """The sum of its series."""
+        lines = await self.read("metrics", member=member, match=name)
+        return sum(float(line.rpartition(" ")[2]) for line in lines if label in line)
+
+    async def mean_ms(self, member: str, histogram: str, window_s: float) -> float | None:
+        """None: it counted nothing."""
+        found = _MEAN.search(" ".join(await self.read("metrics", member=member, match=histogram, window_s=window_s)))
+        return float(found[1]) if found else None
+
+    async def has_no_leaders(self, store: str) -> bool:
+        return (await self.stores()).get(store, {}).get("leader_count", 0) == 0
+
+    async def tolerates_failures(self) -> bool:
+        return all((count or 0) >= 1 for count in (await self.read("members"))["may_fail"].values())
+
+
+Rule = Callable[[View], Awaitable[Closing | None]]
