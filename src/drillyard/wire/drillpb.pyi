@@ -427,7 +427,7 @@ class PdKeyspaceCommand(_message.Message):
     def __init__(self, now_s: _Optional[int] = ..., is_new: _Optional[bool] = ..., name: _Optional[str] = ..., state: _Optional[int] = ..., config: _Optional[_Iterable[_Union[PdKeyspaceCommand.Entry, _Mapping[str, _Any]]]] = ...) -> None: ...
 
 class PdCommand(_message.Message):
-    __slots__ = ("ticket", "lead", "publish", "allot_ids", "raise_bound_ms", "bootstrap", "put_store", "store_beat", "put_region", "safe_point", "service_safe_point", "setting", "remove_store", "bury_store", "raise_store", "label_store", "weigh_store", "limit_store", "forget_store", "member_priority", "remove_member", "remove_service_safe_point", "cluster_version", "etcd", "gc", "keyspace", "first_settings")
+    __slots__ = ("ticket", "lead", "publish", "allot_ids", "raise_bound_ms", "bootstrap", "put_store", "store_beat", "put_region", "safe_point", "service_safe_point", "setting", "remove_store", "bury_store", "raise_store", "label_store", "weigh_store", "limit_store", "forget_store", "member_priority", "remove_member", "remove_service_safe_point", "cluster_version", "etcd", "gc", "keyspace", "first_settings", "bury_failed_store", "forget_region")
     TICKET_FIELD_NUMBER: _ClassVar[int]
     LEAD_FIELD_NUMBER: _ClassVar[int]
     PUBLISH_FIELD_NUMBER: _ClassVar[int]
@@ -455,6 +455,8 @@ class PdCommand(_message.Message):
     GC_FIELD_NUMBER: _ClassVar[int]
     KEYSPACE_FIELD_NUMBER: _ClassVar[int]
     FIRST_SETTINGS_FIELD_NUMBER: _ClassVar[int]
+    BURY_FAILED_STORE_FIELD_NUMBER: _ClassVar[int]
+    FORGET_REGION_FIELD_NUMBER: _ClassVar[int]
     ticket: int
     lead: PdLead
     publish: PdMember
@@ -482,7 +484,9 @@ class PdCommand(_message.Message):
     gc: PdGcCommand
     keyspace: PdKeyspaceCommand
     first_settings: PdSettings
-    def __init__(self, ticket: _Optional[int] = ..., lead: _Optional[_Union[PdLead, _Mapping[str, _Any]]] = ..., publish: _Optional[_Union[PdMember, _Mapping[str, _Any]]] = ..., allot_ids: _Optional[int] = ..., raise_bound_ms: _Optional[int] = ..., bootstrap: _Optional[_Union[PdBootstrap, _Mapping[str, _Any]]] = ..., put_store: _Optional[_Union[_metapb_pb2.Store, _Mapping[str, _Any]]] = ..., store_beat: _Optional[_Union[PdStoreBeat, _Mapping[str, _Any]]] = ..., put_region: _Optional[_Union[_metapb_pb2.Region, _Mapping[str, _Any]]] = ..., safe_point: _Optional[int] = ..., service_safe_point: _Optional[_Union[PdServiceSafePoint, _Mapping[str, _Any]]] = ..., setting: _Optional[_Union[PdSetting, _Mapping[str, _Any]]] = ..., remove_store: _Optional[_Union[PdStoreRemoval, _Mapping[str, _Any]]] = ..., bury_store: _Optional[int] = ..., raise_store: _Optional[int] = ..., label_store: _Optional[_Union[PdStoreLabels, _Mapping[str, _Any]]] = ..., weigh_store: _Optional[_Union[PdStoreWeight, _Mapping[str, _Any]]] = ..., limit_store: _Optional[_Union[PdStoreLimit, _Mapping[str, _Any]]] = ..., forget_store: _Optional[int] = ..., member_priority: _Optional[_Union[PdMemberPriority, _Mapping[str, _Any]]] = ..., remove_member: _Optional[int] = ..., remove_service_safe_point: _Optional[str] = ..., cluster_version: _Optional[str] = ..., etcd: _Optional[_Union[EtcdCommand, _Mapping[str, _Any]]] = ..., gc: _Optional[_Union[PdGcCommand, _Mapping[str, _Any]]] = ..., keyspace: _Optional[_Union[PdKeyspaceCommand, _Mapping[str, _Any]]] = ..., first_settings: _Optional[_Union[PdSettings, _Mapping[str, _Any]]] = ...) -> None: ...
+    bury_failed_store: int
+    forget_region: int
+    def __init__(self, ticket: _Optional[int] = ..., lead: _Optional[_Union[PdLead, _Mapping[str, _Any]]] = ..., publish: _Optional[_Union[PdMember, _Mapping[str, _Any]]] = ..., allot_ids: _Optional[int] = ..., raise_bound_ms: _Optional[int] = ..., bootstrap: _Optional[_Union[PdBootstrap, _Mapping[str, _Any]]] = ..., put_store: _Optional[_Union[_metapb_pb2.Store, _Mapping[str, _Any]]] = ..., store_beat: _Optional[_Union[PdStoreBeat, _Mapping[str, _Any]]] = ..., put_region: _Optional[_Union[_metapb_pb2.Region, _Mapping[str, _Any]]] = ..., safe_point: _Optional[int] = ..., service_safe_point: _Optional[_Union[PdServiceSafePoint, _Mapping[str, _Any]]] = ..., setting: _Optional[_Union[PdSetting, _Mapping[str, _Any]]] = ..., remove_store: _Optional[_Union[PdStoreRemoval, _Mapping[str, _Any]]] = ..., bury_store: _Optional[int] = ..., raise_store: _Optional[int] = ..., label_store: _Optional[_Union[PdStoreLabels, _Mapping[str, _Any]]] = ..., weigh_store: _Optional[_Union[PdStoreWeight, _Mapping[str, _Any]]] = ..., limit_store: _Optional[_Union[PdStoreLimit, _Mapping[str, _Any]]] = ..., forget_store: _Optional[int] = ..., member_priority: _Optional[_Union[PdMemberPriority, _Mapping[str, _Any]]] = ..., remove_member: _Optional[int] = ..., remove_service_safe_point: _Optional[str] = ..., cluster_version: _Optional[str] = ..., etcd: _Optional[_Union[EtcdCommand, _Mapping[str, _Any]]] = ..., gc: _Optional[_Union[PdGcCommand, _Mapping[str, _Any]]] = ..., keyspace: _Optional[_Union[PdKeyspaceCommand, _Mapping[str, _Any]]] = ..., first_settings: _Optional[_Union[PdSettings, _Mapping[str, _Any]]] = ..., bury_failed_store: _Optional[int] = ..., forget_region: _Optional[int] = ...) -> None: ...
 
 class PdState(_message.Message):
     __slots__ = ("cluster_id", "lead", "members", "ids_end", "bound_ms", "bootstrapped", "bootstrapped_at_ns", "stores", "regions", "safe_point", "service_safe_points", "settings", "cluster_version", "store_profiles", "member_priorities", "removed_members", "etcd")

@@ -3,7 +3,8 @@
 # fmt: off
 from google.protobuf.internal import enum_type_wrapper as _enum_type_wrapper
 from google.protobuf import descriptor as _descriptor
-from typing import Any as _Any, ClassVar as _ClassVar
+from google.protobuf import message as _message
+from typing import Any as _Any, ClassVar as _ClassVar, Optional as _Optional
 
 DESCRIPTOR: _descriptor.FileDescriptor
 
@@ -15,3 +16,13 @@ class ConfChangeType(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
 AddNode: ConfChangeType
 RemoveNode: ConfChangeType
 AddLearnerNode: ConfChangeType
+
+class HardState(_message.Message):
+    __slots__ = ("term", "vote", "commit")
+    TERM_FIELD_NUMBER: _ClassVar[int]
+    VOTE_FIELD_NUMBER: _ClassVar[int]
+    COMMIT_FIELD_NUMBER: _ClassVar[int]
+    term: int
+    vote: int
+    commit: int
+    def __init__(self, term: _Optional[int] = ..., vote: _Optional[int] = ..., commit: _Optional[int] = ...) -> None: ...

@@ -3,6 +3,7 @@
 # fmt: off
 from drillyard.wire import eraftpb as _eraftpb_pb2
 from drillyard.wire import metapb as _metapb_pb2
+from drillyard.wire import raft_serverpb as _raft_serverpb_pb2
 from google.protobuf.internal import containers as _containers
 from google.protobuf.internal import enum_type_wrapper as _enum_type_wrapper
 from google.protobuf import descriptor as _descriptor
@@ -610,25 +611,79 @@ class SplitRegionsResponse(_message.Message):
     regions_id: _containers.RepeatedScalarFieldContainer[int]
     def __init__(self, header: _Optional[_Union[ResponseHeader, _Mapping[str, _Any]]] = ..., finished_percentage: _Optional[int] = ..., regions_id: _Optional[_Iterable[int]] = ...) -> None: ...
 
+class PeerReport(_message.Message):
+    __slots__ = ("raft_state", "region_state", "is_force_leader", "has_commit_merge")
+    RAFT_STATE_FIELD_NUMBER: _ClassVar[int]
+    REGION_STATE_FIELD_NUMBER: _ClassVar[int]
+    IS_FORCE_LEADER_FIELD_NUMBER: _ClassVar[int]
+    HAS_COMMIT_MERGE_FIELD_NUMBER: _ClassVar[int]
+    raft_state: _raft_serverpb_pb2.RaftLocalState
+    region_state: _raft_serverpb_pb2.RegionLocalState
+    is_force_leader: bool
+    has_commit_merge: bool
+    def __init__(self, raft_state: _Optional[_Union[_raft_serverpb_pb2.RaftLocalState, _Mapping[str, _Any]]] = ..., region_state: _Optional[_Union[_raft_serverpb_pb2.RegionLocalState, _Mapping[str, _Any]]] = ..., is_force_leader: _Optional[bool] = ..., has_commit_merge: _Optional[bool] = ...) -> None: ...
+
+class StoreReport(_message.Message):
+    __slots__ = ("peer_reports", "step")
+    PEER_REPORTS_FIELD_NUMBER: _ClassVar[int]
+    STEP_FIELD_NUMBER: _ClassVar[int]
+    peer_reports: _containers.RepeatedCompositeFieldContainer[PeerReport]
+    step: int
+    def __init__(self, peer_reports: _Optional[_Iterable[_Union[PeerReport, _Mapping[str, _Any]]]] = ..., step: _Optional[int] = ...) -> None: ...
+
+class DemoteFailedVoters(_message.Message):
+    __slots__ = ("region_id", "failed_voters")
+    REGION_ID_FIELD_NUMBER: _ClassVar[int]
+    FAILED_VOTERS_FIELD_NUMBER: _ClassVar[int]
+    region_id: int
+    failed_voters: _containers.RepeatedCompositeFieldContainer[_metapb_pb2.Peer]
+    def __init__(self, region_id: _Optional[int] = ..., failed_voters: _Optional[_Iterable[_Union[_metapb_pb2.Peer, _Mapping[str, _Any]]]] = ...) -> None: ...
+
+class ForceLeader(_message.Message):
+    __slots__ = ("failed_stores", "enter_force_leaders")
+    FAILED_STORES_FIELD_NUMBER: _ClassVar[int]
+    ENTER_FORCE_LEADERS_FIELD_NUMBER: _ClassVar[int]
+    failed_stores: _containers.RepeatedScalarFieldContainer[int]
+    enter_force_leaders: _containers.RepeatedScalarFieldContainer[int]
+    def __init__(self, failed_stores: _Optional[_Iterable[int]] = ..., enter_force_leaders: _Optional[_Iterable[int]] = ...) -> None: ...
+
+class RecoveryPlan(_message.Message):
+    __slots__ = ("creates", "tombstones", "demotes", "force_leader", "step")
+    CREATES_FIELD_NUMBER: _ClassVar[int]
+    TOMBSTONES_FIELD_NUMBER: _ClassVar[int]
+    DEMOTES_FIELD_NUMBER: _ClassVar[int]
+    FORCE_LEADER_FIELD_NUMBER: _ClassVar[int]
+    STEP_FIELD_NUMBER: _ClassVar[int]
+    creates: _containers.RepeatedCompositeFieldContainer[_metapb_pb2.Region]
+    tombstones: _containers.RepeatedScalarFieldContainer[int]
+    demotes: _containers.RepeatedCompositeFieldContainer[DemoteFailedVoters]
+    force_leader: ForceLeader
+    step: int
+    def __init__(self, creates: _Optional[_Iterable[_Union[_metapb_pb2.Region, _Mapping[str, _Any]]]] = ..., tombstones: _Optional[_Iterable[int]] = ..., demotes: _Optional[_Iterable[_Union[DemoteFailedVoters, _Mapping[str, _Any]]]] = ..., force_leader: _Optional[_Union[ForceLeader, _Mapping[str, _Any]]] = ..., step: _Optional[int] = ...) -> None: ...
+
 class StoreHeartbeatRequest(_message.Message):
-    __slots__ = ("header", "stats")
+    __slots__ = ("header", "stats", "store_report")
     HEADER_FIELD_NUMBER: _ClassVar[int]
     STATS_FIELD_NUMBER: _ClassVar[int]
+    STORE_REPORT_FIELD_NUMBER: _ClassVar[int]
     header: RequestHeader
     stats: StoreStats
-    def __init__(self, header: _Optional[_Union[RequestHeader, _Mapping[str, _Any]]] = ..., stats: _Optional[_Union[StoreStats, _Mapping[str, _Any]]] = ...) -> None: ...
+    store_report: StoreReport
+    def __init__(self, header: _Optional[_Union[RequestHeader, _Mapping[str, _Any]]] = ..., stats: _Optional[_Union[StoreStats, _Mapping[str, _Any]]] = ..., store_report: _Optional[_Union[StoreReport, _Mapping[str, _Any]]] = ...) -> None: ...
 
 class StoreHeartbeatResponse(_message.Message):
-    __slots__ = ("header", "cluster_version", "require_detailed_report", "state")
+    __slots__ = ("header", "cluster_version", "require_detailed_report", "recovery_plan", "state")
     HEADER_FIELD_NUMBER: _ClassVar[int]
     CLUSTER_VERSION_FIELD_NUMBER: _ClassVar[int]
     REQUIRE_DETAILED_REPORT_FIELD_NUMBER: _ClassVar[int]
+    RECOVERY_PLAN_FIELD_NUMBER: _ClassVar[int]
     STATE_FIELD_NUMBER: _ClassVar[int]
     header: ResponseHeader
     cluster_version: str
     require_detailed_report: bool
+    recovery_plan: RecoveryPlan
     state: _metapb_pb2.NodeState
-    def __init__(self, header: _Optional[_Union[ResponseHeader, _Mapping[str, _Any]]] = ..., cluster_version: _Optional[str] = ..., require_detailed_report: _Optional[bool] = ..., state: _Optional[_Union[_metapb_pb2.NodeState, str]] = ...) -> None: ...
+    def __init__(self, header: _Optional[_Union[ResponseHeader, _Mapping[str, _Any]]] = ..., cluster_version: _Optional[str] = ..., require_detailed_report: _Optional[bool] = ..., recovery_plan: _Optional[_Union[RecoveryPlan, _Mapping[str, _Any]]] = ..., state: _Optional[_Union[_metapb_pb2.NodeState, str]] = ...) -> None: ...
 
 class PeerStat(_message.Message):
     __slots__ = ("region_id", "read_keys", "read_bytes", "written_keys", "written_bytes")
