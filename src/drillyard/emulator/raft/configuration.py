@@ -46,6 +46,15 @@ def is_joint(configuration: Configuration) -> bool:
     return bool(configuration.outgoing)
 
 
+def surviving(configuration: Configuration, failed: frozenset[int], node: int) -> Configuration:
+    """Who decides when `node` leads by force: the voters that have not failed, and the node, also as a learner."""
+    if not failed:
+        return configuration
+    own = members(configuration) & {node}
+    outgoing = (configuration.outgoing - failed) | own if configuration.outgoing else frozenset()
+    return Configuration((configuration.voters - failed) | own, outgoing=outgoing)
+
+
 def agreed(configuration: Configuration, value_of: Callable[[int], int]) -> int:
     """The highest value that a quorum has reached, when every voter `n` has reached `value_of(n)`.
 

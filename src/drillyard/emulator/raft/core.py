@@ -28,6 +28,10 @@ before is committed).
 itself wants the change. For a shorter time the shell, which has a clock, may let the leader answer reads without a
 round (`may_lease`). A node that starts may be bound by a promise that it has forgotten (`Restored.promised`).
 
+**Force.** When most voters are lost for good, the shell may name them (`set_failed`). This node then elects and commits
+by a majority of the others. That gives up Raft's promise: what only the lost nodes had is gone, even if it was
+committed. Reads still need the true quorum.
+
 It does not: know the time, serve reads on followers, create or carry snapshots, or limit what is proposed.
 """
 
@@ -35,7 +39,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 
-from drillyard.emulator.raft.configuration import VoteResult, changed, electors, is_joint, tally
+from drillyard.emulator.raft.configuration import VoteResult, changed, electors, is_joint, surviving, tally
 from drillyard.emulator.raft.events import ElectionEvent, ElectionStep
 from drillyard.emulator.raft.leadership import Leadership
 from drillyard.emulator.raft.log import EntryLog
@@ -88,6 +92,7 @@ class Raft:
         "_written",
         "applied",
         "configuration",
+        "failed",
         "is_leader",
         "leader",
         "node",
@@ -104,6 +109,7 @@ class Raft:
         self.role, self.is_leader = RaftRole.FOLLOWER, False
         self.leader = 0
         self.configuration = restored.configuration
+        self.failed: frozenset[int] = frozenset()
         self.applied = max(restored.applied, restored.snapshot_index)
         commit = max(state.commit, self.applied)
         self._log = EntryLog(restored.snapshot_index, restored.snapshot_term, restored.entries, commit)
@@ -238,6 +244,12 @@ class Raft:
         if self.role is not RaftRole.LEADER and self._may_campaign() and not self._promised:
             self._seek_pre_votes()
 
+    def set_failed(self, nodes: frozenset[int]) -> None:
+        """Step down, and campaign without these nodes; none ends that. A restart ends it too."""
+        self.failed = nodes
+        self._follow(self.term, 0)
+        self.campaign()
+
     def propose(self, data: bytes, *, is_urgent: bool = True) -> tuple[int, int]:
         """Add an entry; it is committed when an entry with this (term, index) is given out, and lost if another is.
 
@@ -256,7 +268,7 @@ class Raft:
             self.configuration = changed(self.configuration, change)
         except ValueError as reason:  # it was checked before it was proposed, against this very configuration
             raise ProtocolBroken(f"a committed membership change does not fit: {reason}") from None
-        has_vote = self.node in electors(self.configuration)
+        has_vote = self.node in electors(self._deciders())
         if self._leadership is not None:
             self._leadership.adopt(self.configuration)
             if not has_vote:
@@ -397,10 +409,13 @@ class Raft:
         if is_change:
             self._report(ElectionStep.NEW_ROLE)
 
+    def _deciders(self) -> Configuration:
+        return surviving(self.configuration, self.failed, self.node)
+
     def _may_campaign(self) -> bool:
         """Only a voter may, and only one that has applied every change of which it knows that it is committed."""
         return (
-            self.node in electors(self.configuration)
+            self.node in electors(self._deciders())
             and self._snapshot is None
             and self._installing is None
             and not self._log.has_change(self.applied + 1, self._log.commit)
@@ -409,6 +424,9 @@ class Raft:
     def _seek_pre_votes(self) -> None:
         """Ask who would vote for this node in the next term, without beginning it."""
         self._report(ElectionStep.STARTED)
+        if self.failed:  # there is no leader to disturb, and a rival that cannot win must not go first
+            self._seek_votes(forced=False)
+            return
         self._stand(RaftRole.PRE_CANDIDATE)
         self._ask_for_votes(MessageKind.PRE_VOTE, self.term + 1, forced=False)
         self._count_vote(self.node, granted=True)
@@ -439,7 +457,7 @@ class Raft:
 
     def _count_vote(self, voter: int, *, granted: bool) -> None:
         self._votes.setdefault(voter, granted)
-        outcome = tally(self.configuration, self._votes)
+        outcome = tally(self._deciders(), self._votes)
         if outcome is VoteResult.LOST:
             self._follow(self.term, 0)
         elif outcome is VoteResult.WON and self.node in self._votes:
@@ -453,7 +471,7 @@ class Raft:
         self.leader = self.node
         self._elapsed = 0
         self._leadership = Leadership((self.node, self.term), self._log, self._options, self._messages_out)
-        self._leadership.take_over(self.configuration)
+        self._leadership.take_over(self.configuration, self.failed)
         self._report(ElectionStep.NEW_ROLE)
 
     def _messages_out(self, message: Message) -> None:
@@ -463,6 +481,8 @@ class Raft:
 
     def step(self, message: Message) -> None:
         """Take a message from another node. Lost, doubled, late and reordered ones are all fine."""
+        if message.sender in self.failed:
+            return
         if message.term > self.term:
             if not self._meet_newer_term(message):
                 return

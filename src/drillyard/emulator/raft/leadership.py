@@ -26,7 +26,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from drillyard.emulator.raft.configuration import agreed, changed, electors, has_quorum, members
+from drillyard.emulator.raft.configuration import agreed, changed, electors, has_quorum, members, surviving
 from drillyard.emulator.raft.log import EntryLog
 from drillyard.emulator.raft.progress import Progress, ProgressState
 from drillyard.emulator.raft.types import (
@@ -48,7 +48,9 @@ class Leadership:
         "_batch",
         "_change_index",
         "_configuration",
+        "_deciders",
         "_due",
+        "_failed",
         "_heartbeat_elapsed",
         "_log",
         "_node",
@@ -73,7 +75,8 @@ class Leadership:
         self._log = log
         self._options = options
         self._send = send
-        self._configuration = Configuration()
+        self._configuration = self._deciders = Configuration()
+        self._failed: frozenset[int] = frozenset()
         self.progress: dict[int, Progress] = {}
         self.transferee = 0
         self.has_handed_over = False  # somebody was asked to campaign at once, and may do so whenever that arrives
@@ -89,8 +92,9 @@ class Leadership:
     def reconfigure(self, options: RaftOptions) -> None:
         self._options = options
 
-    def take_over(self, configuration: Configuration) -> None:
+    def take_over(self, configuration: Configuration, failed: frozenset[int]) -> None:
         """Begin: an entry of the own term, by which everything before it can be committed."""
+        self._failed = failed
         self._adopt(configuration)
         self._append(b"", None)
 
@@ -210,7 +214,7 @@ class Leadership:
     def _advance_commit(self) -> bool:
         """Commit what a quorum holds, if that ends in an entry of the own term; whether that moved anything."""
         progress = self.progress
-        reached = agreed(self._configuration, lambda node: progress[node].match)
+        reached = agreed(self._deciders, lambda node: progress[node].match)
         if reached <= self._log.commit or self._log.term_at(reached) != self._term:
             return False
         self._due = self._due or self._log.commit < self._urgent
@@ -277,7 +281,7 @@ class Leadership:
             if progress.recent_active:
                 active.add(node)
             progress.recent_active = False
-        return has_quorum(self._configuration, active)
+        return has_quorum(self._deciders, active)
 
     def _send_heartbeat(self, node: int) -> None:
         if node != self._node:
@@ -379,6 +383,7 @@ class Leadership:
 
     def _adopt(self, configuration: Configuration) -> None:
         self._configuration = configuration
+        self._deciders = surviving(configuration, self._failed, self._node)
         staying = members(configuration)
         for node in [node for node in self.progress if node not in staying]:
             if self.progress[node].may_send() and node != self._node:
