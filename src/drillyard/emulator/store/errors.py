@@ -80,6 +80,12 @@ class DiskFull(Struct, frozen=True):
     reason: str
 
 
+class RecoveryInProgress(Struct, frozen=True):
+    """The replica leads by force, or is about to."""
+
+    region_id: int
+
+
 RegionError = (
     NotLeader
     | RegionNotFound
@@ -95,4 +101,5 @@ RegionError = (
     | ReadIndexNotReady
     | DataIsNotReady
     | DiskFull
+    | RecoveryInProgress
 )

@@ -17,7 +17,7 @@ from typing import Protocol, cast
 
 from drillyard.emulator.raft.types import Ready, SnapshotMeta
 from drillyard.emulator.store.messages import Envelope, Merging, NewReplica, Outcome, RegionReady
-from drillyard.emulator.store.new_regions import beginning
+from drillyard.emulator.store.new_regions import FIRST_STATE, beginning
 from drillyard.emulator.store.region import Region, spans_of
 from drillyard.emulator.store.state import WritableState
 from drillyard.emulator.store.store import Store, StoreReady
@@ -102,6 +102,8 @@ class Execution:
                 batch.delete_range(span)
             batch.put_tombstone(work.region, work.peer_id)
         else:
+            if work.is_new:
+                begin_region(batch, NewReplica(work.region, work.peer_id, FIRST_STATE))
             if work.ready is not None and work.ready.must_persist:
                 batch.put_log(region_id, work.ready)
                 self._needs_sync = True

@@ -94,6 +94,7 @@ class RegionReady(Struct):
     made: tuple[NewReplica, ...] = ()
     merged: tuple[tuple[Region, int], ...] = ()
     merging: Merging | None = None
+    is_new: bool = False  # the region's own beginning is to be written first
     install: bool = False
     destroyed: bool = False
     has_reads: bool = False  # some answers may be `Readable`

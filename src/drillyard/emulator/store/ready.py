@@ -44,7 +44,8 @@ def take_ready(replica: Replica, state: WritableState, box: Outbox, here: Mappin
         _change_role(replica, box)
     ready = raft.ready() if raft.has_ready() else None
     work = RegionReady(before, replica.me.id, ready, replica.is_record_due, has_reads=has_reads)
-    replica.is_record_due = False
+    if replica.is_record_due:
+        work.is_new, replica.is_new, replica.is_record_due = replica.is_new, False, False
     if ready is not None:
         if ready.snapshot is not None:
             _settle_reads(replica, ready, box)

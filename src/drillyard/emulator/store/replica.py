@@ -94,6 +94,7 @@ class Replica:
         # For `ready` and `envelopes`:
         self.has_led = False  # at the last turn
         self.is_record_due = not region.is_initialized
+        self.is_new = False  # an empty region of an unsafe recovery, of which nothing is written yet
         self.incoming: Region | None = None  # of a snapshot
         self.extra: list[Envelope] = []  # messages that do not come from Raft
         self.known_peers: dict[int, Peer] = {}
@@ -258,7 +259,7 @@ class Replica:
         is_waited_for = not (self.writes.is_empty and self.reads.is_empty)
         has_something = self.is_record_due or self.extra or self.made or self.backlog or self.has_led != self.is_leader
         is_changing = self.is_installing or self.is_destroyed or self.awaits_install or self.merging is not None
-        return not (is_waited_for or has_something or is_changing)
+        return not (is_waited_for or has_something or is_changing or self.raft.failed)
 
     def forget_log(self) -> None:
         target = 0 if self.merging is not None else forgettable(self.raft, self.watch, self.settings)

@@ -12,6 +12,7 @@ from drillyard.emulator.store.errors import (
     NotLeader,
     ProposalInMergingMode,
     ReadIndexNotReady,
+    RecoveryInProgress,
     RegionError,
     RegionNotFound,
     StaleCommand,
@@ -128,6 +129,8 @@ class Requests:
         replica = self._replicas.get(context.region_id)
         if replica is None or replica.is_destroyed:
             return RegionNotFound(context.region_id)
+        if replica.raft.failed:
+            return RecoveryInProgress(context.region_id)
         if not replica.raft.is_leader and not may_follow:
             return NotLeader(context.region_id, replica.leader)
         if context.peer_id != replica.me.id:

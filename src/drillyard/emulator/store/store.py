@@ -14,6 +14,7 @@ Rules:
 - A split is an entry of the region's log: each store that applies it has the new regions' replicas from then on, all
   at the same place of their logs.
 - A merge is decided by two logs (see `merging` and `merge_progress`).
+- An unsafe recovery makes and destroys replicas on PD's word alone (see `recovery`).
 """
 
 from __future__ import annotations
@@ -46,6 +47,7 @@ from drillyard.emulator.store.neighbours import Pulse
 from drillyard.emulator.store.new_regions import beginning
 from drillyard.emulator.store.pending_votes import PendingVotes
 from drillyard.emulator.store.ready import take_ready
+from drillyard.emulator.store.recovery import ReplicaControls, StoreRecovery
 from drillyard.emulator.store.region import Epoch, Peer, Region, configuration_of
 from drillyard.emulator.store.replica import Replica, live
 from drillyard.emulator.store.requests import Requests
@@ -102,6 +104,8 @@ class Store:
         self._pending_votes = PendingVotes()
         self._merges = MergeProgress(self.replicas, self._hibernation, self._touched, random_below)
         self.requests = Requests(store_id, self.replicas, self._hibernation, self._touched, self._mark_if_due)
+        controls = ReplicaControls(self._wake, self._create_empty, self._destroy)
+        self.recovery = StoreRecovery(store_id, self.replicas, controls)
         self._ticks = 0
         self._messages: list[StoreMessage] = []
 
@@ -146,6 +150,7 @@ class Store:
     def tick(self) -> None:
         self._promised = max(0, self._promised - 1)
         self._hibernation.tick(self._box)
+        self.recovery.tick(self.settings)
         self._pending_votes.tick(self.settings.raft.election_ticks)
         awake = [(region_id, self.replicas[region_id]) for region_id in sorted(self._hibernation.awake)]
         self._ticks += 1
@@ -172,6 +177,10 @@ class Store:
 
     def _touch(self, region_id: int) -> None:
         self._touched[region_id] = None
+
+    def _wake(self, replica: Replica) -> None:
+        self._hibernation.wake(replica, has_work=True)
+        self._touch(replica.region.id)
 
     def _mark_if_due(self, replica: Replica) -> None:
         """Much of what is said to a replica, such as an acknowledgement that decides nothing, leaves nothing to do."""
@@ -263,6 +272,11 @@ class Store:
         unknown = Region(envelope.region_id, start, end, envelope.epoch)
         return self.restore(RestoredReplica(unknown, envelope.to.id, Restored(configuration_of(unknown))))
 
+    def _create_empty(self, region: Region, peer_id: int) -> Replica:
+        replica = self.restore(RestoredReplica(region, peer_id, beginning(region)))
+        replica.is_new = replica.is_record_due = True
+        return replica
+
     def _leave(self, envelope: Envelope) -> None:
         replica = self.replicas.get(envelope.region_id)
         if replica is None or replica.me.id != envelope.to.id or replica.is_installing:
@@ -312,6 +326,8 @@ class Store:
             return "the region is not here"
         if not replica.is_leader or replica.me.id != step.peer_id:
             return "this peer does not lead the region"
+        if replica.raft.failed:
+            return "the region is in an unsafe recovery"
         if step.epoch != replica.region.epoch:
             return f"the step is for epoch {_show(step.epoch)}, the region is at {_show(replica.region.epoch)}"
         self._hibernation.pass_time(replica)

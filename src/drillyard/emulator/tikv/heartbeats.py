@@ -23,6 +23,7 @@ from drillyard.emulator.store.steps import RegionStep, Split
 from drillyard.emulator.tikv.engine import Engine
 from drillyard.emulator.tikv.pd import CALL_TIMEOUT_S, GRPC_ERROR, RETRY_S, Endpoint, PdLeaderClient, error_of
 from drillyard.emulator.tikv.records import pack_region
+from drillyard.emulator.tikv.recovery import RecoveryExchange
 from drillyard.emulator.tikv.splitting import Splitting
 from drillyard.emulator.tikv.steps import kind_of, step_of
 from drillyard.system import environment
@@ -83,12 +84,15 @@ class Heartbeats:
 
     async def report_store_forever(self) -> None:
         since = int(environment.now())
+        recovery = RecoveryExchange(self._engine.store.recovery, self._log)
         while True:
             if self._engine.storage.syncing_s > STUCK_S:
                 await asyncio.sleep(self.periods.store_s)
                 continue
             now = int(environment.now())
             request, since = self._store_request(since, now), now
+            if (report := recovery.take_report()) is not None:
+                request.store_report.CopyFrom(report)
             try:
                 async with asyncio.timeout(max(self.periods.store_s, CALL_TIMEOUT_S + 1)):
                     answer = await self._pd.call(services.PD.StoreHeartbeat, request, self._log_failure)
@@ -97,7 +101,10 @@ class Heartbeats:
                 continue
             if (error := error_of(answer)) is not None:
                 self._log_failure(error.message)
-            await asyncio.sleep(self.periods.store_s)
+            recovery.take_answer(answer)
+            if recovery.may_have_ended:
+                self.report_soon(self._led())
+            await recovery.pause(self.periods.store_s)
 
     def _log_failure(self, error: RpcError | str) -> None:
         self._log.error("store heartbeat failed", err=error)

@@ -23,7 +23,7 @@ STATUSES: dict[type[object], str] = {
         *(errors.NotLeader, errors.RegionNotFound, errors.RegionNotInitialized, errors.KeyNotInRegion),
         *(errors.EpochNotMatch, errors.StaleCommand, errors.StoreNotMatch, errors.MismatchPeerId),
         *(errors.ServerIsBusy, errors.RaftEntryTooLarge, errors.ProposalInMergingMode, errors.ReadIndexNotReady),
-        *(errors.DataIsNotReady, errors.DiskFull),
+        *(errors.DataIsNotReady, errors.DiskFull, errors.RecoveryInProgress),
     )
 }
 

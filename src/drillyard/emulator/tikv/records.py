@@ -27,6 +27,7 @@ from drillyard.emulator.store.errors import (
     ProposalInMergingMode,
     RaftEntryTooLarge,
     ReadIndexNotReady,
+    RecoveryInProgress,
     RegionError,
     RegionNotFound,
     RegionNotInitialized,
@@ -188,6 +189,11 @@ def _pack_other(error: RegionError) -> errorpb.Error:
             return errorpb.Error(
                 message=f"region {region_id} is in merging mode",
                 proposal_in_merging_mode=errorpb.ProposalInMergingMode(region_id=region_id),
+            )
+        case RecoveryInProgress(region_id):
+            return errorpb.Error(
+                message=f"region {region_id} is in the recovery progress",
+                recovery_in_progress=errorpb.RecoveryInProgress(region_id=region_id),
             )
         case ReadIndexNotReady(region_id, reason):
             return errorpb.Error(

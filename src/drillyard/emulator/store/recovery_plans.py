@@ -1,0 +1,46 @@
+"""What PD asks of a store in one round of an unsafe recovery, and what the store reports."""
+
+from __future__ import annotations
+
+from msgspec import Struct
+
+from drillyard.emulator.raft.types import HardState
+from drillyard.emulator.store.region import Region
+from drillyard.emulator.store.replica import Replica
+from drillyard.wire import drillpb
+
+
+class ForcePlan(Struct, frozen=True):
+    """The replicas of these regions are to lead without the failed stores. Earlier force leaders stay."""
+
+    step: int
+    failed_stores: frozenset[int] = frozenset()
+    regions: tuple[int, ...] = ()
+
+
+class RepairPlan(Struct, frozen=True):
+    """Changes of regions, or none. Afterwards no replica of the store is a force leader."""
+
+    step: int
+    creates: tuple[Region, ...] = ()
+    tombstones: tuple[int, ...] = ()
+    demotes: tuple[tuple[int, frozenset[int]], ...] = ()  # a region, and its failed peers
+
+
+class ReplicaState(Struct, frozen=True):
+    region: Region
+    hard_state: HardState
+    last_index: int
+    is_force_leader: bool
+    has_commit_merge: bool  # in its log, and not applied yet
+
+
+def state_of(replica: Replica) -> ReplicaState:
+    raft = replica.raft
+    waiting = (entry for entry in raft.entries(raft.applied + 1, raft.last_index) if entry.data)
+    has_commit_merge = any(drillpb.Command.FromString(entry.data).HasField("commit_merge") for entry in waiting)
+    return ReplicaState(replica.region, raft.hard_state, raft.last_index, is_force_leader(replica), has_commit_merge)
+
+
+def is_force_leader(replica: Replica) -> bool:
+    return bool(replica.raft.failed) and replica.is_leader and not replica.is_destroyed
