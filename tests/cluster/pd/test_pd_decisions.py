@@ -120,7 +120,7 @@ REFUSED: list[tuple[str, str, object, int, object]] = [
         500,
         "[PD:unsaferecovery:ErrUnsafeRecoveryInvalidInput]invalid input store 9 doesn't exist",
     ),
-    ("POST", "admin/unsafe/remove-failed-stores", {"auto-detect": True}, 500, {"not supported by the emulator"}),
+    ("POST", "admin/unsafe/remove-failed-stores", {"stores": []}, 500, {"no store specified"}),
 ]
 READ: list[tuple[str, object]] = [
     ("config/rules", [RULE]),

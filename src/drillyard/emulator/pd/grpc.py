@@ -192,6 +192,8 @@ class PdService(PdServiceBase):
         if refusal is None:
             response.cluster_version = self._cluster.cluster_version
             response.state = self._cluster.stores[request.stats.store_id].node_state
+            if (plan := leadership.recovery_plan(request)) is not None:
+                response.recovery_plan.CopyFrom(plan)
         return response
 
     # ---- regions ----
@@ -299,7 +301,7 @@ class PdService(PdServiceBase):
         leadership = self._leadership(request)
         if (refusal := self._not_bootstrapped()) is not None:
             return pdpb.AskBatchSplitResponse(header=self._header(refusal))
-        if (refusal := self._no_split(request)) is not None:
+        if (refusal := self._no_split(request, leadership)) is not None:
             return pdpb.AskBatchSplitResponse(header=self._header(refusal))
         response = pdpb.AskBatchSplitResponse(header=self._header())
         for _ in range(request.split_count):
@@ -309,10 +311,12 @@ class PdService(PdServiceBase):
         leadership.placement.record_split(parts, leadership.clock.now_ns())
         return response
 
-    def _no_split(self, request: pdpb.AskBatchSplitRequest) -> Refusal | None:
+    def _no_split(self, request: pdpb.AskBatchSplitRequest, leadership: PdLeadership) -> Refusal | None:
         """Why no ids are given for a split."""
         if not request.HasField("region"):
             return Refusal(pdpb.REGION_NOT_FOUND, "missing region for split")
+        if leadership.coordinator.is_recovering:
+            return Refusal(pdpb.UNKNOWN, "[PD:cluster:ErrSchedulingIsHalted]scheduling is halted")
         if request.split_count > MAX_SPLIT:
             return Refusal(pdpb.UNKNOWN, f"a region is split into at most {MAX_SPLIT} more, not {request.split_count}")
         known = self._cluster.regions.find(request.region.start_key)

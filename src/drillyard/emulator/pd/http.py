@@ -39,6 +39,7 @@ from drillyard.emulator.pd.routes.hotspots import HotspotRoutes
 from drillyard.emulator.pd.routes.keyspaces import KeyspaceRoutes
 from drillyard.emulator.pd.routes.members import MemberRoutes
 from drillyard.emulator.pd.routes.operators import OperatorRoutes
+from drillyard.emulator.pd.routes.recovery import RecoveryRoutes
 from drillyard.emulator.pd.routes.region_actions import RegionActionRoutes
 from drillyard.emulator.pd.routes.region_labels import RegionLabelRoutes
 from drillyard.emulator.pd.routes.regions import RegionRoutes
@@ -119,6 +120,7 @@ class PdHttp:
             RuleRoutes(member),
             RegionLabelRoutes(member),
             AdminRoutes(member),
+            RecoveryRoutes(member),
             ResourceGroupRoutes(member),
         )
 

@@ -231,6 +231,11 @@ class PdLeadership:
         self.carry_out()
         return refusal
 
+    def recovery_plan(self, request: pdpb.StoreHeartbeatRequest) -> pdpb.RecoveryPlan | None:
+        plan = self.coordinator.recovery_plan(request, self.clock.now_ns())
+        self.carry_out()
+        return plan
+
     def bind(self, store_id: int, store_stream: StoreStream) -> None:
         """From now on this stream is the way to the store. The empty answer acknowledges the store's heartbeat."""
         self._store_streams[store_id] = store_stream

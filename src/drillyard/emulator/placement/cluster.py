@@ -2,7 +2,8 @@
 
 Rules: a command does the same on every member, whatever its clock says, so times come inside the command. A command
 that may not be carried out changes nothing and is answered with a `Refusal`. A region's meta only moves forward: one
-with an older epoch than what is known, or than what it would cover, is refused.
+with an older epoch than what is known, or than what it would cover, is refused. Only an unsafe recovery makes PD
+forget one.
 
 What is not here: reports of heartbeats (`pd_reports`), which only the leader receives and nobody needs after it;
 timestamps (`timestamps`), of which only the bound is agreed on; and any decision about placement (`placement`).
@@ -102,14 +103,17 @@ class RegionTree:
             return stale
         for other in self.overlapping(region):
             self._remove(other)
-        if (known := self._by_id.get(region.id)) is not None:
-            self._remove(known)
+        self.forget(region.id)
         place = bisect_left(self._starts, region.start_key)
         self._starts.insert(place, region.start_key)
         self._ids.insert(place, region.id)
         self._by_id[region.id] = region
         self.peers.update(peer.store_id for peer in region.peers)
         return ""
+
+    def forget(self, region_id: int) -> None:
+        if (known := self._by_id.get(region_id)) is not None:
+            self._remove(known)
 
     def overlapping(self, region: metapb.Region) -> list[metapb.Region]:
         return [other for other in self.scan(region.start_key, region.end_key, 0) if other.id != region.id]
@@ -230,6 +234,11 @@ class ClusterState:
         self._raise_version()
         return outcome
 
+    def _bury_failed_store(self, store_id: int) -> CommandOutcome:
+        outcome = self.store_records.give_up(store_id)
+        self._raise_version()
+        return outcome
+
     def _forget_store(self, store_id: int) -> CommandOutcome:
         return self.store_records.forget(store_id, self.regions.peers[store_id])
 
@@ -256,6 +265,10 @@ class ClusterState:
         covered = tuple(other.id for other in self.regions.overlapping(region))
         stale = self.regions.put(region)
         return refuse(stale) if stale else CommandOutcome(covered=covered)
+
+    def _forget_region(self, region_id: int) -> CommandOutcome:
+        self.regions.forget(region_id)
+        return DONE
 
     def _safe_point(self, target: int) -> CommandOutcome:
         return CommandOutcome(self.safe_points().raise_gc(target))

@@ -13,9 +13,11 @@ from __future__ import annotations
 
 import json
 from collections import Counter
+from collections.abc import Set
 from typing import Any
 
 from msgspec import Struct, field
+from msgspec.structs import replace
 
 from drillyard.emulator.placement.cluster import ClusterState, state_name
 from drillyard.emulator.placement.config import LABEL_PROPERTY, CurrentSettings, first_label_properties
@@ -25,10 +27,12 @@ from drillyard.emulator.placement.hotspots import READ, WRITE, Flow, HotPeers
 from drillyard.emulator.placement.operators import OperatorState, PlacementOperator
 from drillyard.emulator.placement.outcomes import CommandOutcome, Refusal
 from drillyard.emulator.placement.placement import Placement
+from drillyard.emulator.placement.recovery.aftermath import in_the_way
+from drillyard.emulator.placement.recovery.stages import UnsafeRecovery
 from drillyard.emulator.placement.reports import Reports
 from drillyard.emulator.placement.schedulers import STATE_PREFIX
 from drillyard.emulator.placement.sections import ITEMS
-from drillyard.emulator.placement.settings import unkept
+from drillyard.emulator.placement.settings import PlacementSettings, unkept
 from drillyard.emulator.placement.views import operator as operator_text
 from drillyard.wire import drillpb, metapb, pdpb
 
@@ -111,7 +115,9 @@ class Coordinator:
         self.cluster = cluster
         self.settings = settings
         self.reports = Reports()
-        self.placement = Placement(cluster, self.reports, settings.placing, self.take_id)
+        self.placement = Placement(cluster, self.reports, self._placing, self.take_id)
+        self.recovery: UnsafeRecovery | None = None  # the latest
+        self._stages_noted = 0
         self.departures = Departures()
         self.events = Events()
         self._checked_ns = 0
@@ -128,6 +134,7 @@ class Coordinator:
         """The pending output; to be taken after every call, also after one of `placement`."""
         self._take_operator_changes()
         self._take_scheduler_changes()
+        self._take_recovery_stages()
         taken, self._output = self._output, CoordinatorOutput()
         return taken
 
@@ -137,6 +144,8 @@ class Coordinator:
         """A command was applied, and this came of it."""
         if proposal.command.HasField("allot_ids"):
             self._take_window(outcome.value)
+        if proposal.command.HasField("forget_region"):
+            self.reports.forget(proposal.command.forget_region)
         if proposal.heartbeat is None:
             return
         self._leave_log(proposal.heartbeat)
@@ -224,6 +233,39 @@ class Coordinator:
             if region is not None and report is not None:
                 flow = Flow(each.read_bytes, each.read_keys, span, now_ns)
                 self.read.on_heartbeat(region, report.leader, stats.store_id, flow)
+
+    # ---- unsafe recovery ----
+
+    @property
+    def is_recovering(self) -> bool:
+        return self.recovery is not None and self.recovery.is_running
+
+    def _placing(self) -> PlacementSettings:
+        placing = self.settings.placing()
+        return replace(placing, halt_scheduling=True) if self.is_recovering else placing
+
+    def begin_recovery(self, failed: Set[int], timeout_s: int, now_ns: int) -> None:
+        """The failed stores are tombstones already. With none, all count as failed that PD has given up or lacks."""
+        stores = self.cluster.stores.values()
+        alive = [store.id for store in stores if store.state != metapb.Tombstone and not store.physically_destroyed]
+        self.recovery, self._stages_noted = UnsafeRecovery(failed, alive, self.take_id, now_ns, timeout_s), 0
+
+    def recovery_plan(self, request: pdpb.StoreHeartbeatRequest, now_ns: int) -> pdpb.RecoveryPlan | None:
+        """Takes the report in a store's heartbeat, and gives the plan for the answer."""
+        if self.recovery is None or not self.recovery.is_running:
+            return None
+        report = request.store_report if request.HasField("store_report") else None
+        plan = self.recovery.on_heartbeat(request.stats.store_id, report, now_ns)
+        if self.recovery.result is not None:
+            for region_id in in_the_way(self.recovery.result, self.cluster.regions, self.reports):
+                self._output.proposals.append(Proposal(drillpb.PdCommand(forget_region=region_id)))
+        return plan
+
+    def _take_recovery_stages(self) -> None:
+        if self.recovery is not None:
+            for stage in self.recovery.history[self._stages_noted :]:
+                self._note(json.dumps(stage, separators=(",", ":")))
+            self._stages_noted = len(self.recovery.history)
 
     # ---- regions ----
 

@@ -23,6 +23,7 @@ CHANGING = frozenset(
         "store_beat",
         "remove_store",
         "bury_store",
+        "bury_failed_store",
         "raise_store",
         "label_store",
         "forget_store",

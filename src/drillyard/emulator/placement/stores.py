@@ -156,6 +156,13 @@ class StoreRecords:
             return refuse("[PD:cluster:ErrStoreIsUp]store is still up, please remove store gracefully")
         if regions:
             return refuse(f"store {store_id} still holds {regions} regions")
+        return self.give_up(store_id)
+
+    def give_up(self, store_id: int) -> CommandOutcome:
+        """A tombstone at once, whatever the store holds: for an unsafe recovery."""
+        store = self.metas.get(store_id)
+        if store is None:
+            return _no_such_store(store_id)
         store.state, store.node_state = metapb.Tombstone, metapb.Removed
         self._profiles.pop(store_id, None)
         return DONE

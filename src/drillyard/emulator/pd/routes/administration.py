@@ -1,7 +1,6 @@
 """An administrator's paths: the log level, what tools that restore backups do, and limits of requests.
 
-Rules: the log level is this member's alone and lasts until it ends. Removal of failed stores is checked as PD checks
-it and then refused by name: stores of the emulator make no recovery reports, and a promise to recover would be false.
+Rules: the log level is this member's alone and lasts until it ends.
 """
 
 from __future__ import annotations
@@ -30,8 +29,6 @@ from drillyard.emulator.placement.timestamps import LOGICAL_BITS, LOGICAL_END, S
 from drillyard.emulator.placement.views import Json
 from drillyard.wire import drillpb, etcdserverpb
 
-INVALID = "[PD:unsaferecovery:ErrUnsafeRecoveryInvalidInput]invalid input "
-UNSUPPORTED = "unsafe recovery is not supported by the emulator: nothing was changed"
 NO_METRICS = "metric storage doesn't set"
 NO_PLUGINS = "{} plugin is disabled, please `PLUGIN=1 $(MAKE) pd-server` first"
 MOST_MS = 1 << 62
@@ -50,12 +47,9 @@ def is_audited(settings: Mapping[str, str]) -> bool:
 
 class AdminRoutes(Routes):
     def routes(self) -> Sequence[HttpRoute]:
-        unsafe = f"{V1}/admin/unsafe/remove-failed-stores"
         mark = f"{V1}/admin/cluster/markers/snapshot-recovering"
         return (
             HttpRoute("POST", f"{V1}/admin/log", self._set_log_level),
-            HttpRoute("POST", unsafe, cluster_handler=self._remove_failed),
-            HttpRoute("GET", f"{unsafe}/show", cluster_handler=self._show_removal),
             HttpRoute("GET", mark, lambda _: answer_json({"marked": self._is_recovering})),
             HttpRoute("POST", mark, lambda _: self._mark(drillpb.EtcdCommand(put=self._put_mark()))),
             HttpRoute("DELETE", mark, lambda _: self._mark(drillpb.EtcdCommand(delete_range=self._delete_mark()))),
@@ -180,27 +174,6 @@ class AdminRoutes(Routes):
             await self._settle(drillpb.PdCommand(setting=drillpb.PdSetting(key=name, value=json.dumps(value))))
         return answer_json("The service-middleware config is updated.")
 
-    # ---- failed stores ----
-
-    def _remove_failed(self, request: HttpRequest, leadership: PdLeadership) -> HttpResponse:
-        wanted = read_object(request)
-        if wanted.get("auto-detect") is not True:
-            stores = wanted.get("stores")
-            if not isinstance(stores, list) or not all(_is_id(each) for each in stores):
-                return answer_json("Store ids are invalid", 400)
-            if not stores:
-                return answer_json(f"{INVALID}no store specified", 500)
-            for store_id in stores:
-                store = self._cluster.stores.get(store_id)
-                if store is None:
-                    return answer_json(f"{INVALID}store {store_id} doesn't exist", 500)
-                if leadership.state_of(store) == "Up":
-                    return answer_json(f"{INVALID}store {store_id} is up and connected", 500)
-        return answer_json(UNSUPPORTED, 500)
-
-    def _show_removal(self, request: HttpRequest, leadership: PdLeadership) -> HttpResponse:
-        return answer_json([{"info": "No on-going recovery."}])
-
 
 def _switch_of(key: str) -> str:
     """The full name of a switch, which can be given without its section. Raises SettingRefused."""
@@ -228,7 +201,3 @@ def _refuse_file(request: HttpRequest) -> HttpResponse:
 
 def _forget_regions(request: HttpRequest, leadership: PdLeadership) -> HttpResponse:
     return answer_json("All regions are removed from server cache.")
-
-
-def _is_id(value: Json) -> bool:
-    return isinstance(value, int) and not isinstance(value, bool) and value >= 0

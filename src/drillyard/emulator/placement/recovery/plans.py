@@ -1,0 +1,85 @@
+"""The plan of each stage of an unsafe recovery. A stage with nothing to do has no plan."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Set
+
+from msgspec import Struct, field
+
+from drillyard.emulator.placement.cluster import describe
+from drillyard.emulator.placement.recovery.survivors import Survivors
+from drillyard.wire import metapb, pdpb
+
+
+class CannotRecover(Exception):
+    """The reports contradict each other."""
+
+
+class StagePlan(Struct):
+    """For each store. One without a plan gets an empty one, which ends its force leaders and asks for a report."""
+
+    stores: dict[int, pdpb.RecoveryPlan] = field(default_factory=dict)
+    affected: list[metapb.Region] = field(default_factory=list)
+
+    def of(self, store_id: int) -> pdpb.RecoveryPlan:
+        return self.stores.setdefault(store_id, pdpb.RecoveryPlan())
+
+
+def force_leaders(survivors: Survivors, named: Set[int], *, only_merging: bool = False) -> StagePlan | None:
+    """`only_merging`: the targets of merges go first. They bring the last entries of their sources, and a force leader
+    of a source would put an entry of its own in that place."""
+    plan = StagePlan()
+    for region in survivors.without_quorum():
+        replicas = survivors.of(region)
+        is_merging = any(each.report.has_commit_merge for each in replicas)
+        if survivors.force_leader(region) is not None or (only_merging and not is_merging):
+            continue
+        leader = max(replicas, key=lambda each: each.merit)
+        forced = plan.of(leader.store_id).force_leader
+        forced.enter_force_leaders.append(region.id)
+        failed = {peer.store_id for peer in survivors.failed_peers(leader.region)}
+        forced.failed_stores[:] = sorted({*forced.failed_stores, *named, *failed})
+        plan.affected.append(leader.region)
+    if not plan.stores:
+        return None
+    for store_id in survivors.stores:
+        plan.of(store_id).force_leader.SetInParent()  # it keeps the force leaders that it has
+    return plan
+
+
+def demote_voters(survivors: Survivors) -> StagePlan | None:
+    """Also removes the outdated replicas that nobody else would remove."""
+    plan = StagePlan()
+    for region in survivors.without_quorum():
+        if (leader := survivors.force_leader(region)) is not None:
+            failed = [] if survivors.can_elect_after_joint(leader.region) else survivors.failed_peers(leader.region)
+            plan.of(leader.store_id).demotes.add(region_id=region.id, failed_voters=failed)
+            plan.affected.append(leader.region)
+    for outdated in survivors.outdated():
+        if not survivors.can_elect(outdated.region):
+            plan.of(outdated.store_id).tombstones.append(outdated.region.id)
+            plan.affected.append(outdated.region)
+    return plan if plan.stores else None
+
+
+def create_regions(survivors: Survivors, take_id: Callable[[], int]) -> StagePlan | None:
+    """A hole for which `take_id` has no ids is left to the next round. Raises CannotRecover."""
+    holes = list(survivors.holes())
+    plan, outdated = StagePlan(), [each.region for each in survivors.outdated() if each.region.peers]
+    for hole in holes:
+        region = metapb.Region(id=take_id(), start_key=hole.start, end_key=hole.end)
+        region.region_epoch.version = region.region_epoch.conf_ver = 1
+        peer = region.peers.add(id=take_id(), store_id=hole.store_id)
+        for other in outdated:
+            if (not hole.end or other.start_key < hole.end) and (not other.end_key or hole.start < other.end_key):
+                raise CannotRecover(
+                    f"Find overlap peer {describe(other)} with newly created empty region {describe(region)}"
+                )
+        if region.id and peer.id:
+            plan.of(hole.store_id).creates.append(region)
+            plan.affected.append(region)
+    return plan if holes else None
+
+
+def exit_force_leaders(survivors: Survivors) -> StagePlan | None:
+    return StagePlan() if any(each.report.is_force_leader for each in survivors.all) else None

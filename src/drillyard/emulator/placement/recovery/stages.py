@@ -1,0 +1,172 @@
+"""The course of an unsafe recovery: rounds in which every surviving store gets a plan and answers with a report.
+
+Rules:
+- A round ends when all stores have reported. So one that is dead, and was not named as failed, holds everything up.
+- The next stage is the first that has something to do (`_NEXT`). When none has, the recovery is finished.
+- After an error or the timeout the stores get one round to end their force leaders. Then the recovery has failed.
+- It lives in the leader's memory. The next leader knows nothing of it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Mapping, Set
+from enum import Enum
+
+from drillyard.emulator.placement.recovery import plans, texts
+from drillyard.emulator.placement.recovery.plans import CannotRecover, StagePlan
+from drillyard.emulator.placement.recovery.survivors import Survivors
+from drillyard.emulator.placement.steps import SECOND_NS
+from drillyard.emulator.placement.views import Json, go_time
+from drillyard.wire import metapb, pdpb
+
+REPEAT_NS = 40 * SECOND_NS  # a plan without a report is sent again
+EXIT_NS = 2 * REPEAT_NS
+
+
+class RecoveryStage(Enum):
+    """With PD's words for each."""
+
+    COLLECT = "enters collect report stage"
+    FORCE_MERGING = "enters force leader for commit merge stage"
+    FORCE = "enters force leader stage"
+    DEMOTE = "enters demote Failed voter stage"
+    CREATE = "enters create empty region stage"
+    EXIT = "enters exit force leader stage"
+    FINISHED = "Finished"
+    FAILED = "Failed"
+
+
+_ALL = (
+    RecoveryStage.FORCE_MERGING,
+    RecoveryStage.FORCE,
+    RecoveryStage.DEMOTE,
+    RecoveryStage.CREATE,
+    RecoveryStage.EXIT,
+)
+_NEXT: Mapping[RecoveryStage, tuple[RecoveryStage, ...]] = {
+    RecoveryStage.COLLECT: _ALL,
+    RecoveryStage.FORCE_MERGING: _ALL,
+    RecoveryStage.FORCE: _ALL,  # a force leader may have applied a split, whose parts have no quorum either
+    RecoveryStage.DEMOTE: (RecoveryStage.DEMOTE, *_ALL),
+    RecoveryStage.CREATE: (RecoveryStage.CREATE, RecoveryStage.EXIT),
+    RecoveryStage.EXIT: (RecoveryStage.EXIT,),
+}
+
+
+class UnsafeRecovery:
+    """One recovery. Without `failed`, every store that is not `alive` counts as failed (auto-detect)."""
+
+    def __init__(
+        self, failed: Set[int], alive: Iterable[int], take_id: Callable[[], int], now_ns: int, timeout_s: int
+    ) -> None:
+        self.stage = RecoveryStage.COLLECT
+        self.history: list[Json] = []
+        self.result: Survivors | None = None  # once it is finished
+        self._failed = failed
+        self._alive = frozenset(alive)
+        self._take_id = take_id
+        self._ends_ns = now_ns + timeout_s * SECOND_NS
+        self._step = 0
+        self._plan = StagePlan()
+        self._sent_ns: dict[int, int] = {}
+        self._reports: dict[int, pdpb.StoreReport] = {}
+        self._affected: list[metapb.Region] = []
+        self._created: list[int] = []
+        self._error = ""
+        named = (
+            f"Failed stores {texts.listed(failed)}" if failed else "auto detect mode with no specified Failed stores"
+        )
+        self._enter(RecoveryStage.COLLECT, StagePlan(), now_ns, named)
+
+    @property
+    def is_running(self) -> bool:
+        return self.stage in _NEXT
+
+    def on_heartbeat(self, store_id: int, report: pdpb.StoreReport | None, now_ns: int) -> pdpb.RecoveryPlan | None:
+        """The plan for the answer, if one is due."""
+        self._check_time(now_ns)
+        if not self.is_running or store_id not in self._alive:
+            return None
+        if report is not None and report.step == self._step:
+            self._reports[store_id] = report
+            if len(self._reports) == len(self._alive):
+                self._end_round(now_ns)
+        is_sent = store_id in self._sent_ns and now_ns - self._sent_ns[store_id] <= REPEAT_NS
+        if not self.is_running or store_id in self._reports or is_sent:
+            return None
+        self._sent_ns[store_id] = now_ns
+        plan = self._plan.of(store_id)
+        plan.step = self._step
+        return plan
+
+    def show(self, now_ns: int) -> list[Json]:
+        self._check_time(now_ns)
+        if not self.is_running:
+            return self.history
+        if not self._alive:
+            return [*self.history, texts.entry("Collected reports from all 0 alive stores", now_ns)]
+        info = f"Collecting reports from alive stores({len(self._reports)}/{len(self._alive)})"
+        return [*self.history, texts.entry(info, now_ns, self._progress())]
+
+    def _progress(self) -> list[str]:
+        silent = self._alive - self._reports.keys()
+        return [
+            f"Stores that have not dispatched plan: {texts.listed(silent - self._sent_ns.keys())}",
+            f"Stores that have reported to PD: {texts.listed(self._reports)}",
+            f"Stores that have not reported to PD: {texts.listed(silent & self._sent_ns.keys())}",
+        ]
+
+    # ---- from stage to stage ----
+
+    def _end_round(self, now_ns: int) -> None:
+        survivors = Survivors(self._reports, self._is_failed)
+        try:
+            for stage in _NEXT[self.stage]:
+                if (plan := self._plan_of(stage, survivors)) is not None:
+                    self._enter(stage, plan, now_ns)
+                    return
+        except CannotRecover as error:
+            self._give_up(str(error), now_ns)
+            return
+        self.result = None if self._error else survivors
+        self._end(now_ns)
+
+    def _is_failed(self, store_id: int) -> bool:
+        return store_id in self._failed if self._failed else store_id not in self._alive
+
+    def _plan_of(self, stage: RecoveryStage, survivors: Survivors) -> StagePlan | None:
+        match stage:
+            case RecoveryStage.FORCE_MERGING | RecoveryStage.FORCE:
+                return plans.force_leaders(survivors, self._failed, only_merging=stage is RecoveryStage.FORCE_MERGING)
+            case RecoveryStage.DEMOTE:
+                return plans.demote_voters(survivors)
+            case RecoveryStage.CREATE:
+                return plans.create_regions(survivors, self._take_id)
+            case _:
+                return plans.exit_force_leaders(survivors)
+
+    def _check_time(self, now_ns: int) -> None:
+        if self.is_running and now_ns > self._ends_ns:
+            self._give_up(f"Exceeds timeout {go_time(self._ends_ns)}", now_ns)
+
+    def _give_up(self, error: str, now_ns: int) -> None:
+        self._error = self._error or error
+        if self.stage is RecoveryStage.EXIT:
+            self._end(now_ns)
+            return
+        self._ends_ns = now_ns + EXIT_NS
+        self._enter(RecoveryStage.EXIT, StagePlan(), now_ns, f"triggered by error: {self._error}")
+
+    def _enter(self, stage: RecoveryStage, plan: StagePlan, now_ns: int, *details: str) -> None:
+        self.stage, self._plan, self._reports, self._sent_ns = stage, plan, {}, {}
+        self._step += 1
+        self._affected += plan.affected
+        self._created += [region.id for each in plan.stores.values() for region in each.creates]
+        actions = texts.actions_of(plan.stores)
+        self.history.append(texts.entry(f"Unsafe recovery {stage.value}", now_ns, details, actions))
+
+    def _end(self, now_ns: int) -> None:
+        self.stage = RecoveryStage.FAILED if self._error else RecoveryStage.FINISHED
+        info = f"Unsafe recovery {self.stage.value}" + (f": {self._error}" if self._error else "")
+        progress = self._progress() if len(self._reports) < len(self._alive) else []
+        self.history.append(texts.entry(info, now_ns, [*texts.losses(self._affected, self._created), *progress]))

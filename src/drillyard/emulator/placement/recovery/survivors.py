@@ -1,0 +1,99 @@
+"""What the reports of the surviving stores show: which regions there are, which keys have none, and who can elect.
+
+Rules: a region is as its replica with the newest epoch knows it. Where regions overlap, the newer one counts and the
+older one is outdated as a whole. PD's own table of regions is not asked: it may be ahead of every survivor.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Mapping
+
+from msgspec import Struct
+
+from drillyard.emulator.placement.cluster import RegionTree
+from drillyard.wire import metapb, pdpb
+
+_INCOMING = (metapb.Voter, metapb.IncomingVoter)
+_OUTGOING = (metapb.Voter, metapb.DemotingVoter)
+
+
+class Survivor(Struct, frozen=True):
+    """One replica, as its store reported it."""
+
+    store_id: int
+    report: pdpb.PeerReport
+
+    @property
+    def region(self) -> metapb.Region:
+        return self.report.region_state.region
+
+    @property
+    def epoch(self) -> tuple[int, int]:
+        return self.region.region_epoch.version, self.region.region_epoch.conf_ver
+
+    @property
+    def merit(self) -> tuple[int, int, int, bool]:
+        """As a leader: the latest term, the longest log, and then a voter before a learner."""
+        raft = self.report.raft_state
+        is_voter = any(peer.store_id == self.store_id and peer.role in _INCOMING for peer in self.region.peers)
+        return raft.hard_state.term, raft.last_index, raft.hard_state.commit, is_voter
+
+
+class KeyHole(Struct, frozen=True):
+    """Keys without a region, and a store beside them."""
+
+    start: bytes
+    end: bytes
+    store_id: int
+
+
+class Survivors:
+    def __init__(self, reports: Mapping[int, pdpb.StoreReport], is_failed: Callable[[int], bool]) -> None:
+        self.stores = sorted(reports)
+        self.all = [Survivor(store_id, each) for store_id in self.stores for each in reports[store_id].peer_reports]
+        self.regions = RegionTree()
+        self._is_failed = is_failed
+        self._by_region: dict[int, list[Survivor]] = {}
+        for survivor in sorted(self.all, key=lambda each: each.epoch, reverse=True):
+            if survivor.region.peers:
+                self._by_region.setdefault(survivor.region.id, []).append(survivor)
+        for newest, *_ in self._by_region.values():
+            if not self.regions.overlapping(newest.region):
+                self.regions.put(newest.region)
+
+    def of(self, region: metapb.Region) -> list[Survivor]:
+        """The replicas that have data, the newest epoch first."""
+        return self._by_region[region.id]
+
+    def force_leader(self, region: metapb.Region) -> Survivor | None:
+        return next((each for each in self.of(region) if each.report.is_force_leader), None)
+
+    def without_quorum(self) -> list[metapb.Region]:
+        return [region for region in self.regions if not self.can_elect(region)]
+
+    def outdated(self) -> list[Survivor]:
+        """The replicas of regions that do not count."""
+        return [each for each in self.all if self.regions.get(each.region.id) is None]
+
+    def failed_peers(self, region: metapb.Region) -> list[metapb.Peer]:
+        return [peer for peer in region.peers if self._is_failed(peer.store_id)]
+
+    def can_elect(self, region: metapb.Region) -> bool:
+        return self._has_majority(region, _INCOMING) and self._has_majority(region, _OUTGOING)
+
+    def can_elect_after_joint(self, region: metapb.Region) -> bool:
+        return self._has_majority(region, _INCOMING)
+
+    def _has_majority(self, region: metapb.Region, roles: tuple[int, ...]) -> bool:
+        failed = [self._is_failed(peer.store_id) for peer in region.peers if peer.role in roles]
+        return 2 * sum(failed) < len(failed)
+
+    def holes(self) -> Iterator[KeyHole]:
+        covered_to, store_id = b"", self.stores[0]
+        for region in self.regions:
+            store_id = self.of(region)[0].store_id
+            if region.start_key != covered_to:
+                yield KeyHole(covered_to, region.start_key, store_id)
+            covered_to = region.end_key
+        if covered_to or not self.regions:
+            yield KeyHole(covered_to, b"", store_id)
