@@ -304,7 +304,7 @@ class PdSettings(_message.Message):
     def __init__(self, settings: _Optional[_Iterable[_Union[PdSetting, _Mapping[str, _Any]]]] = ...) -> None: ...
 
 class EtcdCommand(_message.Message):
-    __slots__ = ("put", "delete_range", "txn", "compact", "grant", "revoke")
+    __slots__ = ("put", "delete_range", "txn", "compact", "grant", "revoke", "raise_alarm", "clear_alarm")
     class Grant(_message.Message):
         __slots__ = ("id", "ttl_s")
         ID_FIELD_NUMBER: _ClassVar[int]
@@ -318,13 +318,17 @@ class EtcdCommand(_message.Message):
     COMPACT_FIELD_NUMBER: _ClassVar[int]
     GRANT_FIELD_NUMBER: _ClassVar[int]
     REVOKE_FIELD_NUMBER: _ClassVar[int]
+    RAISE_ALARM_FIELD_NUMBER: _ClassVar[int]
+    CLEAR_ALARM_FIELD_NUMBER: _ClassVar[int]
     put: bytes
     delete_range: bytes
     txn: bytes
     compact: int
     grant: EtcdCommand.Grant
     revoke: int
-    def __init__(self, put: _Optional[bytes] = ..., delete_range: _Optional[bytes] = ..., txn: _Optional[bytes] = ..., compact: _Optional[int] = ..., grant: _Optional[_Union[EtcdCommand.Grant, _Mapping[str, _Any]]] = ..., revoke: _Optional[int] = ...) -> None: ...
+    raise_alarm: int
+    clear_alarm: int
+    def __init__(self, put: _Optional[bytes] = ..., delete_range: _Optional[bytes] = ..., txn: _Optional[bytes] = ..., compact: _Optional[int] = ..., grant: _Optional[_Union[EtcdCommand.Grant, _Mapping[str, _Any]]] = ..., revoke: _Optional[int] = ..., raise_alarm: _Optional[int] = ..., clear_alarm: _Optional[int] = ...) -> None: ...
 
 class EtcdRecord(_message.Message):
     __slots__ = ("key", "value", "create_revision", "mod_revision", "version", "lease", "place")
@@ -345,18 +349,20 @@ class EtcdRecord(_message.Message):
     def __init__(self, key: _Optional[bytes] = ..., value: _Optional[bytes] = ..., create_revision: _Optional[int] = ..., mod_revision: _Optional[int] = ..., version: _Optional[int] = ..., lease: _Optional[int] = ..., place: _Optional[int] = ...) -> None: ...
 
 class EtcdState(_message.Message):
-    __slots__ = ("revision", "compacted", "leases", "records", "has_begun")
+    __slots__ = ("revision", "compacted", "leases", "records", "has_begun", "alarms")
     REVISION_FIELD_NUMBER: _ClassVar[int]
     COMPACTED_FIELD_NUMBER: _ClassVar[int]
     LEASES_FIELD_NUMBER: _ClassVar[int]
     RECORDS_FIELD_NUMBER: _ClassVar[int]
     HAS_BEGUN_FIELD_NUMBER: _ClassVar[int]
+    ALARMS_FIELD_NUMBER: _ClassVar[int]
     revision: int
     compacted: int
     leases: _containers.RepeatedCompositeFieldContainer[EtcdCommand.Grant]
     records: _containers.RepeatedCompositeFieldContainer[EtcdRecord]
     has_begun: bool
-    def __init__(self, revision: _Optional[int] = ..., compacted: _Optional[int] = ..., leases: _Optional[_Iterable[_Union[EtcdCommand.Grant, _Mapping[str, _Any]]]] = ..., records: _Optional[_Iterable[_Union[EtcdRecord, _Mapping[str, _Any]]]] = ..., has_begun: _Optional[bool] = ...) -> None: ...
+    alarms: _containers.RepeatedScalarFieldContainer[int]
+    def __init__(self, revision: _Optional[int] = ..., compacted: _Optional[int] = ..., leases: _Optional[_Iterable[_Union[EtcdCommand.Grant, _Mapping[str, _Any]]]] = ..., records: _Optional[_Iterable[_Union[EtcdRecord, _Mapping[str, _Any]]]] = ..., has_begun: _Optional[bool] = ..., alarms: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class PdGcCommand(_message.Message):
     __slots__ = ("keyspace_id", "now_s", "advance_txn", "advance_gc", "set_barrier", "delete_barrier", "set_global_barrier", "delete_global_barrier", "raise_gc", "update_service")

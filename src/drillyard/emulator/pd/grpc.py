@@ -85,7 +85,8 @@ class PdService(PdServiceBase):
         response.members.extend(to_pdpb(record) for record in self._member.records())
         if (leader := self._member.leader()) is not None:
             response.leader.CopyFrom(to_pdpb(leader))
-            response.etcd_leader.CopyFrom(response.leader)
+        if (leader := self._member.etcd_leader()) is not None:
+            response.etcd_leader.CopyFrom(to_pdpb(leader))
         return response
 
     async def get_cluster_info(self, request: pdpb.GetClusterInfoRequest) -> pdpb.GetClusterInfoResponse:

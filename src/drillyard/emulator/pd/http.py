@@ -212,7 +212,7 @@ class PdHttp:
         return HttpResponse(200, body.encode(), "application/json")
 
     async def _get_quorum(self, request: HttpRequest) -> HttpResponse:
-        """Whether this member knows a leader: the question that etcd answers here."""
-        is_healthy = self._member.consensus.leader != 0
+        """Whether this member knows a leader and no alarm: the question that etcd answers here."""
+        is_healthy = self._member.consensus.leader != 0 and not self._member.consensus.cluster.etcd.alarms
         body = b'{"health":"true"}' if is_healthy else b'{"health":"false"}'
         return HttpResponse(200 if is_healthy else 503, body, "text/plain; charset=utf-8")

@@ -32,9 +32,10 @@ from drillyard.emulator.placement.coordinator import (
     start_of,
 )
 from drillyard.emulator.placement.departures import Departures
+from drillyard.emulator.placement.etcd.errors import NO_SPACE
 from drillyard.emulator.placement.events import Events
 from drillyard.emulator.placement.hotspots import HotPeers
-from drillyard.emulator.placement.outcomes import CommandOutcome, Refusal
+from drillyard.emulator.placement.outcomes import CommandOutcome, CommandRefused, Refusal
 from drillyard.emulator.placement.placement import Placement
 from drillyard.emulator.placement.reports import Reports
 from drillyard.emulator.placement.timestamps import Oracle, Stamp
@@ -93,6 +94,7 @@ class PdLeadership:
         self.events.timestamps["save"] += 1  # the first entry of the leadership agreed on a bound
         self.ended = asyncio.Event()
         self.upkeep = Upkeep(consensus, context.settings.options, self.clock.now_ns)
+        self.on_no_space: Callable[[], None] = lambda: None  # the bound cannot be saved: the leadership has to end
         self._log = context.log
         self._oracle = Oracle(start.first_ms, start.bound_ms)
         self._more_ids: asyncio.Future[CommandOutcome] | None = None
@@ -198,6 +200,8 @@ class PdLeadership:
         if not refusal:
             bound_ms = stamp.physical + TSO_WINDOW_MS
             outcome = await self.consensus.submit(drillpb.PdCommand(raise_bound_ms=bound_ms))
+            if outcome.refusal is not None:
+                return outcome.refusal.message
             self._oracle.raise_bound(outcome.value)
             self._oracle.go_on_from(stamp)
         return refusal
@@ -216,9 +220,28 @@ class PdLeadership:
         self._more_time = None
         if (lag_ms := self.clock.now_ms() - asked_ms) > JET_LAG_MS:
             self._log.warn("clock offset", **{"jet-lag": f"{lag_ms / 1000:g}s", "update-physical-interval": "50ms"})
-        if answer.exception() is None:
+        if answer.exception() is not None:
+            return
+        if answer.result().refusal is None:
             self.events.timestamps["save"] += 1
             self._oracle.raise_bound(answer.result().value)
+        elif not self.ended.is_set():
+            self._give_up()
+
+    def _give_up(self) -> None:
+        place = {"dc-location": "global"}
+        self.events.timestamps["err_save_update_ts"] += 1
+        self._log.warn("save timestamp failed", **place, **{"timestamp-path": "timestamp"}, error=NO_SPACE)
+        name = self.settings.options.name
+        self._log.warn("failed to update allocator's timestamp", **place, name=name, error=NO_SPACE)
+        self._log.info("reset the timestamp in memory")
+        self.on_no_space()
+
+    def _follow_clock(self) -> None:
+        """PD moves its time and saves the bound also when nobody asks. Here it does so only when that can be noticed."""
+        now_ms = self.clock.now_ms()
+        if self.consensus.cluster.etcd.alarms and self._oracle.is_short(now_ms, 0):
+            self._raise_bound(now_ms)
 
     # ---- stores ----
 
@@ -263,6 +286,7 @@ class PdLeadership:
                     await self._tick_soon.wait()
             self._tick_soon.clear()
             self.upkeep.tick()
+            self._follow_clock()
             while self.coordinator.tick(self.clock.now_ns()):
                 self.carry_out()
                 await asyncio.sleep(0)  # never a long slice
@@ -282,9 +306,11 @@ def _raise_alarm(task: asyncio.Task[None]) -> None:
 
 
 async def begin(consensus: Consensus, clock: WallClock, candidate: Candidate) -> LeadershipStart:
-    """Brings the first entry of a leadership into the log; raises if leadership was lost meanwhile."""
+    """Brings the first entry of a leadership into the log; raises if it is refused, or leadership was lost."""
     term = consensus.term
     outcome = await consensus.submit(first_command(candidate, term, clock.now_ms()))
     if consensus.term != term:
         raise RaftNotLeader(consensus.leader)
+    if outcome.refusal is not None:
+        raise CommandRefused(outcome.refusal)
     return start_of(outcome, consensus.cluster)

@@ -4,7 +4,8 @@ Rules: a member serves as leader from the moment its first entry of the term is 
 changes; in between `lead` is None and every request is answered with "not leader". Each member puts its own record
 (name, client addresses, version) into the replicated state through whoever leads. A member that comes back with an
 emptied data directory under its old address has forgotten its votes: it takes no part before a quorum has checked
-whether it knows it, is refused, and stops by name.
+whether it knows it, is refused, and stops by name. During etcd's alarm for space the elected member serves only etcd's
+interface, and PD has no leader.
 """
 
 from __future__ import annotations
@@ -12,14 +13,18 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from collections.abc import Callable, Collection
+from itertools import count
 
 from msgspec import Struct, field
 
 from drillyard.emulator.pd.consensus import Consensus
-from drillyard.emulator.pd.leadership import MemberContext, PdLeadership, WallClock, begin
-from drillyard.emulator.placement.coordinator import Candidate
+from drillyard.emulator.pd.database import Database
+from drillyard.emulator.pd.leadership import TICK_S, MemberContext, PdLeadership, WallClock, begin
+from drillyard.emulator.pd.upkeep import Upkeep
+from drillyard.emulator.placement.coordinator import Candidate, LeadershipStart
 from drillyard.emulator.placement.events import Events
 from drillyard.emulator.placement.membership import REMOVED, Membership, join_mistake, removal_mistake, successor
+from drillyard.emulator.placement.outcomes import CommandRefused
 from drillyard.emulator.placement.replication import Undetermined
 from drillyard.emulator.raft.types import ChangeKind, MemberChange, ProposalDropped
 from drillyard.wire import drillpb, pdpb
@@ -32,6 +37,7 @@ MEET_EVERY_S = 0.02
 ASK_EVERY_S = 1.0
 LEAVE_S = 0.5
 HAND_OVER_S = 5.0
+CAMPAIGN_TICKS = 5  # between two lines about a campaign that fails
 NO_LEADER = "[PD:member:ErrEtcdLeaderNotFound]etcd leader not found"
 
 
@@ -49,12 +55,16 @@ class PdMemberIdentity(Struct, frozen=True):
 
 
 class PdMember:
-    def __init__(self, identity: PdMemberIdentity, consensus: Consensus, context: MemberContext) -> None:
+    def __init__(
+        self, identity: PdMemberIdentity, consensus: Consensus, database: Database, context: MemberContext
+    ) -> None:
+        self.database = database
         self.identity = identity
         self.consensus = consensus
         self.settings = context.settings
         self.options = context.settings.options
         self.leadership: PdLeadership | None = None
+        self.upkeep: Upkeep | None = None  # while this member serves as etcd's leader
         self.changed = asyncio.Event()  # set and replaced whenever the leader as seen from here may have changed
         self.applied = asyncio.Event()  # set and replaced with every batch of entries that is applied
         self.on_applied: list[Callable[[], None]] = []
@@ -66,6 +76,7 @@ class PdMember:
         self._taking_over: asyncio.Task[None] | None = None
         self._introducing: asyncio.Task[None] | None = None
         self._seen_leader = 0
+        self._seen_term = 0  # of the last leadership that began or was refused
         self._asking: asyncio.Task[None] | None = None
         self._watching: asyncio.Task[None] | None = None
         self._last_leader: drillpb.PdMember | None = None
@@ -133,6 +144,15 @@ class PdMember:
             return None
         return next((each for each in self.records() if each.id == leadership.member_id), None)
 
+    def etcd_leader(self) -> drillpb.PdMember | None:
+        """The member that takes commands for the log. It is PD's leader too, unless there is an alarm."""
+        consensus = self.consensus
+        if self.is_removed:
+            return self._last_leader
+        if consensus.term != consensus.cluster.lead.term or (consensus.leads and self.upkeep is None):
+            return None
+        return next((each for each in self.records() if each.id == consensus.leader), None)
+
     # ---- leadership ----
 
     def _on_change(self) -> None:
@@ -153,7 +173,7 @@ class PdMember:
             self._leave()
         leader = self.leader()
         leader_id = leader.id if leader is not None else 0
-        if leader_id != self._seen_leader:
+        if (leader_id, self.consensus.cluster.lead.term) != (self._seen_leader, self._seen_term):
             self._notify_changed()
         self.applied.set()
         self.applied = asyncio.Event()
@@ -165,7 +185,7 @@ class PdMember:
         leader_id = leader.id if leader is not None else 0
         if leader_id != self._seen_leader:
             self._log_change(leader)
-        self._seen_leader = leader_id
+        self._seen_leader, self._seen_term = leader_id, self.consensus.cluster.lead.term
         if leader is not None and leader_id != self.identity.record.id:
             self._last_leader = leader
         self.changed.set()
@@ -180,21 +200,57 @@ class PdMember:
 
     async def _take_over(self) -> None:
         """From the election to the first moment at which this member may serve."""
-        candidate = Candidate(self.identity.record.id, self._fresh_cluster_id)
         name = {"campaign-leader-name": self.options.name}
-        self._log.info("start to campaign PD leader", **name)
         try:
-            start = await begin(self.consensus, self._context.clock, candidate)
+            start = await self._campaign(name)
         except (ProposalDropped, Undetermined) as error:
             self._log.error("campaign PD leader meets error due to etcd error", **name, error=str(error))
             return
         self.leadership = PdLeadership(self.consensus, self._context, start)
+        self.leadership.on_no_space = self._step_down
+        self.upkeep = self.leadership.upkeep
         self._taking_over = None
         self._log.info("campaign PD leader ok", **name)
         self._log.info("PD leader is ready to serve", **{"leader-name": self.options.name})
         self._notify_changed()
 
+    async def _campaign(self, name: dict[str, str]) -> LeadershipStart:
+        """Until it is not refused."""
+        while True:
+            self._log.info("start to campaign PD leader", **name)
+            try:
+                return await begin(
+                    self.consensus, self.clock, Candidate(self.identity.record.id, self._fresh_cluster_id)
+                )
+            except CommandRefused as refused:
+                await self._outlast_alarm(name, f"[PD:etcd:ErrEtcdGrantLease]{refused}: {refused}")
+            except ProposalDropped:
+                if not self.consensus.leads:
+                    raise
+                await asyncio.sleep(TICK_S)  # a hand-over is under way, and may fail
+
+    async def _outlast_alarm(self, name: dict[str, str], error: str) -> None:
+        """Serves as etcd's leader alone."""
+        upkeep = self.upkeep = self.upkeep or Upkeep(self.consensus, self.options, self.clock.now_ns)
+        self._notify_changed()
+        for turn in count():
+            if turn % CAMPAIGN_TICKS == 0:
+                self._log.error("campaign PD leader meets error due to etcd error", **name, error=error)
+            await asyncio.sleep(TICK_S)
+            if not self.consensus.cluster.etcd.alarms:
+                return
+            upkeep.tick()
+
+    def _step_down(self) -> None:
+        """As PD's leader only. The campaign that follows is refused, which shows the others that nobody leads."""
+        assert self.leadership is not None
+        self.leadership.end()
+        self.leadership = None
+        self._taking_over = asyncio.get_running_loop().create_task(self._take_over())
+        self._notify_changed()
+
     def _lose_leadership(self) -> None:
+        self.upkeep = None
         if self._taking_over is not None:
             self._taking_over.cancel()
             self._taking_over = None

@@ -10,7 +10,7 @@ from collections.abc import Awaitable, Callable
 from typing import Any
 
 from drillyard.emulator.host.metrics import Counter, Gauge, MetricFamily, Registry, cores, memory_quota
-from drillyard.emulator.host.storage import Storage
+from drillyard.emulator.pd.database import Database
 from drillyard.emulator.pd.leadership import PdLeadership
 from drillyard.emulator.pd.member import PdMember
 from drillyard.emulator.pd.settings_metrics import SettingsMetrics
@@ -25,7 +25,6 @@ from drillyard.wire import metapb
 from drillyard.wire.rpc import Handlers, RpcError
 
 SLOW_SCORE = 80
-QUOTA_BYTES = 8 << 30
 STORE = ("address", "store")
 
 
@@ -211,11 +210,12 @@ class PdMetrics:
 _MINUTES = (0.5, 1, 2, 4, 8, 16, 20, 40, 60, 90, 120, 180, 240, 300, 480, 600, 720, 900, 1200, 1800, 3600)
 
 
-def add_size(registry: Registry, storage: Storage) -> None:
-    """The size of PD's data, and the one that PD's configuration shows as its limit."""
-    size = registry.gauge("etcd_mvcc_db_total_size_in_bytes", "Total size of the database on disk.").labels()
-    size.read_from(lambda: storage.used_bytes)
-    registry.gauge("etcd_server_quota_backend_bytes", "Backend storage quota size.").labels().set(QUOTA_BYTES)
+def add_sizes(registry: Registry, database: Database) -> None:
+    size = registry.gauge("etcd_mvcc_db_total_size_in_bytes", "Size of the database, with its free pages.").labels()
+    size.read_from(lambda: database.size_bytes)
+    in_use = registry.gauge("etcd_mvcc_db_total_size_in_use_in_bytes", "Size of the pages in use.").labels()
+    in_use.read_from(lambda: database.in_use_bytes)
+    registry.gauge("etcd_server_quota_backend_bytes", "Backend storage quota size.").labels().set(database.quota_bytes)
 
 
 class CallMetrics:

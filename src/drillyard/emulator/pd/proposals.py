@@ -17,8 +17,8 @@ from typing import Any, TypeVar
 
 from msgspec import Struct
 
-from drillyard.emulator.pd.leadership import PdLeadership
 from drillyard.emulator.pd.member import PdMember, split_url
+from drillyard.emulator.pd.upkeep import Upkeep
 from drillyard.emulator.placement.outcomes import CommandOutcome
 from drillyard.emulator.placement.replication import Undetermined
 from drillyard.emulator.raft.types import ProposalDropped
@@ -125,7 +125,7 @@ class Proposals:
 
     def _put_into_log(self, command: drillpb.PdCommand, term: int) -> bool:
         member = self._member
-        if member.leadership is None or member.consensus.term != term:
+        if member.upkeep is None or member.consensus.term != term:
             return False
         answer = member.consensus.submit(command)
         return not (answer.done() and isinstance(answer.exception(), ProposalDropped))
@@ -158,9 +158,9 @@ class Proposals:
     async def catch_up(self) -> None:
         """Returns when this member has applied all that was agreed on before; `Unsettled` if not in time."""
 
-        async def confirm(leadership: PdLeadership) -> int:
-            await leadership.consensus.confirm()
-            return leadership.consensus.applied
+        async def confirm(_: Upkeep) -> int:
+            await self._member.consensus.confirm()
+            return self._member.consensus.applied
 
         async def ask(channel: Channel) -> int:
             return (await channel.unary(MEMBERS.ReadIndex, drillpb.ReadIndexRequest(), timeout_s=TRY_S)).index
@@ -174,18 +174,17 @@ class Proposals:
             raise Unsettled(was_sent=False) from None
 
     async def _take_read(self, request: drillpb.ReadIndexRequest) -> drillpb.ReadIndexResponse:
-        leadership = self._leadership()
-        await _confirmed(leadership)
-        return drillpb.ReadIndexResponse(index=leadership.consensus.applied)
+        await self._confirmed()
+        return drillpb.ReadIndexResponse(index=self._member.consensus.applied)
 
     # ---- leases ----
 
     async def lease_left_s(self, number: int, *, renew: bool) -> float | None:
         """How long a lease has to live, after it was renewed or not; None if there is none."""
 
-        async def read_left(leadership: PdLeadership) -> float:
-            await leadership.consensus.confirm()
-            return await leadership.upkeep.lease_left_s(number, renew=renew)
+        async def read_left(upkeep: Upkeep) -> float:
+            await self._member.consensus.confirm()
+            return await upkeep.lease_left_s(number, renew=renew)
 
         async def ask(channel: Channel) -> float:
             request = drillpb.LeaseRequest(id=number, renew=renew)
@@ -195,14 +194,13 @@ class Proposals:
         return None if left_s < 0 else left_s
 
     async def _take_lease(self, request: drillpb.LeaseRequest) -> drillpb.LeaseResponse:
-        leadership = self._leadership()
-        await _confirmed(leadership)
-        return drillpb.LeaseResponse(left_s=await leadership.upkeep.lease_left_s(request.id, renew=request.renew))
+        upkeep = await self._confirmed()
+        return drillpb.LeaseResponse(left_s=await upkeep.lease_left_s(request.id, renew=request.renew))
 
     # ---- the leader ----
 
     async def _ask_leader(
-        self, here: Callable[[PdLeadership], Awaitable[Answer]], there: Callable[[Channel], Awaitable[Answer]]
+        self, here: Callable[[Upkeep], Awaitable[Answer]], there: Callable[[Channel], Awaitable[Answer]]
     ) -> Answer:
         """The answer of whoever leads to a question that does no harm when it is asked twice."""
         try:
@@ -212,38 +210,36 @@ class Proposals:
                     try:
                         if leader.url:
                             return await there(self._channel_to(leader.url))
-                        if self._member.leadership is not None:
-                            return await here(self._member.leadership)
+                        if self._member.upkeep is not None:
+                            return await here(self._member.upkeep)
                     except (RpcError, ProposalDropped, Undetermined):
                         await asyncio.sleep(PAUSE_S)
         except TimeoutError:
             raise Unsettled(was_sent=False) from None
 
     async def _leader(self) -> _Leader:
-        """The leader, as soon as there is one."""
+        """The leader of etcd, as soon as there is one."""
         member = self._member
         while True:
-            changed, leader = member.changed, member.leader()
-            if member.leadership is not None:
+            changed, leader = member.changed, member.etcd_leader()
+            if member.upkeep is not None:
                 return _Leader(member.consensus.term, "")
             if leader is not None and leader.id != member.identity.record.id and leader.peer_urls:
                 return _Leader(member.consensus.term, leader.peer_urls[0])
             await changed.wait()
 
-    def _leadership(self) -> PdLeadership:
-        if self._member.leadership is None:
+    async def _confirmed(self) -> Upkeep:
+        """This member's part as the leader, once it is sure to be that."""
+        if (upkeep := self._member.upkeep) is None:
             raise RpcError(Status.UNAVAILABLE, NOT_LEADER)
-        return self._member.leadership
+        try:
+            await self._member.consensus.confirm()
+        except ProposalDropped as error:
+            raise RpcError(Status.UNAVAILABLE, NOT_LEADER) from error
+        return upkeep
 
     def _channel_to(self, url: str) -> Channel:
         if self._channel is None or self._channel_url != url:
             self.close()
             self._channel, self._channel_url = Channel(*split_url(url), keepalive_s=KEEPALIVE_S), url
         return self._channel
-
-
-async def _confirmed(leadership: PdLeadership) -> None:
-    try:
-        await leadership.consensus.confirm()
-    except ProposalDropped as error:
-        raise RpcError(Status.UNAVAILABLE, NOT_LEADER) from error

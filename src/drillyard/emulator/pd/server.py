@@ -30,18 +30,19 @@ from drillyard.emulator.host.signals import PD_SIGNALS
 from drillyard.emulator.host.slow_syncs import SlowSyncs
 from drillyard.emulator.host.storage import Storage, StorageFailed, StorageOptions, StorageRefused
 from drillyard.emulator.pd.consensus import Consensus, MemberConfig
+from drillyard.emulator.pd.database import Database
 from drillyard.emulator.pd.grpc import PdService
 from drillyard.emulator.pd.http import PdHttp
 from drillyard.emulator.pd.identity import check_url, identity_of, initial_members
 from drillyard.emulator.pd.leadership import MemberContext, WallClock
 from drillyard.emulator.pd.member import MemberRefused, PdMember, PdMemberIdentity, split_url
-from drillyard.emulator.pd.metrics import CallMetrics, PdMetrics, add_size
+from drillyard.emulator.pd.metrics import CallMetrics, PdMetrics, add_sizes
 from drillyard.emulator.pd.proposals import Proposals
 from drillyard.emulator.pd.raft_lines import PdConnectionLog
 from drillyard.emulator.pd.services import late_services
 from drillyard.emulator.pd.upkeep import Sweeper
 from drillyard.emulator.placement.cluster import ClusterState
-from drillyard.emulator.placement.config import MAX_REQUEST_BYTES, CurrentSettings, PdOptions, section
+from drillyard.emulator.placement.config import MAX_REQUEST_BYTES, QUOTA_BYTES, CurrentSettings, PdOptions, section
 from drillyard.emulator.placement.sections import DEPRECATED, ITEMS, SettingRefused, mistake_in
 from drillyard.emulator.placement.settings import READERS, SECOND_NS, PlacementSettings, changed_placing
 from drillyard.emulator.raft.types import RaftOptions
@@ -92,6 +93,7 @@ KEYS = (
     Key("initial-cluster-token", "pd-cluster", flags.text),
     Key("lease", 3, flags.positive(flags.integer)),
     Key("max-request-bytes", 0, flags.integer),
+    Key("quota-backend-bytes", QUOTA_BYTES, flags.size),
     Key("tick-interval", 0.5, flags.positive(flags.duration)),
     Key("election-interval", 3.0, flags.positive(flags.duration)),
     Key("heartbeat-interval", 0.0, flags.duration),
@@ -156,6 +158,7 @@ def options_of(arguments: Sequence[str]) -> PdOptions | None:
         without_effect=file.without_effect,
         shown=_shown(file.others),
         max_request_bytes=max(0, config["max-request-bytes"]) or MAX_REQUEST_BYTES,
+        quota_bytes=config["quota-backend-bytes"],
         priority_check_s=config["LeaderPriorityCheckInterval"],
     )
     if options.join and choose("initial-cluster"):
@@ -300,14 +303,15 @@ class PdServer(Struct, frozen=True):
             NamedStop(f"the data in {options.data_dir} contradicts the group's: {error}", LOST_DATA)
         )
         settings = CurrentSettings(options, lambda: consensus.cluster.settings, environment.now_ns)
-        member = PdMember(identity, consensus, MemberContext(settings, WallClock(environment.now_ns), log))
+        database = Database(consensus, storage, options.quota_bytes, log)
+        member = PdMember(identity, consensus, database, MemberContext(settings, WallClock(environment.now_ns), log))
         member.on_refused = lambda refused: shell.fail(NamedStop(str(refused)))
 
         async def resolve(member_id: int) -> str | None:
             return member.address_of(member_id)
 
         proposals, sweeper = Proposals(member), Sweeper(consensus)
-        member.on_applied.append(sweeper.check)
+        member.on_applied += [database.check, sweeper.check]
         transport = Transport(resolve, consensus.report_unreachable, log)
         transport.observer = PdConnectionLog(log, identity.record.id)
         member.on_contact = transport.retry_now
@@ -319,7 +323,7 @@ class PdServer(Struct, frozen=True):
         calls = CallMetrics(shell.metrics)
         client_handlers = calls.counted({**PdService(member).handlers(), MEMBERS.Join: member.join})
         metrics = PdMetrics(member, shell.metrics)
-        add_size(shell.metrics, storage)
+        add_sizes(shell.metrics, database)
         storage.on_sync, consensus.on_round_trip = metrics.synced, metrics.answered
         consensus.on_tick = shell.lag.note
         http = PdHttp(member, shell.metrics, int(environment.now()), log)

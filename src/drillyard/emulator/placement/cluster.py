@@ -17,7 +17,9 @@ from collections.abc import Iterator
 from msgspec.structs import replace
 
 from drillyard.emulator.placement import etcd_keys
+from drillyard.emulator.placement.etcd.errors import NO_SPACE
 from drillyard.emulator.placement.etcd.state import EtcdState
+from drillyard.emulator.placement.etcd.store import EtcdRange
 from drillyard.emulator.placement.etcd_keys import NO_KEYSPACE
 from drillyard.emulator.placement.keyspaces import KeyspaceRefused, Keyspaces
 from drillyard.emulator.placement.outcomes import DONE, CommandOutcome, Refusal, refuse
@@ -157,7 +159,14 @@ class ClusterState:
     # ---- commands ----
 
     def _lead(self, lead: drillpb.PdLead) -> CommandOutcome:
-        """A new leader takes over: its timestamps start after all that any leader may have given away."""
+        """A new leader takes over: its timestamps start after all that any leader may have given away.
+
+        During an alarm it cannot: then its term has begun, and PD has no leader in it.
+        """
+        if self.etcd.alarms:
+            self.lead = drillpb.PdLead(term=lead.term)
+            self.etcd.store.delete(EtcdRange.of(etcd_keys.leader(self.cluster_id), b""))
+            return refuse(NO_SPACE)
         self.lead = lead
         self.cluster_id = self.cluster_id or lead.cluster_id
         first = max(lead.now_ms, self.bound_ms)
@@ -195,6 +204,8 @@ class ClusterState:
         return CommandOutcome(self.ids_end)
 
     def _raise_bound_ms(self, bound_ms: int) -> CommandOutcome:
+        if self.etcd.alarms:
+            return refuse(NO_SPACE)
         self.bound_ms = max(self.bound_ms, bound_ms)
         return CommandOutcome(self.bound_ms)
 

@@ -29,6 +29,7 @@ from drillyard.emulator.placement.settings import (
     parse_duration,
     placing_of,
 )
+from drillyard.emulator.placement.views import byte_size
 from drillyard.wire import metapb
 
 Json = Any
@@ -46,6 +47,7 @@ LEFT_OUT: Mapping[str, tuple[Json, ...]] = {
 LABEL_PROPERTY = "label-property"  # where they are in the replicated state
 TYPES = {"balance-hot-region-scheduler": "hot-region"}  # where PD's configuration has another word
 MAX_REQUEST_BYTES = 150 << 20  # of etcd, as PD sets it
+QUOTA_BYTES = 8 << 30
 
 
 class PdOptions(Struct, frozen=True):
@@ -73,6 +75,7 @@ class PdOptions(Struct, frozen=True):
     without_effect: tuple[str, ...] = ()  # keys of the file that PD knows and that change nothing here
     priority_check_s: float = 60.0
     max_request_bytes: int = MAX_REQUEST_BYTES
+    quota_bytes: int = QUOTA_BYTES
     keyspaces: tuple[str, ...] = ()  # that are made when the cluster is
     shown: Mapping[str, Json] = {}  # settings of the file without effect here, by full name, as the document has them
 
@@ -405,7 +408,7 @@ def document(settings: CurrentSettings, cluster: ClusterState) -> Json:
         "pd-server": section("pd-server", settings, cluster),
         "cluster-version": cluster.cluster_version,
         "labels": {},
-        "quota-backend-bytes": "8GiB",
+        "quota-backend-bytes": byte_size(options.quota_bytes),
         "auto-compaction-mode": "periodic",
         "auto-compaction-retention-v2": "1h",
         "TickInterval": duration(options.tick_ns),

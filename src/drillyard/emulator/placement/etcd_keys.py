@@ -27,6 +27,11 @@ def root(cluster_id: int) -> str:
     return f"/pd/{cluster_id}"
 
 
+def leader(cluster_id: int) -> bytes:
+    """A pdpb.Member."""
+    return f"{root(cluster_id)}/leader".encode()
+
+
 def cluster(cluster_id: int) -> bytes:
     """A metapb.Cluster."""
     return f"{root(cluster_id)}/raft".encode()

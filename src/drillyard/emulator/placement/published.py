@@ -58,7 +58,7 @@ def records_of(
         member = pdpb.Member(
             name=leader.name, member_id=leader.id, peer_urls=leader.peer_urls, client_urls=leader.client_urls
         )
-        records[f"{root}/leader".encode()] = member.SerializeToString()
+        records[etcd_keys.leader(cluster_id)] = member.SerializeToString()
     if bootstrapped_at_ns is not None:
         records[f"{root}/raft/status/raft_bootstrap_time".encode()] = _number(bootstrapped_at_ns)
     for each in stores:

@@ -24,6 +24,7 @@ from drillyard.emulator.pd.routes.answers import (
 )
 from drillyard.emulator.pd.routes.go import NoJson, json_of, wrong_kind
 from drillyard.emulator.placement import config, etcd_keys
+from drillyard.emulator.placement.etcd.errors import NO_SPACE
 from drillyard.emulator.placement.sections import SettingLocation, SettingRefused, read_duration
 from drillyard.emulator.placement.settings import LEGAL_LEVELS
 from drillyard.emulator.placement.timestamps import LOGICAL_BITS, LOGICAL_END, Stamp
@@ -137,6 +138,8 @@ class AdminRoutes(Routes):
         most_ms = MOST_MS if may_be_smaller else read_duration(gap) // 10**6
         stamp = Stamp(timestamp >> LOGICAL_BITS, timestamp % LOGICAL_END)
         refusal = await leadership.reset_timestamp(stamp, most_ms)
+        if refusal == NO_SPACE:
+            return answer_json(refusal, 403)
         if refusal and not may_be_smaller:
             reset = "[PD:tso:ErrResetUserTimestamp]reset user timestamp failed"
             return answer_json(f"{reset}, {refusal}", 403)

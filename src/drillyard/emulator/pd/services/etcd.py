@@ -8,6 +8,7 @@ once, by name. Watches are in `etcd_watch`; what a request does is decided in `p
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import math
 import zlib
 from typing import Any, NoReturn
@@ -32,7 +33,6 @@ from drillyard.wire.method import Method
 from drillyard.wire.rpc import Handlers, RpcError, ServerStream, Status
 
 LARGEST_REQUEST = MAX_COMMAND_BYTES - 512  # the rest is for what it is wrapped in
-QUOTA_BYTES = 512 << 20  # all keys are in memory
 LONGEST_LEASE_S = 9_000_000_000
 SLICE = 1000  # versions packed at a time
 HAND_OVER_S = 5.0
@@ -98,14 +98,18 @@ class EtcdService:
             answer.header.CopyFrom(self.header(answer.header.revision))
         return answer
 
-    def _check_size(self, data: bytes, *, grows: bool = True) -> bytes:
+    async def _check_size(self, data: bytes, *, grows: bool = True) -> bytes:
+        """A request that does not fit into this member's quota raises the alarm."""
         if len(data) > (limit := message_limit(self._member)):
             raise RpcError(
                 Status.RESOURCE_EXHAUSTED, f"grpc: received message larger than max ({len(data)} vs. {limit})"
             )
         if len(data) > min(self._member.options.max_request_bytes, LARGEST_REQUEST):
             fail(EtcdErrorCode.TOO_LARGE)
-        if grows and self._store.size + len(data) > QUOTA_BYTES:
+        if grows and not self._member.database.has_room(len(data)):
+            if (own_id := self._member.identity.record.id) not in self._etcd.alarms:
+                with contextlib.suppress(RpcError):
+                    await self._submit(drillpb.EtcdCommand(raise_alarm=own_id))
             fail(EtcdErrorCode.NO_SPACE)
         return data
 
@@ -126,13 +130,13 @@ class EtcdService:
 
     async def put(self, request: pb.PutRequest) -> pb.PutResponse:
         checked(requests.check_put, request)
-        data = self._check_size(request.SerializeToString())
+        data = await self._check_size(request.SerializeToString())
         answer: pb.PutResponse = await self._submit(drillpb.EtcdCommand(put=data))
         return answer
 
     async def delete_range(self, request: pb.DeleteRangeRequest) -> pb.DeleteRangeResponse:
         checked(requests.check_range, request)
-        data = self._check_size(request.SerializeToString(), grows=False)
+        data = await self._check_size(request.SerializeToString(), grows=False)
         answer: pb.DeleteRangeResponse = await self._submit(drillpb.EtcdCommand(delete_range=data))
         return answer
 
@@ -144,7 +148,7 @@ class EtcdService:
             read: pb.TxnResponse = checked(requests.txn, self._store, request, self._etcd.leases.__contains__)
             read.header.CopyFrom(self.header())
             return read
-        data = self._check_size(request.SerializeToString(), grows=requests.has_puts(request))
+        data = await self._check_size(request.SerializeToString(), grows=requests.has_puts(request))
         answer: pb.TxnResponse = await self._submit(drillpb.EtcdCommand(txn=data))
         return answer
 
@@ -160,7 +164,7 @@ class EtcdService:
     async def grant(self, request: pb.LeaseGrantRequest) -> pb.LeaseGrantResponse:
         if request.TTL > LONGEST_LEASE_S:
             fail(EtcdErrorCode.LEASE_TOO_LONG)
-        self._check_size(b"")
+        await self._check_size(b"")
         grant = drillpb.EtcdCommand.Grant(
             id=request.ID or 1 + environment.random().getrandbits(62), ttl_s=max(request.TTL, self._shortest_lease_s)
         )
@@ -214,26 +218,40 @@ class EtcdService:
     # ---- Maintenance ----
 
     async def status(self, request: pb.StatusRequest) -> pb.StatusResponse:
-        consensus = self._member.consensus
+        consensus, database = self._member.consensus, self._member.database
+        errors = [] if consensus.leader else [EtcdErrorCode.NO_LEADER.value[1]]
+        errors += [f"memberID:{member_id} alarm:NOSPACE " for member_id in sorted(self._etcd.alarms)]
         return pb.StatusResponse(
             header=self.header(),
             version=ETCD_VERSION,
-            dbSize=self._store.size,
-            dbSizeInUse=self._store.present_size,
+            dbSize=database.size_bytes,
+            dbSizeInUse=database.in_use_bytes,
             leader=consensus.leader,
             raftIndex=consensus.commit,
             raftTerm=consensus.term,
             raftAppliedIndex=consensus.applied,
-            errors=[] if consensus.leader else [EtcdErrorCode.NO_LEADER.value[1]],
+            errors=errors,
         )
 
     async def alarm(self, request: pb.AlarmRequest) -> pb.AlarmResponse:
-        """There is never one: what is refused for want of space is taken again as soon as there is some."""
-        return pb.AlarmResponse(header=self.header())
+        """The alarms that there are, or the one that was raised or cleared. Each belongs to one member."""
+        await self._keys.catch_up()
+        members = sorted(self._etcd.alarms) if request.alarm in (pb.NONE, pb.NOSPACE) else []
+        if request.action == pb.AlarmRequest.ACTIVATE:
+            if request.alarm != pb.NOSPACE:
+                raise RpcError(Status.UNIMPLEMENTED, "Drillyard's PD raises no other alarm than NOSPACE")
+            members = [request.memberID]
+            await self._submit(drillpb.EtcdCommand(raise_alarm=request.memberID))
+        elif request.action == pb.AlarmRequest.DEACTIVATE:
+            members = [each for each in members if each == request.memberID and request.alarm == pb.NOSPACE]
+            if members:
+                await self._submit(drillpb.EtcdCommand(clear_alarm=request.memberID))
+        return pb.AlarmResponse(alarms=[pb.AlarmMember(memberID=each, alarm=pb.NOSPACE) for each in members])
 
     async def defragment(self, request: pb.DefragmentRequest) -> pb.DefragmentResponse:
-        """Does nothing: compacted versions take no space here."""
-        return pb.DefragmentResponse(header=self.header())
+        """Of this member alone."""
+        await self._member.database.defragment()
+        return pb.DefragmentResponse()
 
     async def hash_kv(self, request: pb.HashKVRequest) -> pb.HashKVResponse:
         """Of all versions that can be read up to a revision: the same on all members."""

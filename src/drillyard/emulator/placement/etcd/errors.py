@@ -29,6 +29,9 @@ class EtcdErrorCode(Enum):
     AUTH_NOT_ENABLED = (9, "etcdserver: authentication is not enabled")
 
 
+NO_SPACE = EtcdErrorCode.NO_SPACE.value[1]
+
+
 class EtcdError(Exception):
     def __init__(self, fault: EtcdErrorCode) -> None:
         super().__init__(fault.value[1])

@@ -216,6 +216,11 @@ def _header(store: EtcdStore) -> pb.ResponseHeader:
 LeaseExists = Callable[[int], bool]
 
 
+def needs_space(kind: str, data: bytes) -> bool:
+    """Whether the request of an `EtcdCommand` may put a key."""
+    return kind == "put" or (kind == "txn" and has_puts(pb.TxnRequest.FromString(data)))
+
+
 def carry_out(store: EtcdStore, kind: str, data: bytes, lease_exists: LeaseExists) -> Any:
     """The request of an `EtcdCommand`."""
     match kind:

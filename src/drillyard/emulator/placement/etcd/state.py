@@ -2,7 +2,7 @@
 
 Rules: a command does the same on every member. It is answered with a message of etcd's interface, or with the error
 that clients are given; an error has changed nothing. How long a lease lives on is known to the leader alone
-(`lessor`); here a lease ends by a command.
+(`lessor`); here a lease ends by a command. While there is an alarm, nothing is taken that needs space.
 """
 
 from __future__ import annotations
@@ -20,6 +20,7 @@ class EtcdState:
         self.store = EtcdStore()
         self.leases: dict[int, Lease] = {}
         self.has_begun = False
+        self.alarms: set[int] = set()  # the members that have raised NOSPACE
 
     def begin(self) -> None:
         """From the first entry that wants it, all members count the same revisions. What a member knows from before may
@@ -49,12 +50,16 @@ class EtcdState:
     def _request(self, kind: str, data: bytes) -> Any:
         from drillyard.emulator.placement.etcd import requests  # now, because most clusters see none
 
+        if self.alarms and requests.needs_space(kind, data):
+            raise EtcdError(EtcdErrorCode.NO_SPACE)
         return requests.carry_out(self.store, kind, data, self.leases.__contains__)
 
     def _compact(self, revision: int) -> None:
         self.store.compact(revision)
 
     def _grant(self, grant: drillpb.EtcdCommand.Grant) -> None:
+        if self.alarms:
+            raise EtcdError(EtcdErrorCode.NO_SPACE)
         if grant.id in self.leases:
             raise EtcdError(EtcdErrorCode.LEASE_EXISTS)
         self.leases[grant.id] = Lease(grant.ttl_s)
@@ -65,6 +70,12 @@ class EtcdState:
         for key in sorted(self.store.attached.get(number, ())):
             self.store.delete(EtcdRange.of(key, b""))
 
+    def _raise_alarm(self, member_id: int) -> None:
+        self.alarms.add(member_id)
+
+    def _clear_alarm(self, member_id: int) -> None:
+        self.alarms.discard(member_id)
+
     # ---- keeping ----
 
     def to_message(self, *, with_records: bool) -> drillpb.EtcdState:
@@ -74,6 +85,7 @@ class EtcdState:
             leases=[drillpb.EtcdCommand.Grant(id=number, ttl_s=lease.ttl_s) for number, lease in self.leases.items()],
             records=map(pack_record, self.store.versions()) if with_records else (),
             has_begun=self.has_begun,
+            alarms=sorted(self.alarms),
         )
 
     @classmethod
@@ -82,6 +94,7 @@ class EtcdState:
         etcd.store.revision = max(1, state.revision)
         etcd.store.compacted = state.compacted
         etcd.has_begun = state.has_begun
+        etcd.alarms = set(state.alarms)
         etcd.leases = {grant.id: Lease(grant.ttl_s) for grant in state.leases}
         etcd.store.load(map(unpack_record, state.records))
         return etcd

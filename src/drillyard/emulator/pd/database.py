@@ -1,0 +1,96 @@
+"""This member's etcd database as operators see it: its size, its quota, and the alarm when it is full.
+
+Rules: the size is kept on this member's disk. The alarm is replicated, and stays until a client clears it. A leader
+whose database has no room for PD's own next write raises it, also right after it was cleared.
+"""
+
+from __future__ import annotations
+
+import asyncio
+
+import msgspec
+
+from drillyard.emulator.host.logs import Logger
+from drillyard.emulator.host.raft_codec import MalformedRecord
+from drillyard.emulator.host.storage import Batch, Storage
+from drillyard.emulator.pd.consensus import Consensus
+from drillyard.emulator.pd.upkeep import SWEEP_VERSIONS
+from drillyard.emulator.placement.etcd.quota import WRITE_BYTES, DatabaseFile, bytes_in_use, quota_of
+from drillyard.emulator.placement.etcd.store import EtcdStore
+from drillyard.emulator.placement.outcomes import CommandOutcome
+from drillyard.wire import drillpb
+
+FILE_KEY = b"pd/database"
+
+
+class Database:
+    def __init__(self, consensus: Consensus, storage: Storage, configured_bytes: int, log: Logger) -> None:
+        self.quota_bytes = quota_of(configured_bytes)
+        self._consensus = consensus
+        self._storage = storage
+        self._log = log
+        self._file = _load(storage)
+        self._alarms = frozenset(consensus.cluster.etcd.alarms)  # as last logged
+        self._raising: asyncio.Future[CommandOutcome] | None = None
+
+    @property
+    def _store(self) -> EtcdStore:
+        return self._consensus.cluster.etcd.store
+
+    @property
+    def size_bytes(self) -> int:
+        return self._file.size(self._store)
+
+    @property
+    def in_use_bytes(self) -> int:
+        return min(bytes_in_use(self._store), self.size_bytes)
+
+    def has_room(self, data_bytes: int) -> bool:
+        return self.size_bytes + WRITE_BYTES + data_bytes < self.quota_bytes
+
+    def check(self) -> None:
+        """Due after every batch of applied entries, before anything is swept."""
+        consensus = self._consensus
+        self._keep(self._file.before_sweep(self._store))
+        self._log_alarms(frozenset(consensus.cluster.etcd.alarms))
+        is_raising = self._raising is not None and not self._raising.done()
+        if consensus.leads and not self._alarms and not is_raising and not self.has_room(0):
+            self._log.warn("message exceeded backend quota; raising alarm", **{"quota-size-bytes": self.quota_bytes})
+            self._raising = consensus.submit(drillpb.PdCommand(etcd=drillpb.EtcdCommand(raise_alarm=consensus.leader)))
+
+    async def defragment(self) -> None:
+        """Gives the free pages back. It needs no other member."""
+        self._log.info("starting defragment")
+        self._log.info("defragmenting", **self._sizes())
+        while self._store.has_leftovers:
+            self._store.sweep(SWEEP_VERSIONS)
+            await asyncio.sleep(0)
+        self._keep(DatabaseFile.defragmented(self._store))
+        await self._storage.durable()
+        self._log.info("defragmented", **self._sizes())
+        self._log.info("finished defragment")
+
+    def _sizes(self) -> dict[str, int]:
+        return {"current-db-size-bytes": self.size_bytes, "current-db-size-in-use-bytes": self.in_use_bytes}
+
+    def _keep(self, file: DatabaseFile) -> None:
+        if file != self._file:
+            self._file = file
+            batch = Batch()
+            batch.put(FILE_KEY, msgspec.msgpack.encode(file))
+            self._storage.write(batch)
+
+    def _log_alarms(self, alarms: frozenset[int]) -> None:
+        """As etcd: the first that is raised, and the last that is cleared."""
+        if bool(alarms) != bool(self._alarms):
+            origin = {"from": f"{min(alarms or self._alarms):x}"}
+            self._log.warn("alarm raised" if alarms else "alarm disarmed", alarm="NOSPACE", **origin)
+        self._alarms = alarms
+
+
+def _load(storage: Storage) -> DatabaseFile:
+    record = storage.get(FILE_KEY)
+    try:
+        return DatabaseFile() if record is None else msgspec.msgpack.decode(record, type=DatabaseFile)
+    except msgspec.DecodeError as error:
+        raise MalformedRecord("the record of the database's size cannot be read") from error
