@@ -1,5 +1,6 @@
 """The control paths of an emulated member, by which faults are added, and how their secret is passed."""
 
+CLOCK = "/drillyard/clock"
 LINKS = "/drillyard/links"
 SPACE = "/drillyard/space"
 SYNCS = "/drillyard/syncs"

@@ -186,7 +186,7 @@ class PdMemberPriority(_message.Message):
     def __init__(self, member_id: _Optional[int] = ..., priority: _Optional[int] = ...) -> None: ...
 
 class PdLead(_message.Message):
-    __slots__ = ("member_id", "term", "cluster_id", "now_ms", "window_ms", "ids", "begins_keys")
+    __slots__ = ("member_id", "term", "cluster_id", "now_ms", "window_ms", "ids", "begins_keys", "reads_keys")
     MEMBER_ID_FIELD_NUMBER: _ClassVar[int]
     TERM_FIELD_NUMBER: _ClassVar[int]
     CLUSTER_ID_FIELD_NUMBER: _ClassVar[int]
@@ -194,6 +194,7 @@ class PdLead(_message.Message):
     WINDOW_MS_FIELD_NUMBER: _ClassVar[int]
     IDS_FIELD_NUMBER: _ClassVar[int]
     BEGINS_KEYS_FIELD_NUMBER: _ClassVar[int]
+    READS_KEYS_FIELD_NUMBER: _ClassVar[int]
     member_id: int
     term: int
     cluster_id: int
@@ -201,7 +202,8 @@ class PdLead(_message.Message):
     window_ms: int
     ids: int
     begins_keys: bool
-    def __init__(self, member_id: _Optional[int] = ..., term: _Optional[int] = ..., cluster_id: _Optional[int] = ..., now_ms: _Optional[int] = ..., window_ms: _Optional[int] = ..., ids: _Optional[int] = ..., begins_keys: _Optional[bool] = ...) -> None: ...
+    reads_keys: bool
+    def __init__(self, member_id: _Optional[int] = ..., term: _Optional[int] = ..., cluster_id: _Optional[int] = ..., now_ms: _Optional[int] = ..., window_ms: _Optional[int] = ..., ids: _Optional[int] = ..., begins_keys: _Optional[bool] = ..., reads_keys: _Optional[bool] = ...) -> None: ...
 
 class PdBootstrap(_message.Message):
     __slots__ = ("store", "region", "now_ns")

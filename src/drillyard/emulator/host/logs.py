@@ -36,6 +36,7 @@ class Logger:
         self._stamp = ""
         self._zone = ""
         self.lost = 0
+        self.offset_s = 0.0  # of the member's clock
 
     def set_level(self, level: str) -> None:
         self._threshold = LEVELS[level]
@@ -88,7 +89,7 @@ class Logger:
             self.lost += 1
 
     def _now(self) -> str:
-        now = environment.now()
+        now = environment.now() + self.offset_s
         minute, within = divmod(now, 60)
         if minute != self._minute:
             local = environment.current().local_time(now)

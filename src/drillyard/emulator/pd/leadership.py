@@ -18,6 +18,7 @@ from functools import partial
 from msgspec import Struct, field
 
 from drillyard.emulator.host.logs import Logger
+from drillyard.emulator.pd import time_lines
 from drillyard.emulator.pd.consensus import Consensus
 from drillyard.emulator.pd.upkeep import Upkeep
 from drillyard.emulator.placement.config import CurrentSettings
@@ -32,7 +33,6 @@ from drillyard.emulator.placement.coordinator import (
     start_of,
 )
 from drillyard.emulator.placement.departures import Departures
-from drillyard.emulator.placement.etcd.errors import NO_SPACE
 from drillyard.emulator.placement.events import Events
 from drillyard.emulator.placement.hotspots import HotPeers
 from drillyard.emulator.placement.outcomes import CommandOutcome, CommandRefused, Refusal
@@ -45,6 +45,7 @@ from drillyard.wire import drillpb, metapb, pdpb
 TSO_RESERVE_MS = 1000
 JET_LAG_MS = 150
 TICK_S = 0.2
+UPDATES_A_TICK = 4  # PD looks at its clock every 50 ms
 STORE_STREAM_RESPONSES = 1024  # that wait for one store to read them, as in the real PD
 
 
@@ -52,9 +53,11 @@ class WallClock(Struct, frozen=True):
     """The wall clock, for what people and clients read. Nothing safe depends on it."""
 
     now_ns: Callable[[], int]
+    offset_ns: Callable[[], int] = int
 
     def now_ms(self) -> int:
-        return self.now_ns() // 10**6
+        """For timestamps: only they go by a clock that was shifted."""
+        return (self.now_ns() + self.offset_ns()) // 10**6
 
 
 class MemberContext(Struct, frozen=True):
@@ -189,7 +192,7 @@ class PdLeadership:
             if stamp is None:
                 await _settled(self._raise_bound(now_ms))
                 continue
-            if self._oracle.is_short(now_ms, TSO_RESERVE_MS):
+            if stamp.physical <= now_ms and self._oracle.is_short(now_ms, TSO_RESERVE_MS):
                 self._raise_bound(now_ms)
             return stamp
 
@@ -211,36 +214,29 @@ class PdLeadership:
             bound_ms = self._oracle.wanted_bound(now_ms, TSO_WINDOW_MS)
             self._more_time = self.consensus.submit(drillpb.PdCommand(raise_bound_ms=bound_ms))
             self._more_time.add_done_callback(partial(self._take_bound, now_ms))
-            if now_ms < self._oracle.physical_ms:
-                self.events.timestamps["system_time_slow"] += 1
         return self._more_time
 
     def _take_bound(self, asked_ms: int, answer: asyncio.Future[CommandOutcome]) -> None:
         """PD's time stands still while it saves the bound. It takes what it has lost for an offset of the clock."""
         self._more_time = None
         if (lag_ms := self.clock.now_ms() - asked_ms) > JET_LAG_MS:
-            self._log.warn("clock offset", **{"jet-lag": f"{lag_ms / 1000:g}s", "update-physical-interval": "50ms"})
+            time_lines.log_lag(self._log, lag_ms)
         if answer.exception() is not None:
             return
         if answer.result().refusal is None:
             self.events.timestamps["save"] += 1
             self._oracle.raise_bound(answer.result().value)
         elif not self.ended.is_set():
-            self._give_up()
-
-    def _give_up(self) -> None:
-        place = {"dc-location": "global"}
-        self.events.timestamps["err_save_update_ts"] += 1
-        self._log.warn("save timestamp failed", **place, **{"timestamp-path": "timestamp"}, error=NO_SPACE)
-        name = self.settings.options.name
-        self._log.warn("failed to update allocator's timestamp", **place, name=name, error=NO_SPACE)
-        self._log.info("reset the timestamp in memory")
-        self.on_no_space()
+            self.events.timestamps["err_save_update_ts"] += 1
+            time_lines.log_no_space(self._log, self.settings.options.name)
+            self.on_no_space()
 
     def _follow_clock(self) -> None:
-        """PD moves its time and saves the bound also when nobody asks. Here it does so only when that can be noticed."""
+        """PD moves its time and saves the bound also when nobody asks. Here it does so only where that is noticed."""
         now_ms = self.clock.now_ms()
-        if self.consensus.cluster.etcd.alarms and self._oracle.is_short(now_ms, 0):
+        if self._oracle.physical_ms - now_ms > TSO_WINDOW_MS:  # less is usual after a change of leaders
+            self.events.timestamps["system_time_slow"] += UPDATES_A_TICK
+        if (self.clock.offset_ns() or self.consensus.cluster.etcd.alarms) and not self._oracle.advance(now_ms):
             self._raise_bound(now_ms)
 
     # ---- stores ----

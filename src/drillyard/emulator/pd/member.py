@@ -17,9 +17,10 @@ from itertools import count
 
 from msgspec import Struct, field
 
+from drillyard.emulator.pd import time_lines
 from drillyard.emulator.pd.consensus import Consensus
 from drillyard.emulator.pd.database import Database
-from drillyard.emulator.pd.leadership import TICK_S, MemberContext, PdLeadership, WallClock, begin
+from drillyard.emulator.pd.leadership import JET_LAG_MS, TICK_S, MemberContext, PdLeadership, WallClock, begin
 from drillyard.emulator.pd.upkeep import Upkeep
 from drillyard.emulator.placement.coordinator import Candidate, LeadershipStart
 from drillyard.emulator.placement.events import Events
@@ -111,6 +112,14 @@ class PdMember:
         self.settings.log_level = level
         self._log.set_level(level)
         self._log.warn("log level changed", level=level)
+
+    def on_clock_jump(self, by_s: float) -> None:
+        now_ms, by_ms = self.clock.now_ms(), round(by_s * 1000)
+        if by_ms < -JET_LAG_MS:
+            self.events.jumps_back += 1
+            time_lines.log_jump_back(self._log, now_ms - by_ms)
+        elif self.leadership and (lag_ms := min(by_ms, now_ms - self.leadership.last_physical_ms)) > JET_LAG_MS:
+            time_lines.log_lag(self._log, lag_ms)
 
     # ---- who is who ----
 
@@ -211,6 +220,7 @@ class PdMember:
         self.upkeep = self.leadership.upkeep
         self._taking_over = None
         self._log.info("campaign PD leader ok", **name)
+        time_lines.log_start(self._log, start, self.clock.now_ms())
         self._log.info("PD leader is ready to serve", **{"leader-name": self.options.name})
         self._notify_changed()
 

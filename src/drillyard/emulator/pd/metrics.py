@@ -56,6 +56,11 @@ class PdMetrics:
             "pd_hbstream_region_message", "Counter of messages to stores.", (*STORE, "type", "status")
         )
         self._tso_events = counter("pd_tso_events", "Counter of tso events.", ("dc", "group", "type"))
+        self._tso_gap = gauge(
+            "pd_cluster_tso_gap_millionseconds", "How far the clock is ahead of the timestamps.", ("dc", "group")
+        )
+        jumps = counter("pd_monitor_time_jump_back_total", "Counter of system time jumps backward.")
+        self._jumps_back = jumps.labels()
         syncs = histogram("etcd_disk_wal_fsync_duration_seconds", "How long the log took to be durable.").labels()
         self.synced: Callable[[float], None] = syncs.observe
         self._round_trips = histogram(
@@ -83,7 +88,7 @@ class PdMetrics:
         self._count(member.events)
         for family in (
             *(self._cluster, self._regions, self._stores, self._hotspots, self._progress, self._speed, self._eta),
-            *(self._tso, self._ids),
+            *(self._tso, self._tso_gap, self._ids),
         ):
             family.clear()
         self._settings_metrics.clear()
@@ -91,6 +96,7 @@ class PdMetrics:
             return
         self._settings_metrics.update(member.leadership)
         self._tso.labels("global", "0", "tso").set(member.leadership.last_physical_ms)
+        self._tso_gap.labels("global", "group").set(min(0, member.clock.now_ms() - member.leadership.last_physical_ms))
         self._ids.labels("idalloc").set(consensus.cluster.ids_end - 1)
         if consensus.cluster.bootstrapped:
             self._update_stores(member.leadership)
@@ -98,6 +104,7 @@ class PdMetrics:
             self._update_hotspots(member.leadership)
 
     def _count(self, events: Events) -> None:
+        self._jumps_back.value = events.jumps_back
         for (kind, event), number in events.operators.items():
             self._operators.labels(kind, event).value = number
         for kind, seconds in events.finished_s:

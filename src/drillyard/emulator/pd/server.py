@@ -20,6 +20,7 @@ from typing import Any
 from msgspec import Struct
 
 from drillyard.emulator.host import flags
+from drillyard.emulator.host.clock_offset import ClockOffset
 from drillyard.emulator.host.config_files import Configured, load_config
 from drillyard.emulator.host.flags import BadFlag, Flag, Key
 from drillyard.emulator.host.logs import Logger, open_log
@@ -49,7 +50,7 @@ from drillyard.emulator.raft.types import RaftOptions
 from drillyard.emulator.version import EMULATED_VERSION, GIT_HASH
 from drillyard.system import environment
 from drillyard.system.release import exit_under_other_keeper
-from drillyard.wire.controls import SYNCS
+from drillyard.wire.controls import CLOCK, SYNCS
 from drillyard.wire.services import MEMBERS
 from drillyard.wire.tls import TlsFiles
 
@@ -304,7 +305,11 @@ class PdServer(Struct, frozen=True):
         )
         settings = CurrentSettings(options, lambda: consensus.cluster.settings, environment.now_ns)
         database = Database(consensus, storage, options.quota_bytes, log)
-        member = PdMember(identity, consensus, database, MemberContext(settings, WallClock(environment.now_ns), log))
+        offset = ClockOffset(log)
+        clock = WallClock(environment.now_ns, offset.offset_ns)
+        member = PdMember(identity, consensus, database, MemberContext(settings, clock, log))
+        offset.on_jump = member.on_clock_jump
+        shell.controls.add(CLOCK, offset.answer)
         member.on_refused = lambda refused: shell.fail(NamedStop(str(refused)))
 
         async def resolve(member_id: int) -> str | None:

@@ -23,7 +23,7 @@ from drillyard.emulator.placement.etcd.store import EtcdRange
 from drillyard.emulator.placement.etcd_keys import NO_KEYSPACE
 from drillyard.emulator.placement.keyspaces import KeyspaceRefused, Keyspaces
 from drillyard.emulator.placement.outcomes import DONE, CommandOutcome, Refusal, refuse
-from drillyard.emulator.placement.published import CHANGING, publish, records_of
+from drillyard.emulator.placement.published import CHANGING, number_at, publish, publish_bound, records_of
 from drillyard.emulator.placement.safe_points import NotAllowed, SafePoints, ServiceSafePoint
 from drillyard.emulator.placement.stores import StoreRecords, parse_version
 from drillyard.wire import drillpb, metapb, pdpb
@@ -164,13 +164,13 @@ class ClusterState:
         During an alarm it cannot: then its term has begun, and PD has no leader in it.
         """
         if self.etcd.alarms:
-            self.lead = drillpb.PdLead(term=lead.term)
+            self.lead = drillpb.PdLead(term=lead.term, reads_keys=self.lead.reads_keys)
             self.etcd.store.delete(EtcdRange.of(etcd_keys.leader(self.cluster_id), b""))
             return refuse(NO_SPACE)
         self.lead = lead
         self.cluster_id = self.cluster_id or lead.cluster_id
-        first = max(lead.now_ms, self.bound_ms)
-        self.bound_ms = first + lead.window_ms
+        saved_ms, first = self.bound_ms, max(lead.now_ms, self.bound_ms)
+        self._raise_bound_ms(first + lead.window_ms)
         self.ids_end += lead.ids
         if lead.begins_keys and not self.etcd.has_begun:
             self.etcd.store.put(*etcd_keys.DEFAULT_RESOURCE_GROUP)
@@ -178,7 +178,7 @@ class ClusterState:
             if self.bootstrapped:
                 self.keyspaces.add_default(self.bootstrapped_at_ns // 10**9)
             self.etcd.begin()
-        return CommandOutcome(first)
+        return CommandOutcome(first, answer=saved_ms)
 
     def _publish(self, member: drillpb.PdMember) -> CommandOutcome:
         if member.id in self.removed_members:
@@ -207,6 +207,8 @@ class ClusterState:
         if self.etcd.alarms:
             return refuse(NO_SPACE)
         self.bound_ms = max(self.bound_ms, bound_ms)
+        if self.lead.reads_keys:
+            publish_bound(self.etcd.store, self.cluster_id, self.bound_ms)
         return CommandOutcome(self.bound_ms)
 
     def _bootstrap(self, request: drillpb.PdBootstrap) -> CommandOutcome:
@@ -302,7 +304,13 @@ class ClusterState:
         return DONE
 
     def _etcd(self, command: drillpb.EtcdCommand) -> CommandOutcome:
-        return CommandOutcome(answer=self.etcd.apply(command))
+        """A leader goes on with the bound that it has. What a client writes in its place counts for the next one."""
+        store, key = self.etcd.store, etcd_keys.timestamp(self.cluster_id)
+        before = store.get(key)
+        answer = self.etcd.apply(command)
+        if self.lead.reads_keys and store.get(key) is not before and (bound_ns := number_at(store, key)) is not None:
+            self.bound_ms = bound_ns // 10**6
+        return CommandOutcome(answer=answer)
 
     # ---- views ----
 

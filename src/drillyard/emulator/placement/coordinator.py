@@ -53,6 +53,7 @@ class LeadershipStart(Struct, frozen=True):
     first_ms: int
     bound_ms: int
     ids: tuple[int, int]
+    saved_ms: int  # the bound that the leader before has left
 
 
 def first_command(candidate: Candidate, term: int, now_ms: int) -> drillpb.PdCommand:
@@ -65,6 +66,7 @@ def first_command(candidate: Candidate, term: int, now_ms: int) -> drillpb.PdCom
         window_ms=TSO_WINDOW_MS,
         ids=ID_WINDOW,
         begins_keys=True,
+        reads_keys=True,
     )
     return drillpb.PdCommand(lead=lead)
 
@@ -72,7 +74,7 @@ def first_command(candidate: Candidate, term: int, now_ms: int) -> drillpb.PdCom
 def start_of(outcome: CommandOutcome, cluster: ClusterState) -> LeadershipStart:
     """The results of the first entry, from the state to which it was just applied."""
     window = (cluster.ids_end - ID_WINDOW, cluster.ids_end)
-    return LeadershipStart(outcome.value, outcome.value + TSO_WINDOW_MS, window)
+    return LeadershipStart(outcome.value, outcome.value + TSO_WINDOW_MS, window, outcome.answer)
 
 
 class Proposal(Struct, frozen=True):

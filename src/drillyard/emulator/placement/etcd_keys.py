@@ -23,8 +23,29 @@ RESOURCE_CONTROLLER = (  # and what clients who count their use reckon with
 )
 
 
+CLUSTER_ID = b"/pd/cluster_id"
+
+
 def root(cluster_id: int) -> str:
     return f"/pd/{cluster_id}"
+
+
+def alloc_id(cluster_id: int) -> bytes:
+    """The highest id that may have been given away."""
+    return f"{root(cluster_id)}/alloc_id".encode()
+
+
+def timestamp(cluster_id: int) -> bytes:
+    """The bound of timestamps, in nanoseconds."""
+    return f"{root(cluster_id)}/timestamp".encode()
+
+
+def bootstrap_time(cluster_id: int) -> bytes:
+    return f"{root(cluster_id)}/raft/status/raft_bootstrap_time".encode()
+
+
+def store(cluster_id: int, store_id: int) -> bytes:
+    return stores(cluster_id) + b"%020d" % store_id
 
 
 def leader(cluster_id: int) -> bytes:

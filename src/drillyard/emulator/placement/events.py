@@ -19,6 +19,7 @@ class Events(Struct):
     heartbeats: Counter[tuple[str, int, str]] = field(default_factory=Counter)  # address, store, status
     messages: Counter[tuple[str, int, str, str]] = field(default_factory=Counter)  # address, store, type, status
     timestamps: Counter[str] = field(default_factory=lambda: Counter({"save": 0, "system_time_slow": 0}))  # shown at 0
+    jumps_back: int = 0  # of the clock
 
     def heartbeat(self, store: metapb.Store | None, status: str) -> None:
         if store is not None:

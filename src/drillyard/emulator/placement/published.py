@@ -1,7 +1,7 @@
 """PURE: what PD writes into etcd's keys for others to read: who leads, and which stores there are.
 
-Rules: the keys and forms are those of the real PD. They follow the replicated state, in the same revision. What would
-change all the time (the bound of timestamps, regions) is left out, and so are settings, which have another form here.
+Rules: the keys and forms are those of the real PD. They follow the replicated state, in the same revision. Regions are left
+out, and so are settings, which have another form here. Numbers have eight bytes; a value of another form says nothing.
 """
 
 from __future__ import annotations
@@ -49,10 +49,9 @@ def records_of(
     bootstrapped_at_ns: int | None,
     stores: Iterable[metapb.Store],
 ) -> dict[bytes, bytes]:
-    root = etcd_keys.root(cluster_id)
     records = {
-        b"/pd/cluster_id": _number(cluster_id),
-        f"{root}/alloc_id".encode(): _number(ids_end),
+        etcd_keys.CLUSTER_ID: _number(cluster_id),
+        etcd_keys.alloc_id(cluster_id): _number(ids_end),
     }
     if leader is not None:
         member = pdpb.Member(
@@ -60,10 +59,23 @@ def records_of(
         )
         records[etcd_keys.leader(cluster_id)] = member.SerializeToString()
     if bootstrapped_at_ns is not None:
-        records[f"{root}/raft/status/raft_bootstrap_time".encode()] = _number(bootstrapped_at_ns)
+        records[etcd_keys.bootstrap_time(cluster_id)] = _number(bootstrapped_at_ns)
     for each in stores:
-        records[etcd_keys.stores(cluster_id) + b"%020d" % each.id] = each.SerializeToString(deterministic=True)
+        records[etcd_keys.store(cluster_id, each.id)] = each.SerializeToString(deterministic=True)
     return records
+
+
+def publish_bound(store: EtcdStore, cluster_id: int, bound_ms: int) -> None:
+    store.put(etcd_keys.timestamp(cluster_id), _number(min(bound_ms * 10**6, (1 << 64) - 1)))
+
+
+def number_at(store: EtcdStore, key: bytes) -> int | None:
+    """0 if the key is not there; None if its value is no number that PD could go on from."""
+    known = store.get(key)
+    if known is None:
+        return 0
+    number = int.from_bytes(known.value, "big")
+    return number if len(known.value) == 8 and number < 1 << 63 else None
 
 
 def _number(value: int) -> bytes:

@@ -56,6 +56,13 @@ class Oracle:
         self._physical, self._logical = physical, logical + count
         return Stamp(self._physical, self._logical)
 
+    def advance(self, now_ms: int) -> bool:
+        """Follows the clock without a grant; False if the bound has to rise first."""
+        if now_ms >= self._bound_ms:
+            return False
+        self.go_on_from(Stamp(now_ms, 0))
+        return True
+
     def refusal(self, stamp: Stamp, now_ms: int, most_ms: int) -> str:
         """Why the grants cannot go on from a stamp, in PD's words; empty if they can."""
         now = Stamp(max(self._physical, now_ms), self._logical if self._physical >= now_ms else 0)

@@ -1,0 +1,43 @@
+"""PD's log lines about its timestamps and its clock, in the words of the real PD."""
+
+from __future__ import annotations
+
+from datetime import datetime, timedelta
+
+from drillyard.emulator.host.logs import Logger
+from drillyard.emulator.placement.coordinator import LeadershipStart
+from drillyard.emulator.placement.etcd.errors import NO_SPACE
+
+INCORRECT = "[PD:common:ErrIncorrectSystemTime]incorrect system time"
+NEVER = "0001/01/01 00:00:00.000 +00:00"
+EPOCH = datetime(1970, 1, 1)  # noqa: DTZ001  # in UTC, as the lines say
+
+
+def log_start(log: Logger, start: LeadershipStart, now_ms: int) -> None:
+    """A new leader goes on from the saved bound."""
+    last = {"last": _time(start.saved_ms), "last-saved": NEVER}
+    if now_ms <= start.saved_ms:
+        log.warn("system time may be incorrect", **last, next=_time(now_ms), error=INCORRECT)
+    log.info("sync and save timestamp", **last, save=_time(start.bound_ms), next=_time(start.first_ms))
+
+
+def log_lag(log: Logger, lag_ms: int) -> None:
+    log.warn("clock offset", **{"jet-lag": f"{lag_ms / 1000:g}s", "update-physical-interval": "50ms"})
+
+
+def log_jump_back(log: Logger, last_ms: int) -> None:
+    log.error("system time jump backward", last=last_ms * 10**6, error=INCORRECT)
+    log.error("system time jumps backward", error=INCORRECT)
+
+
+def log_no_space(log: Logger, name: str) -> None:
+    place = {"dc-location": "global"}
+    log.warn("save timestamp failed", **place, **{"timestamp-path": "timestamp"}, error=NO_SPACE)
+    log.warn("failed to update allocator's timestamp", **place, name=name, error=NO_SPACE)
+    log.info("reset the timestamp in memory")
+
+
+def _time(at_ms: int) -> str:
+    if not at_ms:
+        return NEVER
+    return f"{EPOCH + timedelta(milliseconds=at_ms):%Y/%m/%d %H:%M:%S}.{at_ms % 1000:03d} +00:00"
