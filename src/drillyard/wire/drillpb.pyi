@@ -186,7 +186,7 @@ class PdMemberPriority(_message.Message):
     def __init__(self, member_id: _Optional[int] = ..., priority: _Optional[int] = ...) -> None: ...
 
 class PdLead(_message.Message):
-    __slots__ = ("member_id", "term", "cluster_id", "now_ms", "window_ms", "ids", "begins_keys", "reads_keys")
+    __slots__ = ("member_id", "term", "cluster_id", "now_ms", "window_ms", "ids", "begins_keys", "reads_keys", "read_cluster_id")
     MEMBER_ID_FIELD_NUMBER: _ClassVar[int]
     TERM_FIELD_NUMBER: _ClassVar[int]
     CLUSTER_ID_FIELD_NUMBER: _ClassVar[int]
@@ -195,6 +195,7 @@ class PdLead(_message.Message):
     IDS_FIELD_NUMBER: _ClassVar[int]
     BEGINS_KEYS_FIELD_NUMBER: _ClassVar[int]
     READS_KEYS_FIELD_NUMBER: _ClassVar[int]
+    READ_CLUSTER_ID_FIELD_NUMBER: _ClassVar[int]
     member_id: int
     term: int
     cluster_id: int
@@ -203,7 +204,8 @@ class PdLead(_message.Message):
     ids: int
     begins_keys: bool
     reads_keys: bool
-    def __init__(self, member_id: _Optional[int] = ..., term: _Optional[int] = ..., cluster_id: _Optional[int] = ..., now_ms: _Optional[int] = ..., window_ms: _Optional[int] = ..., ids: _Optional[int] = ..., begins_keys: _Optional[bool] = ..., reads_keys: _Optional[bool] = ...) -> None: ...
+    read_cluster_id: int
+    def __init__(self, member_id: _Optional[int] = ..., term: _Optional[int] = ..., cluster_id: _Optional[int] = ..., now_ms: _Optional[int] = ..., window_ms: _Optional[int] = ..., ids: _Optional[int] = ..., begins_keys: _Optional[bool] = ..., reads_keys: _Optional[bool] = ..., read_cluster_id: _Optional[int] = ...) -> None: ...
 
 class PdBootstrap(_message.Message):
     __slots__ = ("store", "region", "now_ns")
@@ -539,7 +541,7 @@ class PdSnapshot(_message.Message):
     def __init__(self, meta: _Optional[_Union[SnapshotMeta, _Mapping[str, _Any]]] = ..., state: _Optional[_Union[PdState, _Mapping[str, _Any]]] = ...) -> None: ...
 
 class PdIdentity(_message.Message):
-    __slots__ = ("member_id", "name", "incarnation", "group_id", "first_members", "has_asked", "joined_to")
+    __slots__ = ("member_id", "name", "incarnation", "group_id", "first_members", "has_asked", "joined_to", "was_forced")
     class FirstMembersEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -554,6 +556,7 @@ class PdIdentity(_message.Message):
     FIRST_MEMBERS_FIELD_NUMBER: _ClassVar[int]
     HAS_ASKED_FIELD_NUMBER: _ClassVar[int]
     JOINED_TO_FIELD_NUMBER: _ClassVar[int]
+    WAS_FORCED_FIELD_NUMBER: _ClassVar[int]
     member_id: int
     name: str
     incarnation: int
@@ -561,7 +564,8 @@ class PdIdentity(_message.Message):
     first_members: _containers.ScalarMap[str, int]
     has_asked: bool
     joined_to: _containers.RepeatedCompositeFieldContainer[PdMember]
-    def __init__(self, member_id: _Optional[int] = ..., name: _Optional[str] = ..., incarnation: _Optional[int] = ..., group_id: _Optional[int] = ..., first_members: _Optional[_Mapping[str, int]] = ..., has_asked: _Optional[bool] = ..., joined_to: _Optional[_Iterable[_Union[PdMember, _Mapping[str, _Any]]]] = ...) -> None: ...
+    was_forced: bool
+    def __init__(self, member_id: _Optional[int] = ..., name: _Optional[str] = ..., incarnation: _Optional[int] = ..., group_id: _Optional[int] = ..., first_members: _Optional[_Mapping[str, int]] = ..., has_asked: _Optional[bool] = ..., joined_to: _Optional[_Iterable[_Union[PdMember, _Mapping[str, _Any]]]] = ..., was_forced: _Optional[bool] = ...) -> None: ...
 
 class IntroduceRequest(_message.Message):
     __slots__ = ("group_id", "member")

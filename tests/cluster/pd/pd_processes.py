@@ -10,17 +10,19 @@ import sys
 import time
 import urllib.error
 import urllib.request
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Any
 
 from ports import free_ports
 
 CONFIG = 'tick-interval = "100ms"\nelection-interval = "1s"\n'
+EMULATED = (sys.executable, "-m", "drillyard.emulator.pd.server")
 
 
 class PdProcesses:
-    def __init__(self, home: Path, members: int = 3) -> None:
+    def __init__(self, home: Path, members: int = 3, program: Sequence[str] = EMULATED) -> None:
+        self.program = program
         self.home = home
         self.names = [f"pd{place}" for place in range(members)]
         ports = free_ports(2 * members)
@@ -62,13 +64,13 @@ class PdProcesses:
 
     def start(self, *places: int, **changes: str) -> None:
         for place in places or range(len(self.names)):
-            command = [sys.executable, "-m", "drillyard.emulator.pd.server", *self.arguments(place, **changes)]
+            command = [*self.program, *self.arguments(place, **changes)]
             with (self.home / f"{self.names[place]}.err").open("ab") as errors:
                 self.processes[place] = subprocess.Popen(command, stdout=errors, stderr=errors)
 
     def run_to_its_end(self, place: int, **changes: str) -> tuple[int, str]:
         """Exit code and stderr of a member that is expected to stop by itself."""
-        command = [sys.executable, "-m", "drillyard.emulator.pd.server", *self.arguments(place, **changes)]
+        command = [*self.program, *self.arguments(place, **changes)]
         done = subprocess.run(command, capture_output=True, text=True, timeout=30, check=False)
         return done.returncode, done.stderr
 

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import pytest
+
 from drillyard.emulator.placement.cluster import ClusterState
 from drillyard.emulator.placement.etcd.store import EtcdRange
-from drillyard.wire import drillpb, metapb, pdpb
+from drillyard.wire import drillpb, etcdserverpb, metapb, pdpb
 
 STORE = b"/pd/7/raft/s/00000000000000000001"
 
@@ -54,3 +56,14 @@ def test_others_read_which_stores_there_are() -> None:
     apply(cluster, forget_store=1)
     assert kept(cluster, STORE) is None
     assert not cluster.etcd.store.range(EtcdRange(b"/pd/7/raft/s/", b"/pd/7/raft/s0"))
+
+
+@pytest.mark.parametrize("value", [b"", b"short", b"\xff" * 8, b"much too long"])
+def test_values_that_are_no_numbers_change_nothing(value: bytes) -> None:
+    cluster = led()
+    lead = drillpb.PdLead(member_id=5, now_ms=10, window_ms=3000, ids=1000, reads_keys=True)
+    apply(cluster, lead=lead)
+    for key in (b"/pd/cluster_id", b"/pd/7/alloc_id", b"/pd/7/timestamp"):
+        apply(cluster, etcd={"put": etcdserverpb.PutRequest(key=key, value=value).SerializeToString()})
+    apply(cluster, lead=lead)
+    assert (cluster.cluster_id, cluster.ids_end, cluster.bound_ms) == (7, 3001, 6010)

@@ -51,6 +51,9 @@ MAX_COMMAND_BYTES = MAX_MESSAGE - (2 << 20)  # an entry that fits into no messag
 BOOT_CAMPAIGN_EVERY_S = 0.03
 RESIGN_S = 1.0
 RESEND_LARGE_S = 3.0
+CLAIMS = frozenset(
+    (MessageKind.PRE_VOTE, MessageKind.VOTE, MessageKind.APPEND, MessageKind.HEARTBEAT, MessageKind.SNAPSHOT)
+)
 
 
 class MemberConfig(Struct, frozen=True):
@@ -219,6 +222,8 @@ class Consensus:
         if self._closed:
             return
         message = raft_codec.unpack_message(envelope)
+        if message.kind in CLAIMS and message.sender in self.cluster.removed_members and message.sender != self.leader:
+            return  # members that were forced out may go on as a group of their own
         now = asyncio.get_running_loop().time()
         self._last_contact_at[message.sender] = now
         if message.kind is MessageKind.HEARTBEAT_REPLY and message.sender in self._asked_at:

@@ -399,7 +399,7 @@ class PdService(PdServiceBase):
         put = self._cluster.etcd.store.get(etcd_keys.cluster(self._member.cluster_id))
         if put is not None:
             with contextlib.suppress(DecodeError):  # clients can write anything
-                config = metapb.Cluster.FromString(put.value)
+                config.MergeFromString(put.value)
         return pdpb.GetClusterConfigResponse(header=self._header(), cluster=config)
 
     async def get_gc_safe_point(self, request: pdpb.GetGCSafePointRequest) -> pdpb.GetGCSafePointResponse:

@@ -4,7 +4,7 @@ Rules: a founder's id is made from its peer address and the token of the cluster
 before anybody has talked to anybody. A newcomer's id is drawn, so that one which was removed never comes back under its
 old id. Both are written into the data directory before anybody else is notified. From then on the directory counts:
 flags of a founder that contradict it stop the member by name, and `--join` of a member that is in already means
-nothing.
+nothing. Nor does `--initial-cluster` after `--force-new-cluster`.
 
 To come in, a newcomer asks any member who leads, and the leader to be taken in. It may ask again after a crash.
 """
@@ -76,7 +76,10 @@ async def identity_of(options: PdOptions, storage: Storage, log: Logger) -> PdMe
     """The identity of this member; a new member joins the group first."""
     kept = _kept(storage)
     if kept is not None and not kept.has_asked:
-        if kept.joined_to or options.join:
+        if options.force_new_cluster and not kept.was_forced:
+            kept.was_forced = True
+            _keep(storage, kept)
+        if kept.joined_to or options.join or kept.was_forced:
             return _known(options, kept)
         return _founder(options, kept)
     if options.join:
@@ -146,13 +149,14 @@ def _founder(options: PdOptions, kept: drillpb.PdIdentity) -> PdMemberIdentity:
 
 
 def _known(options: PdOptions, kept: drillpb.PdIdentity) -> PdMemberIdentity:
-    """A member that is in already, started with --join: the directory says all, but for its addresses now."""
+    """A member that is in already, whatever its flags say: the directory says all, but for its addresses now."""
     if kept.name != options.name:
         raise NamedStop(
             f"{options.data_dir} is of member {kept.name}, and --name is {options.name}",
             "give the same --name as at its first start, or an empty --data-dir",
         )
-    founders = {member_id: drillpb.PdMember(id=member_id, name=name) for name, member_id in kept.first_members.items()}
+    first = sorted(kept.first_members.items())
+    founders = {member_id: drillpb.PdMember(id=member_id, name=name) for name, member_id in first}
     return PdMemberIdentity(_own(options, kept), kept.group_id, founders, {each.id: each for each in kept.joined_to})
 
 

@@ -23,6 +23,7 @@ from drillyard.emulator.pd.consensus import Consensus
 from drillyard.emulator.pd.upkeep import Upkeep
 from drillyard.emulator.placement.config import CurrentSettings
 from drillyard.emulator.placement.coordinator import (
+    ID_WINDOW,
     TSO_WINDOW_MS,
     Candidate,
     Coordinator,
@@ -99,6 +100,7 @@ class PdLeadership:
         self.upkeep = Upkeep(consensus, context.settings.options, self.clock.now_ns)
         self.on_no_space: Callable[[], None] = lambda: None  # the bound cannot be saved: the leadership has to end
         self._log = context.log
+        self._log_ids(start.ids[1])
         self._oracle = Oracle(start.first_ms, start.bound_ms)
         self._more_ids: asyncio.Future[CommandOutcome] | None = None
         self._more_time: asyncio.Future[CommandOutcome] | None = None
@@ -158,6 +160,8 @@ class PdLeadership:
             # the streams end with the leadership, and the stores report to the next leader
             self.coordinator.drop(proposal)
         elif not self.ended.is_set():
+            if proposal.command.HasField("allot_ids"):
+                self._log_ids(answer.result().value)
             self.coordinator.settle(proposal, answer.result(), self.clock.now_ns())
             self.carry_out()
 
@@ -176,6 +180,11 @@ class PdLeadership:
                 await _settled(self._more_ids)
         self.carry_out()
         return taken
+
+    def _log_ids(self, end: int) -> None:
+        """Whoever recovers PD takes the highest id from this line."""
+        window = {"new-end": end - 1, "new-base": end - 1 - ID_WINDOW}
+        self._log.info("idAllocator allocates a new id", **window, label="idalloc", **{"check-curr-end": True})
 
     # ---- timestamps ----
 

@@ -22,10 +22,12 @@ from drillyard.emulator.pd.consensus import Consensus
 from drillyard.emulator.pd.database import Database
 from drillyard.emulator.pd.leadership import JET_LAG_MS, TICK_S, MemberContext, PdLeadership, WallClock, begin
 from drillyard.emulator.pd.upkeep import Upkeep
+from drillyard.emulator.placement import etcd_keys
 from drillyard.emulator.placement.coordinator import Candidate, LeadershipStart
 from drillyard.emulator.placement.events import Events
 from drillyard.emulator.placement.membership import REMOVED, Membership, join_mistake, removal_mistake, successor
 from drillyard.emulator.placement.outcomes import CommandRefused
+from drillyard.emulator.placement.published import number_at
 from drillyard.emulator.placement.replication import Undetermined
 from drillyard.emulator.raft.types import ChangeKind, MemberChange, ProposalDropped
 from drillyard.wire import drillpb, pdpb
@@ -74,6 +76,7 @@ class PdMember:
         self._context = context
         self._log = context.log
         self._fresh_cluster_id = 0
+        self._read_cluster_id = 0
         self._taking_over: asyncio.Task[None] | None = None
         self._introducing: asyncio.Task[None] | None = None
         self._seen_leader = 0
@@ -127,6 +130,15 @@ class PdMember:
     def cluster_id(self) -> int:
         return self.consensus.cluster.cluster_id
 
+    def _read_cluster_id_once(self) -> None:
+        """From etcd's keys, as soon as this member has caught up after its start."""
+        consensus, cluster = self.consensus, self.consensus.cluster
+        if self._read_cluster_id or not consensus.leader:
+            return
+        if cluster.lead.term == consensus.term and consensus.applied >= consensus.commit:
+            self._read_cluster_id = number_at(cluster.etcd.store, etcd_keys.CLUSTER_ID) or cluster.cluster_id
+            self._log.info("init cluster id", **{"cluster-id": self._read_cluster_id})
+
     def records(self) -> list[drillpb.PdMember]:
         """All members in the order of their ids, with what they said of themselves so far."""
         cluster = self.consensus.cluster
@@ -165,6 +177,7 @@ class PdMember:
     # ---- leadership ----
 
     def _on_change(self) -> None:
+        self._read_cluster_id_once()
         if self.leadership is not None and self.consensus.term == self.consensus.cluster.lead.term:
             self._log.info("no longer a leader because lease has expired, pd leader will step down")
         elif self.leadership is not None:
@@ -178,6 +191,7 @@ class PdMember:
         self._notify_changed()
 
     def _on_apply(self) -> None:
+        self._read_cluster_id_once()
         if self.identity.record.id in self.consensus.cluster.removed_members:
             self._leave()
         leader = self.leader()
@@ -228,10 +242,9 @@ class PdMember:
         """Until it is not refused."""
         while True:
             self._log.info("start to campaign PD leader", **name)
+            candidate = Candidate(self.identity.record.id, self._fresh_cluster_id, self._read_cluster_id)
             try:
-                return await begin(
-                    self.consensus, self.clock, Candidate(self.identity.record.id, self._fresh_cluster_id)
-                )
+                return await begin(self.consensus, self.clock, candidate)
             except CommandRefused as refused:
                 await self._outlast_alarm(name, f"[PD:etcd:ErrEtcdGrantLease]{refused}: {refused}")
             except ProposalDropped:

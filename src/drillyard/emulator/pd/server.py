@@ -38,6 +38,7 @@ from drillyard.emulator.pd.identity import check_url, identity_of, initial_membe
 from drillyard.emulator.pd.leadership import MemberContext, WallClock
 from drillyard.emulator.pd.member import MemberRefused, PdMember, PdMemberIdentity, split_url
 from drillyard.emulator.pd.metrics import CallMetrics, PdMetrics, add_sizes
+from drillyard.emulator.pd.new_group import force_new_group
 from drillyard.emulator.pd.proposals import Proposals
 from drillyard.emulator.pd.raft_lines import PdConnectionLog
 from drillyard.emulator.pd.services import late_services
@@ -70,6 +71,7 @@ FLAGS = (
     Flag("advertise-peer-urls", "", flags.text, "URL that the other members use (default: peer-urls)"),
     Flag("initial-cluster", "", flags.text, "all first members: NAME=PEER-URL,... (default: this one alone)"),
     Flag("join", "", flags.text, "client URLs of a running cluster to join, with commas between them"),
+    Flag("force-new-cluster", False, None, "form a group of this member alone, with its data"),
     Flag("config", "", flags.text, "path of a TOML configuration file"),
     Flag("config-check", False, None, "check the configuration and exit"),
     Flag("metrics-addr", "", flags.text, "accepted, without effect here"),
@@ -90,6 +92,7 @@ KEYS = (
     Key("advertise-peer-urls", "", flags.text),
     Key("initial-cluster", "", flags.text),
     Key("join", "", flags.text),
+    Key("force-new-cluster", False, flags.boolean),
     Key("LeaderPriorityCheckInterval", 60.0, flags.positive(flags.duration)),
     Key("initial-cluster-token", "pd-cluster", flags.text),
     Key("lease", 3, flags.positive(flags.integer)),
@@ -156,6 +159,7 @@ def options_of(arguments: Sequence[str]) -> PdOptions | None:
         ),
         keyspaces=config["keyspace.pre-alloc"],
         join=choose("join"),
+        force_new_cluster=choose("force-new-cluster"),
         without_effect=file.without_effect,
         shown=_shown(file.others),
         max_request_bytes=max(0, config["max-request-bytes"]) or MAX_REQUEST_BYTES,
@@ -258,10 +262,11 @@ def _check_schemes(options: PdOptions, members: Sequence[str]) -> None:
 def member_config(options: PdOptions, identity: PdMemberIdentity) -> MemberConfig:
     election_ticks = max(2, options.election_ns // options.tick_ns)
     heartbeat_ticks = max(1, options.heartbeat_ns // options.tick_ns or election_ticks // HEARTBEATS_TO_ELECTION)
+    is_first_founder = not identity.joined_to and next(iter(identity.first), 0) == identity.record.id
     return MemberConfig(
         member_id=identity.record.id,
         first_members=tuple(identity.first),
-        is_first=not identity.joined_to and next(iter(identity.first), 0) == identity.record.id,
+        is_first=options.force_new_cluster or is_first_founder,
         tick_s=options.tick_ns / SECOND_NS,
         options=RaftOptions(election_ticks=election_ticks, heartbeat_ticks=heartbeat_ticks),
     )
@@ -299,6 +304,8 @@ class PdServer(Struct, frozen=True):
     async def _serve(self, shell: ServerProcess, storage: Storage) -> None:
         options, log = self.options, self.log
         identity = await identity_of(options, storage, log)
+        if options.force_new_cluster:
+            force_new_group(storage, identity, log)
         consensus = Consensus(member_config(options, identity), storage, environment.random().randrange, log)
         consensus.on_broken = lambda error: shell.fail(
             NamedStop(f"the data in {options.data_dir} contradicts the group's: {error}", LOST_DATA)

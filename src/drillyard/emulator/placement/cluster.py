@@ -23,7 +23,14 @@ from drillyard.emulator.placement.etcd.store import EtcdRange
 from drillyard.emulator.placement.etcd_keys import NO_KEYSPACE
 from drillyard.emulator.placement.keyspaces import KeyspaceRefused, Keyspaces
 from drillyard.emulator.placement.outcomes import DONE, CommandOutcome, Refusal, refuse
-from drillyard.emulator.placement.published import CHANGING, number_at, publish, publish_bound, records_of
+from drillyard.emulator.placement.published import (
+    CHANGING,
+    first_records_of,
+    number_at,
+    publish,
+    publish_bound,
+    records_of,
+)
 from drillyard.emulator.placement.safe_points import NotAllowed, SafePoints, ServiceSafePoint
 from drillyard.emulator.placement.stores import StoreRecords, parse_version
 from drillyard.wire import drillpb, metapb, pdpb
@@ -126,9 +133,15 @@ class ClusterState:
     """The state itself. `apply` is the only way to change it; everything else reads."""
 
     def __init__(self) -> None:
-        self.cluster_id = 0  # 0: not agreed on yet
         self.lead = drillpb.PdLead()
         self.members: dict[int, drillpb.PdMember] = {}
+        self.removed_members: set[int] = set()
+        self.etcd = EtcdState()
+        self._begin_cluster(0)
+
+    def _begin_cluster(self, cluster_id: int) -> None:
+        """All that PD keeps under the id of a cluster."""
+        self.cluster_id = cluster_id  # 0: not agreed on yet
         self.ids_end = 1
         self.bound_ms = 0
         self.bootstrapped = False
@@ -139,20 +152,16 @@ class ClusterState:
         self.settings: dict[str, str] = {}
         self.cluster_version = "0.0.0"
         self.priorities: dict[int, int] = {}  # of members, as leaders
-        self.removed_members: set[int] = set()
-        self.etcd = EtcdState()
 
     def apply(self, data: bytes) -> CommandOutcome:
         command = drillpb.PdCommand.FromString(data)
         kind = command.WhichOneof("kind")
         if kind is None:
             return DONE
+        deleted = self._deleted_stores() if kind in CHANGING else set()
         outcome: CommandOutcome = getattr(self, f"_{kind}")(getattr(command, kind))
         if kind in CHANGING and self.etcd.has_begun:
-            leader = self.members.get(self.lead.member_id)
-            bootstrapped_at_ns = self.bootstrapped_at_ns if self.bootstrapped else None
-            records = records_of(self.cluster_id, self.ids_end, leader, bootstrapped_at_ns, self.stores.values())
-            publish(self.etcd.store, self.cluster_id, records)
+            self._publish_keys(deleted - {command.put_store.id})
         self.etcd.store.commit()
         return replace(outcome, ticket=command.ticket) if command.ticket else outcome
 
@@ -167,6 +176,8 @@ class ClusterState:
             self.lead = drillpb.PdLead(term=lead.term, reads_keys=self.lead.reads_keys)
             self.etcd.store.delete(EtcdRange.of(etcd_keys.leader(self.cluster_id), b""))
             return refuse(NO_SPACE)
+        if self.lead.reads_keys:
+            self._read_keys(lead)
         self.lead = lead
         self.cluster_id = self.cluster_id or lead.cluster_id
         saved_ms, first = self.bound_ms, max(lead.now_ms, self.bound_ms)
@@ -304,13 +315,55 @@ class ClusterState:
         return DONE
 
     def _etcd(self, command: drillpb.EtcdCommand) -> CommandOutcome:
-        """A leader goes on with the bound that it has. What a client writes in its place counts for the next one."""
-        store, key = self.etcd.store, etcd_keys.timestamp(self.cluster_id)
-        before = store.get(key)
+        """A leader goes on with the ids and the bound that it has. What a client writes counts after those."""
+        store = self.etcd.store
+        keys = etcd_keys.alloc_id(self.cluster_id), etcd_keys.timestamp(self.cluster_id)
+        before = [store.get(key) for key in keys]
         answer = self.etcd.apply(command)
-        if self.lead.reads_keys and store.get(key) is not before and (bound_ns := number_at(store, key)) is not None:
-            self.bound_ms = bound_ns // 10**6
+        if self.lead.reads_keys and before != [store.get(key) for key in keys]:
+            self._read_limits()
         return CommandOutcome(answer=answer)
+
+    # ---- PD's own keys in etcd, which tools such as pd-recover write ----
+
+    def _publish_keys(self, left_out: set[int]) -> None:
+        """`left_out` are stores that are not written."""
+        store, reads_keys = self.etcd.store, self.lead.reads_keys
+        records = records_of(
+            self.cluster_id,
+            self.ids_end - 1 if reads_keys else self.ids_end,
+            self.members.get(self.lead.member_id),
+            self.bootstrapped_at_ns if self.bootstrapped else None,
+            (each for each in self.stores.values() if each.id not in left_out),
+        )
+        if reads_keys:
+            records |= first_records_of(store, self.cluster_id, self.bootstrapped)
+        publish(store, self.cluster_id, records)
+
+    def _deleted_stores(self) -> set[int]:
+        """Those whose keys a client has deleted. The leader of that time still knows them."""
+        known = self.stores if self.lead.reads_keys else ()
+        return {each for each in known if self.etcd.store.get(etcd_keys.store(self.cluster_id, each)) is None}
+
+    def _read_limits(self) -> None:
+        if (highest := number_at(self.etcd.store, etcd_keys.alloc_id(self.cluster_id))) is not None:
+            self.ids_end = highest + 1
+        if (bound_ns := number_at(self.etcd.store, etcd_keys.timestamp(self.cluster_id))) is not None:
+            self.bound_ms = bound_ns // 10**6
+
+    def _read_keys(self, lead: drillpb.PdLead) -> None:
+        """What a new leader loads. Another cluster id counts only for a member that started after it was written."""
+        store = self.etcd.store
+        written_id = number_at(store, etcd_keys.CLUSTER_ID)
+        if written_id and written_id != self.cluster_id and lead.read_cluster_id in (0, written_id):
+            self._begin_cluster(written_id)
+            self._read_limits()
+        for store_id in sorted(self._deleted_stores()):
+            self.store_records.drop(store_id)
+        if not self.bootstrapped and store.get(etcd_keys.cluster(self.cluster_id)) is not None:
+            self.bootstrapped = True
+            self.bootstrapped_at_ns = number_at(store, etcd_keys.bootstrap_time(self.cluster_id)) or 0
+            self.keyspaces.add_default(lead.now_ms // 1000)
 
     # ---- views ----
 

@@ -72,6 +72,7 @@ class PdOptions(Struct, frozen=True):
     heartbeat_ns: int = 0  # between two heartbeats of the leader; 0: every tick
     placing: PlacementSettings = PlacementSettings()
     join: str = ""
+    force_new_cluster: bool = False
     without_effect: tuple[str, ...] = ()  # keys of the file that PD knows and that change nothing here
     priority_check_s: float = 60.0
     max_request_bytes: int = MAX_REQUEST_BYTES
@@ -388,7 +389,7 @@ def document(settings: CurrentSettings, cluster: ClusterState) -> Json:
         "advertise-peer-urls": options.advertise_peer_urls,
         "name": options.name,
         "data-dir": options.data_dir,
-        "force-new-cluster": False,
+        "force-new-cluster": options.force_new_cluster,
         "enable-grpc-gateway": True,
         "initial-cluster": options.initial_cluster,
         "initial-cluster-state": "existing" if options.join else "new",

@@ -41,10 +41,11 @@ BEAT_ALONG_NS = BEAT_PERSIST_NS // 2  # from here on it is written along when th
 
 
 class Candidate(Struct, frozen=True):
-    """A new leader. The cluster id counts only for the first leader ever."""
+    """A new leader. The fresh cluster id counts only for the first leader ever."""
 
     member_id: int
     fresh_cluster_id: int
+    read_cluster_id: int = 0  # in etcd's keys, when the member started; 0 if it has not looked yet
 
 
 class LeadershipStart(Struct, frozen=True):
@@ -67,6 +68,7 @@ def first_command(candidate: Candidate, term: int, now_ms: int) -> drillpb.PdCom
         ids=ID_WINDOW,
         begins_keys=True,
         reads_keys=True,
+        read_cluster_id=candidate.read_cluster_id,
     )
     return drillpb.PdCommand(lead=lead)
 

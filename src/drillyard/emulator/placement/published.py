@@ -65,6 +65,14 @@ def records_of(
     return records
 
 
+def first_records_of(store: EtcdStore, cluster_id: int, is_bootstrapped: bool) -> dict[bytes, bytes]:
+    """The keys that PD writes only where they are missing, with what they hold."""
+    records = {etcd_keys.CLUSTER_ID: _number(cluster_id)}
+    if is_bootstrapped:
+        records[etcd_keys.cluster(cluster_id)] = metapb.Cluster(id=cluster_id).SerializeToString()
+    return {key: value if (known := store.get(key)) is None else known.value for key, value in records.items()}
+
+
 def publish_bound(store: EtcdStore, cluster_id: int, bound_ms: int) -> None:
     store.put(etcd_keys.timestamp(cluster_id), _number(min(bound_ms * 10**6, (1 << 64) - 1)))
 

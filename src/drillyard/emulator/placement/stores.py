@@ -166,9 +166,13 @@ class StoreRecords:
         if store is not None and store.state == metapb.Tombstone:
             if regions:
                 return refuse(f"failed stores: {store_id}")
-            del self.metas[store_id]
-            self._profiles.pop(store_id, None)
+            self.drop(store_id)
         return DONE
+
+    def drop(self, store_id: int) -> None:
+        """As if the store had never registered."""
+        del self.metas[store_id]
+        self._profiles.pop(store_id, None)
 
     # ---- what is said about a store ----
 

@@ -70,7 +70,7 @@ class PdLeaderClient:
         self._errors: dict[Endpoint, RpcError] = {}  # of the members that did not say who leads
         self._logged_at = -LOG_EVERY_S
         self._answered_at = -WATCH_S
-        self._unknown_nodes: list[int] = []  # the other clusters whose members answered last time
+        self._foreign_ids: dict[Endpoint, int] = {}  # of the members of other clusters that answered last time
 
     async def connect(self) -> None:
         """Returns when a leader is known."""
@@ -100,7 +100,8 @@ class PdLeaderClient:
                 await asyncio.sleep(RETRY_S)
             except RpcError as error:
                 if error.status is Status.FAILED_PRECONDITION and "cluster id" in error.message:
-                    raise PdRefused(error.message) from error
+                    await self._ask(leader)
+                    raise PdRefused(self._foreign(leader) if leader in self._foreign_ids else error.message) from error
                 if error.status in (Status.UNIMPLEMENTED, Status.INVALID_ARGUMENT):
                     raise
                 if not has_failed:
@@ -187,7 +188,7 @@ class PdLeaderClient:
         """Asks every known member who leads; True if one of them knew."""
         asked = [asyncio.create_task(self._ask(endpoint)) for endpoint in self._endpoints]
         leaders: list[Endpoint] = []
-        self._unknown_nodes.clear()
+        self._foreign_ids.clear()
         self._errors.clear()
         try:
             for answer in asyncio.as_completed(asked):
@@ -201,13 +202,16 @@ class PdLeaderClient:
             for task in asked:
                 task.cancel()
         if not leaders:
-            if len(self._unknown_nodes) * 2 > len(self._endpoints):
-                others = ", ".join(str(cluster_id) for cluster_id in sorted(set(self._unknown_nodes)))
-                raise PdRefused(f"cluster ID mismatch: this store is of cluster {self.cluster_id}, PD of {others}")
+            if len(self._foreign_ids) * 2 > len(self._endpoints):
+                raise PdRefused(self._foreign(next(iter(self._foreign_ids))))
             self._log_no_leader()
             return False
         self._follow(leaders[-1])
         return True
+
+    def _foreign(self, endpoint: Endpoint) -> str:
+        """The last words of a real store."""
+        return f"{endpoint.url} no longer belongs to cluster {self.cluster_id}, it is in {self._foreign_ids[endpoint]}"
 
     def _log_no_leader(self) -> None:
         now = asyncio.get_running_loop().time()
@@ -244,15 +248,17 @@ class PdLeaderClient:
         except RpcError as error:
             self._errors[endpoint] = error
             return None
-        return self._learn(answer)
+        return self._learn(endpoint, answer)
 
-    def _learn(self, answer: pdpb.GetMembersResponse) -> Endpoint | None:
+    def _learn(self, asked: Endpoint, answer: pdpb.GetMembersResponse) -> Endpoint | None:
         if not answer.header.cluster_id or not answer.leader.client_urls:
             return None
         if self.cluster_id and answer.header.cluster_id != self.cluster_id:
-            self._unknown_nodes.append(answer.header.cluster_id)  # perhaps one that took over a port
+            self._foreign_ids[asked] = answer.header.cluster_id  # perhaps one that took over a port
             return None
-        self.cluster_id = answer.header.cluster_id
+        if not self.cluster_id:
+            self.cluster_id = answer.header.cluster_id
+            self._log.info("connect to PD cluster", cluster_id=self.cluster_id)
         for member in answer.members:
             for url in member.client_urls:
                 endpoint = endpoint_of(url)
