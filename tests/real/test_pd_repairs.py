@@ -1,4 +1,4 @@
-"""The same repairs with the same results on a real and on an emulated PD: a full etcd, and the unmodified pd-recover."""
+"""The same repairs and results on a real and an emulated PD: a full etcd, and the unmodified pd-recover."""
 
 from __future__ import annotations
 

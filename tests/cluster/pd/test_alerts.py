@@ -49,7 +49,7 @@ class Pd:
             reports=self.coordinator.reports,
             departures=self.coordinator.departures,
             hot={"write": self.coordinator.written, "read": self.coordinator.read},
-            clock=SimpleNamespace(now_ns=self.now_ns),
+            clock=SimpleNamespace(now_ns=self.now_ns, now_ms=lambda: self.now_ns() // 10**6),
             last_physical_ms=0,
             settings=self.settings,
             placement=self.coordinator.placement,

@@ -96,7 +96,8 @@ class PdMetrics:
             return
         self._settings_metrics.update(member.leadership)
         self._tso.labels("global", "0", "tso").set(member.leadership.last_physical_ms)
-        self._tso_gap.labels("global", "group").set(min(0, member.clock.now_ms() - member.leadership.last_physical_ms))
+        gap_ms = member.leadership.clock.now_ms() - member.leadership.last_physical_ms
+        self._tso_gap.labels("global", "group").set(min(0, gap_ms))  # a timestamp that is asked for follows the clock
         self._ids.labels("idalloc").set(consensus.cluster.ids_end - 1)
         if consensus.cluster.bootstrapped:
             self._update_stores(member.leadership)
@@ -217,12 +218,13 @@ class PdMetrics:
 _MINUTES = (0.5, 1, 2, 4, 8, 16, 20, 40, 60, 90, 120, 180, 240, 300, 480, 600, 720, 900, 1200, 1800, 3600)
 
 
-def add_sizes(registry: Registry, database: Database) -> None:
+def add_sizes(registry: Registry, database: Database, quota_bytes: int) -> None:
+    """The quota is the one that PD's configuration shows."""
     size = registry.gauge("etcd_mvcc_db_total_size_in_bytes", "Size of the database, with its free pages.").labels()
     size.read_from(lambda: database.size_bytes)
     in_use = registry.gauge("etcd_mvcc_db_total_size_in_use_in_bytes", "Size of the pages in use.").labels()
     in_use.read_from(lambda: database.in_use_bytes)
-    registry.gauge("etcd_server_quota_backend_bytes", "Backend storage quota size.").labels().set(database.quota_bytes)
+    registry.gauge("etcd_server_quota_backend_bytes", "Backend storage quota size.").labels().set(quota_bytes)
 
 
 class CallMetrics:

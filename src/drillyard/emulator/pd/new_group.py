@@ -1,6 +1,6 @@
 """`--force-new-cluster`: a member with data makes itself the only member of its group, before it takes part in it.
 
-Rules: its whole log counts, also entries that it does not know to be agreed on, because some of those were acknowledged.
+Rules: its whole log counts, also entries that it does not know to be agreed on: some of those were acknowledged.
 All other members are removed, and can come back only by joining without data. It happens at every start with the flag.
 The result is one snapshot, written at once: a crash leaves the old group or the new one.
 """

@@ -335,7 +335,7 @@ class PdServer(Struct, frozen=True):
         calls = CallMetrics(shell.metrics)
         client_handlers = calls.counted({**PdService(member).handlers(), MEMBERS.Join: member.join})
         metrics = PdMetrics(member, shell.metrics)
-        add_sizes(shell.metrics, database)
+        add_sizes(shell.metrics, database, options.quota_bytes)
         storage.on_sync, consensus.on_round_trip = metrics.synced, metrics.answered
         consensus.on_tick = shell.lag.note
         http = PdHttp(member, shell.metrics, int(environment.now()), log)

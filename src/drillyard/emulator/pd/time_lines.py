@@ -10,7 +10,7 @@ from drillyard.emulator.placement.etcd.errors import NO_SPACE
 
 INCORRECT = "[PD:common:ErrIncorrectSystemTime]incorrect system time"
 NEVER = "0001/01/01 00:00:00.000 +00:00"
-EPOCH = datetime(1970, 1, 1)  # noqa: DTZ001  # in UTC, as the lines say
+EPOCH = datetime(1970, 1, 1)  # in UTC, as the lines say
 
 
 def log_start(log: Logger, start: LeadershipStart, now_ms: int) -> None:

@@ -1,7 +1,7 @@
 """PURE: what PD writes into etcd's keys for others to read: who leads, and which stores there are.
 
-Rules: the keys and forms are those of the real PD. They follow the replicated state, in the same revision. Regions are left
-out, and so are settings, which have another form here. Numbers have eight bytes; a value of another form says nothing.
+Rules: the keys and forms are those of the real PD. They follow the replicated state, in the same revision. Regions are
+left out, and so are settings, which have another form here. Numbers have eight bytes; other values say nothing.
 """
 
 from __future__ import annotations

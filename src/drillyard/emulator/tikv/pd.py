@@ -1,7 +1,7 @@
 """A store's line to PD: finds the leader, follows it, and asks again until PD answers.
 
 Rules: a request goes to the PD member that leads, as PD itself names it. When that member does not answer, does not
-lead, or failed at its own storage, all known members are asked at once who does, every 50 ms, for as long as it takes;
+lead, or failed at its own storage, all known members are asked at once who does, often at first, for as long as it takes;
 only a PD of another cluster ends the attempts. What PD answers, other errors in the header included, is the caller's to
 judge. `watch` notices a new leader even while the old one only hangs, because every open stream has to move to it.
 """
@@ -9,6 +9,7 @@ judge. `watch` notices a new leader even while the old one only hangs, because e
 from __future__ import annotations
 
 import asyncio
+import math
 from collections.abc import Callable, Iterable
 from itertools import count
 from typing import TypeVar, cast
@@ -23,6 +24,8 @@ from drillyard.wire.method import Method
 from drillyard.wire.rpc import Channel, RpcError, Status
 
 RETRY_S = 0.05
+EAGER_S = 5.0
+SLOW_RETRY_S = 0.3
 DISCOVER_TIMEOUT_S = 1.0
 CALL_TIMEOUT_S = 3.0
 WATCH_S = 1.0
@@ -70,12 +73,22 @@ class PdLeaderClient:
         self._errors: dict[Endpoint, RpcError] = {}  # of the members that did not say who leads
         self._logged_at = -LOG_EVERY_S
         self._answered_at = -WATCH_S
+        self._leaderless_since = math.inf
+        self._searched_at = 0.0
         self._foreign_ids: dict[Endpoint, int] = {}  # of the members of other clusters that answered last time
 
     async def connect(self) -> None:
         """Returns when a leader is known."""
-        while self.leader is None and not await self.discover():  # noqa: ASYNC110  # there is no event for it
+        while self.leader is None and not (self._may_search() and await self.discover()):  # noqa: ASYNC110  # no event
             await asyncio.sleep(RETRY_S)
+
+    def _may_search(self) -> bool:
+        """When PD has had no leader for long, all who wait share one search, at the pace of a real store."""
+        now = asyncio.get_running_loop().time()
+        if now - self._leaderless_since > EAGER_S and now - self._searched_at < SLOW_RETRY_S:
+            return False
+        self._searched_at = now
+        return True
 
     async def call(
         self, method: Method[Request, Response], request: Request, on_error: Callable[[RpcError], None] | None = None
@@ -205,7 +218,9 @@ class PdLeaderClient:
             if len(self._foreign_ids) * 2 > len(self._endpoints):
                 raise PdRefused(self._foreign(next(iter(self._foreign_ids))))
             self._log_no_leader()
+            self._leaderless_since = min(self._leaderless_since, asyncio.get_running_loop().time())
             return False
+        self._leaderless_since = math.inf
         self._follow(leaders[-1])
         return True
 
