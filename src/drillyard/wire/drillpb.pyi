@@ -186,7 +186,7 @@ class PdMemberPriority(_message.Message):
     def __init__(self, member_id: _Optional[int] = ..., priority: _Optional[int] = ...) -> None: ...
 
 class PdLead(_message.Message):
-    __slots__ = ("member_id", "term", "cluster_id", "now_ms", "window_ms", "ids", "begins_keys")
+    __slots__ = ("member_id", "term", "cluster_id", "now_ms", "window_ms", "ids", "begins_keys", "reads_keys", "read_cluster_id")
     MEMBER_ID_FIELD_NUMBER: _ClassVar[int]
     TERM_FIELD_NUMBER: _ClassVar[int]
     CLUSTER_ID_FIELD_NUMBER: _ClassVar[int]
@@ -194,6 +194,8 @@ class PdLead(_message.Message):
     WINDOW_MS_FIELD_NUMBER: _ClassVar[int]
     IDS_FIELD_NUMBER: _ClassVar[int]
     BEGINS_KEYS_FIELD_NUMBER: _ClassVar[int]
+    READS_KEYS_FIELD_NUMBER: _ClassVar[int]
+    READ_CLUSTER_ID_FIELD_NUMBER: _ClassVar[int]
     member_id: int
     term: int
     cluster_id: int
@@ -201,7 +203,9 @@ class PdLead(_message.Message):
     window_ms: int
     ids: int
     begins_keys: bool
-    def __init__(self, member_id: _Optional[int] = ..., term: _Optional[int] = ..., cluster_id: _Optional[int] = ..., now_ms: _Optional[int] = ..., window_ms: _Optional[int] = ..., ids: _Optional[int] = ..., begins_keys: _Optional[bool] = ...) -> None: ...
+    reads_keys: bool
+    read_cluster_id: int
+    def __init__(self, member_id: _Optional[int] = ..., term: _Optional[int] = ..., cluster_id: _Optional[int] = ..., now_ms: _Optional[int] = ..., window_ms: _Optional[int] = ..., ids: _Optional[int] = ..., begins_keys: _Optional[bool] = ..., reads_keys: _Optional[bool] = ..., read_cluster_id: _Optional[int] = ...) -> None: ...
 
 class PdBootstrap(_message.Message):
     __slots__ = ("store", "region", "now_ns")
@@ -304,7 +308,7 @@ class PdSettings(_message.Message):
     def __init__(self, settings: _Optional[_Iterable[_Union[PdSetting, _Mapping[str, _Any]]]] = ...) -> None: ...
 
 class EtcdCommand(_message.Message):
-    __slots__ = ("put", "delete_range", "txn", "compact", "grant", "revoke")
+    __slots__ = ("put", "delete_range", "txn", "compact", "grant", "revoke", "raise_alarm", "clear_alarm")
     class Grant(_message.Message):
         __slots__ = ("id", "ttl_s")
         ID_FIELD_NUMBER: _ClassVar[int]
@@ -318,13 +322,17 @@ class EtcdCommand(_message.Message):
     COMPACT_FIELD_NUMBER: _ClassVar[int]
     GRANT_FIELD_NUMBER: _ClassVar[int]
     REVOKE_FIELD_NUMBER: _ClassVar[int]
+    RAISE_ALARM_FIELD_NUMBER: _ClassVar[int]
+    CLEAR_ALARM_FIELD_NUMBER: _ClassVar[int]
     put: bytes
     delete_range: bytes
     txn: bytes
     compact: int
     grant: EtcdCommand.Grant
     revoke: int
-    def __init__(self, put: _Optional[bytes] = ..., delete_range: _Optional[bytes] = ..., txn: _Optional[bytes] = ..., compact: _Optional[int] = ..., grant: _Optional[_Union[EtcdCommand.Grant, _Mapping[str, _Any]]] = ..., revoke: _Optional[int] = ...) -> None: ...
+    raise_alarm: int
+    clear_alarm: int
+    def __init__(self, put: _Optional[bytes] = ..., delete_range: _Optional[bytes] = ..., txn: _Optional[bytes] = ..., compact: _Optional[int] = ..., grant: _Optional[_Union[EtcdCommand.Grant, _Mapping[str, _Any]]] = ..., revoke: _Optional[int] = ..., raise_alarm: _Optional[int] = ..., clear_alarm: _Optional[int] = ...) -> None: ...
 
 class EtcdRecord(_message.Message):
     __slots__ = ("key", "value", "create_revision", "mod_revision", "version", "lease", "place")
@@ -345,18 +353,20 @@ class EtcdRecord(_message.Message):
     def __init__(self, key: _Optional[bytes] = ..., value: _Optional[bytes] = ..., create_revision: _Optional[int] = ..., mod_revision: _Optional[int] = ..., version: _Optional[int] = ..., lease: _Optional[int] = ..., place: _Optional[int] = ...) -> None: ...
 
 class EtcdState(_message.Message):
-    __slots__ = ("revision", "compacted", "leases", "records", "has_begun")
+    __slots__ = ("revision", "compacted", "leases", "records", "has_begun", "alarms")
     REVISION_FIELD_NUMBER: _ClassVar[int]
     COMPACTED_FIELD_NUMBER: _ClassVar[int]
     LEASES_FIELD_NUMBER: _ClassVar[int]
     RECORDS_FIELD_NUMBER: _ClassVar[int]
     HAS_BEGUN_FIELD_NUMBER: _ClassVar[int]
+    ALARMS_FIELD_NUMBER: _ClassVar[int]
     revision: int
     compacted: int
     leases: _containers.RepeatedCompositeFieldContainer[EtcdCommand.Grant]
     records: _containers.RepeatedCompositeFieldContainer[EtcdRecord]
     has_begun: bool
-    def __init__(self, revision: _Optional[int] = ..., compacted: _Optional[int] = ..., leases: _Optional[_Iterable[_Union[EtcdCommand.Grant, _Mapping[str, _Any]]]] = ..., records: _Optional[_Iterable[_Union[EtcdRecord, _Mapping[str, _Any]]]] = ..., has_begun: _Optional[bool] = ...) -> None: ...
+    alarms: _containers.RepeatedScalarFieldContainer[int]
+    def __init__(self, revision: _Optional[int] = ..., compacted: _Optional[int] = ..., leases: _Optional[_Iterable[_Union[EtcdCommand.Grant, _Mapping[str, _Any]]]] = ..., records: _Optional[_Iterable[_Union[EtcdRecord, _Mapping[str, _Any]]]] = ..., has_begun: _Optional[bool] = ..., alarms: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class PdGcCommand(_message.Message):
     __slots__ = ("keyspace_id", "now_s", "advance_txn", "advance_gc", "set_barrier", "delete_barrier", "set_global_barrier", "delete_global_barrier", "raise_gc", "update_service")
@@ -535,7 +545,7 @@ class PdSnapshot(_message.Message):
     def __init__(self, meta: _Optional[_Union[SnapshotMeta, _Mapping[str, _Any]]] = ..., state: _Optional[_Union[PdState, _Mapping[str, _Any]]] = ...) -> None: ...
 
 class PdIdentity(_message.Message):
-    __slots__ = ("member_id", "name", "incarnation", "group_id", "first_members", "has_asked", "joined_to")
+    __slots__ = ("member_id", "name", "incarnation", "group_id", "first_members", "has_asked", "joined_to", "was_forced")
     class FirstMembersEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -550,6 +560,7 @@ class PdIdentity(_message.Message):
     FIRST_MEMBERS_FIELD_NUMBER: _ClassVar[int]
     HAS_ASKED_FIELD_NUMBER: _ClassVar[int]
     JOINED_TO_FIELD_NUMBER: _ClassVar[int]
+    WAS_FORCED_FIELD_NUMBER: _ClassVar[int]
     member_id: int
     name: str
     incarnation: int
@@ -557,7 +568,8 @@ class PdIdentity(_message.Message):
     first_members: _containers.ScalarMap[str, int]
     has_asked: bool
     joined_to: _containers.RepeatedCompositeFieldContainer[PdMember]
-    def __init__(self, member_id: _Optional[int] = ..., name: _Optional[str] = ..., incarnation: _Optional[int] = ..., group_id: _Optional[int] = ..., first_members: _Optional[_Mapping[str, int]] = ..., has_asked: _Optional[bool] = ..., joined_to: _Optional[_Iterable[_Union[PdMember, _Mapping[str, _Any]]]] = ...) -> None: ...
+    was_forced: bool
+    def __init__(self, member_id: _Optional[int] = ..., name: _Optional[str] = ..., incarnation: _Optional[int] = ..., group_id: _Optional[int] = ..., first_members: _Optional[_Mapping[str, int]] = ..., has_asked: _Optional[bool] = ..., joined_to: _Optional[_Iterable[_Union[PdMember, _Mapping[str, _Any]]]] = ..., was_forced: _Optional[bool] = ...) -> None: ...
 
 class IntroduceRequest(_message.Message):
     __slots__ = ("group_id", "member")

@@ -85,7 +85,8 @@ class PdService(PdServiceBase):
         response.members.extend(to_pdpb(record) for record in self._member.records())
         if (leader := self._member.leader()) is not None:
             response.leader.CopyFrom(to_pdpb(leader))
-            response.etcd_leader.CopyFrom(response.leader)
+        if (leader := self._member.etcd_leader()) is not None:
+            response.etcd_leader.CopyFrom(to_pdpb(leader))
         return response
 
     async def get_cluster_info(self, request: pdpb.GetClusterInfoRequest) -> pdpb.GetClusterInfoResponse:
@@ -402,7 +403,7 @@ class PdService(PdServiceBase):
         put = self._cluster.etcd.store.get(etcd_keys.cluster(self._member.cluster_id))
         if put is not None:
             with contextlib.suppress(DecodeError):  # clients can write anything
-                config = metapb.Cluster.FromString(put.value)
+                config.MergeFromString(put.value)
         return pdpb.GetClusterConfigResponse(header=self._header(), cluster=config)
 
     async def get_gc_safe_point(self, request: pdpb.GetGCSafePointRequest) -> pdpb.GetGCSafePointResponse:

@@ -18,10 +18,12 @@ from functools import partial
 from msgspec import Struct, field
 
 from drillyard.emulator.host.logs import Logger
+from drillyard.emulator.pd import time_lines
 from drillyard.emulator.pd.consensus import Consensus
 from drillyard.emulator.pd.upkeep import Upkeep
 from drillyard.emulator.placement.config import CurrentSettings
 from drillyard.emulator.placement.coordinator import (
+    ID_WINDOW,
     TSO_WINDOW_MS,
     Candidate,
     Coordinator,
@@ -34,7 +36,7 @@ from drillyard.emulator.placement.coordinator import (
 from drillyard.emulator.placement.departures import Departures
 from drillyard.emulator.placement.events import Events
 from drillyard.emulator.placement.hotspots import HotPeers
-from drillyard.emulator.placement.outcomes import CommandOutcome, Refusal
+from drillyard.emulator.placement.outcomes import CommandOutcome, CommandRefused, Refusal
 from drillyard.emulator.placement.placement import Placement
 from drillyard.emulator.placement.reports import Reports
 from drillyard.emulator.placement.timestamps import Oracle, Stamp
@@ -44,6 +46,7 @@ from drillyard.wire import drillpb, metapb, pdpb
 TSO_RESERVE_MS = 1000
 JET_LAG_MS = 150
 TICK_S = 0.2
+UPDATES_A_TICK = 4  # PD looks at its clock every 50 ms
 STORE_STREAM_RESPONSES = 1024  # that wait for one store to read them, as in the real PD
 
 
@@ -51,9 +54,11 @@ class WallClock(Struct, frozen=True):
     """The wall clock, for what people and clients read. Nothing safe depends on it."""
 
     now_ns: Callable[[], int]
+    offset_ns: Callable[[], int] = int
 
     def now_ms(self) -> int:
-        return self.now_ns() // 10**6
+        """For timestamps: only they go by a clock that was shifted."""
+        return (self.now_ns() + self.offset_ns()) // 10**6
 
 
 class MemberContext(Struct, frozen=True):
@@ -93,7 +98,9 @@ class PdLeadership:
         self.events.timestamps["save"] += 1  # the first entry of the leadership agreed on a bound
         self.ended = asyncio.Event()
         self.upkeep = Upkeep(consensus, context.settings.options, self.clock.now_ns)
+        self.on_no_space: Callable[[], None] = lambda: None  # the bound cannot be saved: the leadership has to end
         self._log = context.log
+        self._log_ids(start.ids[1])
         self._oracle = Oracle(start.first_ms, start.bound_ms)
         self._more_ids: asyncio.Future[CommandOutcome] | None = None
         self._more_time: asyncio.Future[CommandOutcome] | None = None
@@ -153,6 +160,8 @@ class PdLeadership:
             # the streams end with the leadership, and the stores report to the next leader
             self.coordinator.drop(proposal)
         elif not self.ended.is_set():
+            if proposal.command.HasField("allot_ids"):
+                self._log_ids(answer.result().value)
             self.coordinator.settle(proposal, answer.result(), self.clock.now_ns())
             self.carry_out()
 
@@ -172,6 +181,11 @@ class PdLeadership:
         self.carry_out()
         return taken
 
+    def _log_ids(self, end: int) -> None:
+        """Whoever recovers PD takes the highest id from this line."""
+        window = {"new-end": end - 1, "new-base": end - 1 - ID_WINDOW}
+        self._log.info("idAllocator allocates a new id", **window, label="idalloc", **{"check-curr-end": True})
+
     # ---- timestamps ----
 
     @property
@@ -187,7 +201,7 @@ class PdLeadership:
             if stamp is None:
                 await _settled(self._raise_bound(now_ms))
                 continue
-            if self._oracle.is_short(now_ms, TSO_RESERVE_MS):
+            if stamp.physical <= now_ms and self._oracle.is_short(now_ms, TSO_RESERVE_MS):
                 self._raise_bound(now_ms)
             return stamp
 
@@ -198,6 +212,8 @@ class PdLeadership:
         if not refusal:
             bound_ms = stamp.physical + TSO_WINDOW_MS
             outcome = await self.consensus.submit(drillpb.PdCommand(raise_bound_ms=bound_ms))
+            if outcome.refusal is not None:
+                return outcome.refusal.message
             self._oracle.raise_bound(outcome.value)
             self._oracle.go_on_from(stamp)
         return refusal
@@ -207,18 +223,30 @@ class PdLeadership:
             bound_ms = self._oracle.wanted_bound(now_ms, TSO_WINDOW_MS)
             self._more_time = self.consensus.submit(drillpb.PdCommand(raise_bound_ms=bound_ms))
             self._more_time.add_done_callback(partial(self._take_bound, now_ms))
-            if now_ms < self._oracle.physical_ms:
-                self.events.timestamps["system_time_slow"] += 1
         return self._more_time
 
     def _take_bound(self, asked_ms: int, answer: asyncio.Future[CommandOutcome]) -> None:
         """PD's time stands still while it saves the bound. It takes what it has lost for an offset of the clock."""
         self._more_time = None
         if (lag_ms := self.clock.now_ms() - asked_ms) > JET_LAG_MS:
-            self._log.warn("clock offset", **{"jet-lag": f"{lag_ms / 1000:g}s", "update-physical-interval": "50ms"})
-        if answer.exception() is None:
+            time_lines.log_lag(self._log, lag_ms)
+        if answer.exception() is not None:
+            return
+        if answer.result().refusal is None:
             self.events.timestamps["save"] += 1
             self._oracle.raise_bound(answer.result().value)
+        elif not self.ended.is_set():
+            self.events.timestamps["err_save_update_ts"] += 1
+            time_lines.log_no_space(self._log, self.settings.options.name)
+            self.on_no_space()
+
+    def _follow_clock(self) -> None:
+        """PD moves its time and saves the bound also when nobody asks. Here it does so only where that is noticed."""
+        now_ms = self.clock.now_ms()
+        if self._oracle.physical_ms - now_ms > TSO_WINDOW_MS:  # less is usual after a change of leaders
+            self.events.timestamps["system_time_slow"] += UPDATES_A_TICK
+        if (self.clock.offset_ns() or self.consensus.cluster.etcd.alarms) and not self._oracle.advance(now_ms):
+            self._raise_bound(now_ms)
 
     # ---- stores ----
 
@@ -268,6 +296,7 @@ class PdLeadership:
                     await self._tick_soon.wait()
             self._tick_soon.clear()
             self.upkeep.tick()
+            self._follow_clock()
             while self.coordinator.tick(self.clock.now_ns()):
                 self.carry_out()
                 await asyncio.sleep(0)  # never a long slice
@@ -287,9 +316,11 @@ def _raise_alarm(task: asyncio.Task[None]) -> None:
 
 
 async def begin(consensus: Consensus, clock: WallClock, candidate: Candidate) -> LeadershipStart:
-    """Brings the first entry of a leadership into the log; raises if leadership was lost meanwhile."""
+    """Brings the first entry of a leadership into the log; raises if it is refused, or leadership was lost."""
     term = consensus.term
     outcome = await consensus.submit(first_command(candidate, term, clock.now_ms()))
     if consensus.term != term:
         raise RaftNotLeader(consensus.leader)
+    if outcome.refusal is not None:
+        raise CommandRefused(outcome.refusal)
     return start_of(outcome, consensus.cluster)

@@ -10,7 +10,7 @@ from collections.abc import Awaitable, Callable
 from typing import Any
 
 from drillyard.emulator.host.metrics import Counter, Gauge, MetricFamily, Registry, cores, memory_quota
-from drillyard.emulator.host.storage import Storage
+from drillyard.emulator.pd.database import Database
 from drillyard.emulator.pd.leadership import PdLeadership
 from drillyard.emulator.pd.member import PdMember
 from drillyard.emulator.pd.settings_metrics import SettingsMetrics
@@ -25,7 +25,6 @@ from drillyard.wire import metapb
 from drillyard.wire.rpc import Handlers, RpcError
 
 SLOW_SCORE = 80
-QUOTA_BYTES = 8 << 30
 STORE = ("address", "store")
 
 
@@ -57,6 +56,11 @@ class PdMetrics:
             "pd_hbstream_region_message", "Counter of messages to stores.", (*STORE, "type", "status")
         )
         self._tso_events = counter("pd_tso_events", "Counter of tso events.", ("dc", "group", "type"))
+        self._tso_gap = gauge(
+            "pd_cluster_tso_gap_millionseconds", "How far the clock is ahead of the timestamps.", ("dc", "group")
+        )
+        jumps = counter("pd_monitor_time_jump_back_total", "Counter of system time jumps backward.")
+        self._jumps_back = jumps.labels()
         syncs = histogram("etcd_disk_wal_fsync_duration_seconds", "How long the log took to be durable.").labels()
         self.synced: Callable[[float], None] = syncs.observe
         self._round_trips = histogram(
@@ -84,7 +88,7 @@ class PdMetrics:
         self._count(member.events)
         for family in (
             *(self._cluster, self._regions, self._stores, self._hotspots, self._progress, self._speed, self._eta),
-            *(self._tso, self._ids),
+            *(self._tso, self._tso_gap, self._ids),
         ):
             family.clear()
         self._settings_metrics.clear()
@@ -92,6 +96,8 @@ class PdMetrics:
             return
         self._settings_metrics.update(member.leadership)
         self._tso.labels("global", "0", "tso").set(member.leadership.last_physical_ms)
+        gap_ms = member.leadership.clock.now_ms() - member.leadership.last_physical_ms
+        self._tso_gap.labels("global", "group").set(min(0, gap_ms))  # a timestamp that is asked for follows the clock
         self._ids.labels("idalloc").set(consensus.cluster.ids_end - 1)
         if consensus.cluster.bootstrapped:
             self._update_stores(member.leadership)
@@ -99,6 +105,7 @@ class PdMetrics:
             self._update_hotspots(member.leadership)
 
     def _count(self, events: Events) -> None:
+        self._jumps_back.value = events.jumps_back
         for (kind, event), number in events.operators.items():
             self._operators.labels(kind, event).value = number
         for kind, seconds in events.finished_s:
@@ -211,11 +218,13 @@ class PdMetrics:
 _MINUTES = (0.5, 1, 2, 4, 8, 16, 20, 40, 60, 90, 120, 180, 240, 300, 480, 600, 720, 900, 1200, 1800, 3600)
 
 
-def add_size(registry: Registry, storage: Storage) -> None:
-    """The size of PD's data, and the one that PD's configuration shows as its limit."""
-    size = registry.gauge("etcd_mvcc_db_total_size_in_bytes", "Total size of the database on disk.").labels()
-    size.read_from(lambda: storage.used_bytes)
-    registry.gauge("etcd_server_quota_backend_bytes", "Backend storage quota size.").labels().set(QUOTA_BYTES)
+def add_sizes(registry: Registry, database: Database, quota_bytes: int) -> None:
+    """The quota is the one that PD's configuration shows."""
+    size = registry.gauge("etcd_mvcc_db_total_size_in_bytes", "Size of the database, with its free pages.").labels()
+    size.read_from(lambda: database.size_bytes)
+    in_use = registry.gauge("etcd_mvcc_db_total_size_in_use_in_bytes", "Size of the pages in use.").labels()
+    in_use.read_from(lambda: database.in_use_bytes)
+    registry.gauge("etcd_server_quota_backend_bytes", "Backend storage quota size.").labels().set(quota_bytes)
 
 
 class CallMetrics:

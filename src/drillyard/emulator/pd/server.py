@@ -20,6 +20,7 @@ from typing import Any
 from msgspec import Struct
 
 from drillyard.emulator.host import flags
+from drillyard.emulator.host.clock_offset import ClockOffset
 from drillyard.emulator.host.config_files import Configured, load_config
 from drillyard.emulator.host.flags import BadFlag, Flag, Key
 from drillyard.emulator.host.logs import Logger, open_log
@@ -30,25 +31,27 @@ from drillyard.emulator.host.signals import PD_SIGNALS
 from drillyard.emulator.host.slow_syncs import SlowSyncs
 from drillyard.emulator.host.storage import Storage, StorageFailed, StorageOptions, StorageRefused
 from drillyard.emulator.pd.consensus import Consensus, MemberConfig
+from drillyard.emulator.pd.database import Database
 from drillyard.emulator.pd.grpc import PdService
 from drillyard.emulator.pd.http import PdHttp
 from drillyard.emulator.pd.identity import check_url, identity_of, initial_members
 from drillyard.emulator.pd.leadership import MemberContext, WallClock
 from drillyard.emulator.pd.member import MemberRefused, PdMember, PdMemberIdentity, split_url
-from drillyard.emulator.pd.metrics import CallMetrics, PdMetrics, add_size
+from drillyard.emulator.pd.metrics import CallMetrics, PdMetrics, add_sizes
+from drillyard.emulator.pd.new_group import force_new_group
 from drillyard.emulator.pd.proposals import Proposals
 from drillyard.emulator.pd.raft_lines import PdConnectionLog
 from drillyard.emulator.pd.services import late_services
 from drillyard.emulator.pd.upkeep import Sweeper
 from drillyard.emulator.placement.cluster import ClusterState
-from drillyard.emulator.placement.config import MAX_REQUEST_BYTES, CurrentSettings, PdOptions, section
+from drillyard.emulator.placement.config import MAX_REQUEST_BYTES, QUOTA_BYTES, CurrentSettings, PdOptions, section
 from drillyard.emulator.placement.sections import DEPRECATED, ITEMS, SettingRefused, mistake_in
 from drillyard.emulator.placement.settings import READERS, SECOND_NS, PlacementSettings, changed_placing
 from drillyard.emulator.raft.types import RaftOptions
 from drillyard.emulator.version import EMULATED_VERSION, GIT_HASH
 from drillyard.system import environment
 from drillyard.system.release import exit_under_other_keeper
-from drillyard.wire.controls import SYNCS
+from drillyard.wire.controls import CLOCK, SYNCS
 from drillyard.wire.services import MEMBERS
 from drillyard.wire.tls import TlsFiles
 
@@ -68,6 +71,7 @@ FLAGS = (
     Flag("advertise-peer-urls", "", flags.text, "URL that the other members use (default: peer-urls)"),
     Flag("initial-cluster", "", flags.text, "all first members: NAME=PEER-URL,... (default: this one alone)"),
     Flag("join", "", flags.text, "client URLs of a running cluster to join, with commas between them"),
+    Flag("force-new-cluster", False, None, "form a group of this member alone, with its data"),
     Flag("config", "", flags.text, "path of a TOML configuration file"),
     Flag("config-check", False, None, "check the configuration and exit"),
     Flag("metrics-addr", "", flags.text, "accepted, without effect here"),
@@ -88,10 +92,12 @@ KEYS = (
     Key("advertise-peer-urls", "", flags.text),
     Key("initial-cluster", "", flags.text),
     Key("join", "", flags.text),
+    Key("force-new-cluster", False, flags.boolean),
     Key("LeaderPriorityCheckInterval", 60.0, flags.positive(flags.duration)),
     Key("initial-cluster-token", "pd-cluster", flags.text),
     Key("lease", 3, flags.positive(flags.integer)),
     Key("max-request-bytes", 0, flags.integer),
+    Key("quota-backend-bytes", QUOTA_BYTES, flags.size),
     Key("tick-interval", 0.5, flags.positive(flags.duration)),
     Key("election-interval", 3.0, flags.positive(flags.duration)),
     Key("heartbeat-interval", 0.0, flags.duration),
@@ -153,9 +159,11 @@ def options_of(arguments: Sequence[str]) -> PdOptions | None:
         ),
         keyspaces=config["keyspace.pre-alloc"],
         join=choose("join"),
+        force_new_cluster=choose("force-new-cluster"),
         without_effect=file.without_effect,
         shown=_shown(file.others),
         max_request_bytes=max(0, config["max-request-bytes"]) or MAX_REQUEST_BYTES,
+        quota_bytes=config["quota-backend-bytes"],
         priority_check_s=config["LeaderPriorityCheckInterval"],
     )
     if options.join and choose("initial-cluster"):
@@ -254,10 +262,11 @@ def _check_schemes(options: PdOptions, members: Sequence[str]) -> None:
 def member_config(options: PdOptions, identity: PdMemberIdentity) -> MemberConfig:
     election_ticks = max(2, options.election_ns // options.tick_ns)
     heartbeat_ticks = max(1, options.heartbeat_ns // options.tick_ns or election_ticks // HEARTBEATS_TO_ELECTION)
+    is_first_founder = not identity.joined_to and next(iter(identity.first), 0) == identity.record.id
     return MemberConfig(
         member_id=identity.record.id,
         first_members=tuple(identity.first),
-        is_first=not identity.joined_to and next(iter(identity.first), 0) == identity.record.id,
+        is_first=options.force_new_cluster or is_first_founder,
         tick_s=options.tick_ns / SECOND_NS,
         options=RaftOptions(election_ticks=election_ticks, heartbeat_ticks=heartbeat_ticks),
     )
@@ -295,19 +304,26 @@ class PdServer(Struct, frozen=True):
     async def _serve(self, shell: ServerProcess, storage: Storage) -> None:
         options, log = self.options, self.log
         identity = await identity_of(options, storage, log)
+        if options.force_new_cluster:
+            force_new_group(storage, identity, log)
         consensus = Consensus(member_config(options, identity), storage, environment.random().randrange, log)
         consensus.on_broken = lambda error: shell.fail(
             NamedStop(f"the data in {options.data_dir} contradicts the group's: {error}", LOST_DATA)
         )
         settings = CurrentSettings(options, lambda: consensus.cluster.settings, environment.now_ns)
-        member = PdMember(identity, consensus, MemberContext(settings, WallClock(environment.now_ns), log))
+        database = Database(consensus, storage, options.quota_bytes, log)
+        offset = ClockOffset(log)
+        clock = WallClock(environment.now_ns, offset.offset_ns)
+        member = PdMember(identity, consensus, database, MemberContext(settings, clock, log))
+        offset.on_jump = member.on_clock_jump
+        shell.controls.add(CLOCK, offset.answer)
         member.on_refused = lambda refused: shell.fail(NamedStop(str(refused)))
 
         async def resolve(member_id: int) -> str | None:
             return member.address_of(member_id)
 
         proposals, sweeper = Proposals(member), Sweeper(consensus)
-        member.on_applied.append(sweeper.check)
+        member.on_applied += [database.check, sweeper.check]
         transport = Transport(resolve, consensus.report_unreachable, log)
         transport.observer = PdConnectionLog(log, identity.record.id)
         member.on_contact = transport.retry_now
@@ -319,7 +335,7 @@ class PdServer(Struct, frozen=True):
         calls = CallMetrics(shell.metrics)
         client_handlers = calls.counted({**PdService(member).handlers(), MEMBERS.Join: member.join})
         metrics = PdMetrics(member, shell.metrics)
-        add_size(shell.metrics, storage)
+        add_sizes(shell.metrics, database, options.quota_bytes)
         storage.on_sync, consensus.on_round_trip = metrics.synced, metrics.answered
         consensus.on_tick = shell.lag.note
         http = PdHttp(member, shell.metrics, int(environment.now()), log)

@@ -45,10 +45,11 @@ BEAT_ALONG_NS = BEAT_PERSIST_NS // 2  # from here on it is written along when th
 
 
 class Candidate(Struct, frozen=True):
-    """A new leader. The cluster id counts only for the first leader ever."""
+    """A new leader. The fresh cluster id counts only for the first leader ever."""
 
     member_id: int
     fresh_cluster_id: int
+    read_cluster_id: int = 0  # in etcd's keys, when the member started; 0 if it has not looked yet
 
 
 class LeadershipStart(Struct, frozen=True):
@@ -57,6 +58,7 @@ class LeadershipStart(Struct, frozen=True):
     first_ms: int
     bound_ms: int
     ids: tuple[int, int]
+    saved_ms: int  # the bound that the leader before has left
 
 
 def first_command(candidate: Candidate, term: int, now_ms: int) -> drillpb.PdCommand:
@@ -69,6 +71,8 @@ def first_command(candidate: Candidate, term: int, now_ms: int) -> drillpb.PdCom
         window_ms=TSO_WINDOW_MS,
         ids=ID_WINDOW,
         begins_keys=True,
+        reads_keys=True,
+        read_cluster_id=candidate.read_cluster_id,
     )
     return drillpb.PdCommand(lead=lead)
 
@@ -76,7 +80,7 @@ def first_command(candidate: Candidate, term: int, now_ms: int) -> drillpb.PdCom
 def start_of(outcome: CommandOutcome, cluster: ClusterState) -> LeadershipStart:
     """The results of the first entry, from the state to which it was just applied."""
     window = (cluster.ids_end - ID_WINDOW, cluster.ids_end)
-    return LeadershipStart(outcome.value, outcome.value + TSO_WINDOW_MS, window)
+    return LeadershipStart(outcome.value, outcome.value + TSO_WINDOW_MS, window, outcome.answer)
 
 
 class Proposal(Struct, frozen=True):
