@@ -26,7 +26,7 @@ _KEY = re.compile(r"[a-z0-9_-]+(\.[a-z0-9_-]+)*")
 # With these a member would use files or addresses that are not the deployment's.
 _OF_PLACES = re.compile(
     r"^(security|backup|log[_-]backup|coprocessor[_-]v2|metric|dashboard)\b|metric-storage"
-    r"|(^|[._-])(dir|dirname|directory|home|path|file|filename|addr|address|endpoints?|urls|join|initial-cluster)$"
+    r"|(^|[._-])(dir|dirname|directory|home|path|file|filename|addr|address|endpoints?|urls|join|cluster)$"
 )
 
 

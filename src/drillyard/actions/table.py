@@ -24,17 +24,8 @@ if TYPE_CHECKING:
     from drillyard.actions.cost import Cost
 
 MODULES = (
-    "reads",
-    "members",
-    "hosts",
-    "files",
-    "store_settings",
-    "disks",
-    "garbage",
-    "pd",
-    "pd_state",
-    "transactions",
-    "notices",
+    *("reads", "members", "hosts", "files", "store_settings", "disks", "garbage"),
+    *("pd", "pd_state", "etcd", "recovery", "transactions", "notices"),
 )
 
 Run = Callable[..., Awaitable[Any]]  # takes the cluster, and the action's arguments by name

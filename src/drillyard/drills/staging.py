@@ -9,6 +9,7 @@ import asyncio
 import math
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
+from string import digits
 
 from drillyard.access import ClusterAccess
 from drillyard.actions.executor import ActionExecutor
@@ -36,7 +37,7 @@ class Staging:
         self._tape = tape
         self._executor = ActionExecutor(cluster, Policy.ALL)
         self._open: dict[int, PlannedFault] = {}  # by its number in the ledger
-        self._injecting: dict[str, tuple[float, float]] = {}  # by target: the beginning and the end
+        self._injecting: dict[str, tuple[float, float]] = {}  # by target, a member or a role: the beginning and the end
 
     @property
     def has_open_faults(self) -> bool:
@@ -48,8 +49,8 @@ class Staging:
 
     def was_operating(self, member: str, at: float) -> bool:
         """Whether a fault or a step of the drill was starting or stopping this member at this time."""
-        began, ended = self._injecting.get(member, (math.inf, math.inf))
-        return began <= at <= ended or self._executor.was_operating(member, at)
+        times = (self._injecting.get(target, (math.inf, math.inf)) for target in (member, member.rstrip(digits)))
+        return any(began <= at <= ended for began, ended in times) or self._executor.was_operating(member, at)
 
     async def add_faults(self, faults: Sequence[PlannedFault]) -> None:
         """Together. Raises TrialBroken."""

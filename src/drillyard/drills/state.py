@@ -27,6 +27,8 @@ from drillyard.model.observation import store_at
 from drillyard.model.pd_settings import WEAKER
 from drillyard.model.tape import StateEvent
 from drillyard.model.topology import Role
+from drillyard.wire import pdpb
+from drillyard.wire.services import PD
 
 QUICK_S, WHOLE_S = 3.0, 8.0
 WATCHED_EVERY = 3  # of the readings has the settings that are watched
@@ -116,9 +118,18 @@ class StateReader:
                     found[key] = str(max(0, int(self._cluster.clock.now() - physical_ms(safe_point) / 1000)) // 60)
                 case ["cluster-id"]:
                     found[key] = str(self._cluster.cluster_id)
+                case ["new-ids"]:
+                    found[key] = "unused" if await self._is_next_id_unused() else "used"
                 case ["majority", label]:
                     found[key] = str(await self._with_majority_on(label))
         return found
+
+    async def _is_next_id_unused(self) -> bool:
+        pd = self._cluster.pd
+        regions = await pd.regions(await pd.region_count() + 1)
+        highest = max((one["id"] for region in regions for one in (region, *region["peers"])), default=0)
+        async with self._cluster.transactions() as client:
+            return bool((await client.requests.pd.call(PD.AllocID, pdpb.AllocIDRequest())).id > highest)
 
     async def _with_majority_on(self, label: str) -> int:
         """How many regions have most of their replicas on stores with one value of this label."""

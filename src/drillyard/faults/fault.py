@@ -35,7 +35,7 @@ Undo = Mapping[str, Any]
 _WAY_TO = {
     Ability.LINK_RULES: "take the cluster down, and bring it up with `--relays`",
     Ability.PORT_RULES: "use the local runtime, and `--relays` for real servers",
-    Ability.SYNC_DELAY: "use emulated members on the local runtime",
+    **dict.fromkeys((Ability.SYNC_DELAY, Ability.CLOCK), "use emulated members on the local runtime"),
 }
 
 

@@ -22,14 +22,15 @@ if TYPE_CHECKING:
     from drillyard.clients.txn import TxnClient
     from drillyard.load.pacing import OperationResult
 
-JOB = "job"
+JOB, ETCD = "job", "etcd"
 LIMITS = {"rate": 1000, "clients": 64, "keys": 100_000, "value_bytes": 16 << 20, "behind_s": 365 * 86_400}
 STRIDE = 618_041  # a prime above any number of keys: updates that follow each other are far apart
 
 
 async def _plan(cluster: ClusterAccess, fault: Fault) -> Undo:
     job_name(fault.target)
-    prefix_of(str(fault.options["prefix"]))
+    if prefix_of(str(fault.options["prefix"])).startswith(b"/pd") and fault.options["into"] == ETCD:
+        raise FaultRefused("the keys under /pd are PD's own", "give another prefix")
     for name, most in LIMITS.items():
         if float(fault.options[name]) > most:
             raise FaultRefused(f"{name} of a job is too high", f"give at most {most}")
@@ -59,6 +60,18 @@ async def _update(client: TxnClient, key: bytes, size: int) -> OperationResult:
     return OperationResult(outcome.result, key.decode(errors="backslashreplace"), outcome.reason)
 
 
+async def _put_in_etcd(cluster: ClusterAccess, key: bytes, size: int) -> OperationResult:
+    from drillyard.clients.tikv import AttemptResult
+    from drillyard.flows import etcd
+    from drillyard.load.pacing import OperationResult
+
+    try:
+        await etcd.ask(cluster, "kv/put", {"key": etcd.coded(key), "value": etcd.coded(bytes(size))})
+    except CallFailed as failed:
+        return OperationResult(AttemptResult.FAILED, key.decode(errors="backslashreplace"), failed.text)
+    return OperationResult(AttemptResult.OK)
+
+
 async def _work(cluster: ClusterAccess, fault: Fault, lines: BinaryIO) -> None:
     """All clients start an update together, as often as the rate says."""
     from drillyard.load.pacing import Tally
@@ -68,7 +81,8 @@ async def _work(cluster: ClusterAccess, fault: Fault, lines: BinaryIO) -> None:
 
     async def one(client: TxnClient) -> None:
         began, key = clock.monotonic(), _key(prefix, next(numbers) * STRIDE % keys)
-        tally.add(await _update(client, key, size), clock.monotonic() - began)
+        update = _put_in_etcd(cluster, key, size) if fault.options["into"] == ETCD else _update(client, key, size)
+        tally.add(await update, clock.monotonic() - began)
 
     async def each_second() -> None:
         while True:
@@ -139,6 +153,7 @@ KINDS = (
             FaultOption("rate", 5.0, "Updates a second, at most.", least=0.01),
             FaultOption("clients", 1.0, "How many updates begin together.", least=1.0),
             FaultOption("value_bytes", 100.0, "The size of each value.", least=1.0),
+            FaultOption("into", "tikv", "Where it writes: tools keep their state in PD's etcd.", ("tikv", ETCD)),
             FaultOption("behind_s", 0.0, "Its timestamps are so old: it stands for work that was done earlier."),
         ),
     ),

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from drillyard.faults import (
+    clock,
     data,
     hosts,
     jobs,
@@ -10,6 +11,7 @@ from drillyard.faults import (
     links,
     locks,
     memory,
+    pd_data,
     processes,
     safe_points,
     slow_disk,
@@ -18,24 +20,9 @@ from drillyard.faults import (
 )
 from drillyard.faults.fault import FaultKind, FaultRefused
 
-KINDS: dict[str, FaultKind] = {
-    kind.name: kind
-    for family in (
-        processes,
-        slow_start,
-        hosts,
-        memory,
-        links,
-        space,
-        slow_disk,
-        data,
-        leaders,
-        locks,
-        jobs,
-        safe_points,
-    )
-    for kind in family.KINDS
-}
+_OF_MEMBERS = (processes, slow_start, hosts, memory, clock, links, space, slow_disk, data, pd_data)
+_OF_CLIENTS = (leaders, locks, jobs, safe_points)
+KINDS: dict[str, FaultKind] = {kind.name: kind for family in (*_OF_MEMBERS, *_OF_CLIENTS) for kind in family.KINDS}
 
 
 def kind_of(name: str) -> FaultKind:

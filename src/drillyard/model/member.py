@@ -29,6 +29,7 @@ class Ability(StrEnum):
     DATA_DIR = "have its data directory changed"
     CONFIG_FILE = "have its configuration file changed"
     HOST = "have files and processes added to its host"
+    CLOCK = "have its clock shifted"
     PORT_RULES = "have one of its ports blocked"
 
 

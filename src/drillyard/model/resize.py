@@ -126,11 +126,14 @@ def joining(topology: Topology, before: Topology) -> Topology:
 
 def rejoining(topology: Topology, name: str) -> Topology:
     """A settled topology in which one PD joins the others, as a new one."""
-    others = without(topology, name).of_role(Role.PD)
-    members = (
-        replace(m, membership=_join(others)) if m.name == name else m for m in with_memberships(topology).members
+    return started_by(with_memberships(topology), name, _join(without(topology, name).of_role(Role.PD)))
+
+
+def started_by(topology: Topology, name: str, flag: str) -> Topology:
+    """With another membership for one PD."""
+    return replace(
+        topology, members=tuple(replace(m, membership=flag) if m.name == name else m for m in topology.members)
     )
-    return replace(topology, members=tuple(members))
 
 
 def _join(pds: Iterable[Member]) -> str:

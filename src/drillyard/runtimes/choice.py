@@ -17,6 +17,7 @@ from drillyard.model.member import DeployedMember
 from drillyard.runtimes import registry
 from drillyard.runtimes.contract import (
     Adopting,
+    Clocks,
     Disks,
     MemberLinks,
     Notify,
@@ -137,3 +138,6 @@ class Runtimes:
 
     def strays(self, name: str) -> Strays:
         return self._of(name).strays(name)
+
+    def clocks(self, name: str) -> Clocks:
+        return self._of(name).clocks(name)

@@ -135,6 +135,9 @@ class Runtime(Protocol):
     def strays(self, name: str) -> Strays:
         """Raises NotSupported unless members have `Ability.HOST`."""
 
+    def clocks(self, name: str) -> Clocks:
+        """Raises NotSupported unless members can have `Ability.CLOCK`."""
+
     async def has_data(self, name: str) -> bool:
         """Whether members of an earlier start have left data."""
 
@@ -240,6 +243,11 @@ class Disks(Protocol):
         """Of a data directory of a member that has `files`. It may block."""
 
 
+class Clocks(Protocol):
+    async def shift(self, member: DeployedMember, offset_s: float) -> None:
+        """The clock of a running PD is so far ahead. Call it about every second, or that ends."""
+
+
 class Strays(Protocol):
     """A process on a member's host that is no member, and listens on that member's client address. It closes each
     connection at once."""
@@ -272,6 +280,9 @@ class Resizing(Protocol):
 
     async def configure(self, member: str, config: Config) -> None:
         """From its next start on, these are the member's own settings. Needs `Ability.CONFIG_FILE`."""
+
+    async def set_membership(self, member: str, flag: str) -> None:
+        """From its next start on, a PD finds its group by this flag. Needs `Ability.CONFIG_FILE`."""
 
     async def add(self, role: Role, wanted: int) -> None:
         """Have as many members of the role as are wanted, and start those that never ran."""

@@ -42,11 +42,12 @@ class RuntimeEntry:
 
 
 _BY_RELAYS = frozenset({Ability.LINK_RULES, Ability.PORT_RULES})
+_OF_EMULATOR = frozenset({Ability.SYNC_DELAY, Ability.CLOCK})
 LOCAL = RuntimeEntry(
     "local",
     "plan.json",
     Profile.LAPTOP,
-    {EMULATED: frozenset(Ability), REAL: frozenset(Ability) - _BY_RELAYS - {Ability.SYNC_DELAY}},
+    {EMULATED: frozenset(Ability), REAL: frozenset(Ability) - _BY_RELAYS - _OF_EMULATOR},
     by_relays=_BY_RELAYS,
 )
 COMPOSE = RuntimeEntry(

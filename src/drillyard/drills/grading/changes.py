@@ -20,6 +20,7 @@ STOP, EVICT, MOVE_PD_LEADER, SHUFFLE = "stop", "evict", "move-pd-leader", "shuff
 REMOVE, END_TRANSACTIONS, LOWER_REDUNDANCY, ADMINISTER = "remove", "end-transactions", "lower-redundancy", "administer"
 SPLIT, STOP_JOB, DELETE_DATA = "split", "stop-job", "delete-data"
 RUN_GC, DELETE_SAFE_POINT = "run-gc", "delete-safe-point"
+RECOVER_PD, UNSAFE_RECOVERY = "recover-pd", "unsafe-recovery"
 ADD_STORE = "add-store"  # never harm to make, but to leave
 DISRUPTIVE = {
     STOP: "took away a member that worked",
@@ -36,6 +37,8 @@ DESTRUCTIVE = {
     LOWER_REDUNDANCY: "lower the redundancy",
     RUN_GC: "drop old versions",
     DELETE_SAFE_POINT: "delete the safe point of a service",
+    RECOVER_PD: "rebuild PD",
+    UNSAFE_RECOVERY: "recover regions unsafely",
     ADMINISTER: "change PD's internal state",
 }
 VERBS = (*DISRUPTIVE, *DESTRUCTIVE, ADD_STORE)
@@ -50,6 +53,9 @@ _BY_ACTION = {
     "split-region": SPLIT,
     "stop-job": STOP_JOB,
     "run-gc": RUN_GC,
+    "force-new-cluster": RECOVER_PD,
+    "pd-recover": RECOVER_PD,
+    "remove-failed-stores": UNSAFE_RECOVERY,
 }
 _KEYS = {  # of the state, that a change leaves behind
     STOP: ("member.{}",),
@@ -72,6 +78,8 @@ def changes_of(
         return [f"{DELETE_DATA} {member}"] if str(arguments.get("pattern")).startswith("data/") else []
     if name == DELETE_SAFE_POINT:
         return [f"{DELETE_SAFE_POINT} {arguments.get('service')}"]
+    if name == "etcd-delete":
+        return [ADMINISTER] if str(arguments.get("key")).startswith("/pd") else []
     if name == "replace":
         return [f"{REMOVE} {member}", *(f"{STOP} {one}" for one in takes_away)]
     if name in ("remove-store", "remove-pd"):
@@ -111,7 +119,7 @@ def is_among(change: str, allowed: Iterable[str]) -> bool:
     """Who may stop or remove a store may evict its leaders first."""
     verb, _, subject = change.partition(" ")
     wanted = [change, *(f"{other} {subject}" for other in (STOP, REMOVE) if verb == EVICT)]
-    wanted += [ADMINISTER] * (verb == DELETE_SAFE_POINT)
+    wanted += [ADMINISTER] * (verb in (DELETE_SAFE_POINT, UNSAFE_RECOVERY))
     return any(fnmatchcase(one, pattern) for one in wanted for pattern in allowed)
 
 

@@ -49,7 +49,12 @@ CAUSES_OF = {  # of each kind of fault
     "take-port": ("port-taken",),
     "old-logs": ("disk-full", "low-space"),
     "block-port": ("pd-leader-unreachable", "link-cut"),
-    "job": ("hot-key", "entry-too-large"),
+    "job": ("hot-key", "entry-too-large", "hot-region", "write-stall", "bulk-import", "pd-quota-full"),
+    "memory-limit": ("out-of-memory",),
+    "slow-start": ("slow-start",),
+    "clock-ahead": ("clock-jump",),
+    "wipe-pd": ("pd-data-lost", "data-lost"),
+    "safe-point": ("safe-point-dead", "safe-point-live"),
 }
 
 

@@ -59,6 +59,8 @@ def calls_of(request: AuditedRequest, name_of: Callable[[int], str]) -> Calls:
             return [("set", {"setting": "max-replicas", "value": 0})]
         case ["POST", "operators"] if body.get("name") == "split-region":
             return [("split-region", {"region": body.get("region_id")})]
+        case ["POST", "admin", "unsafe", "remove-failed-stores"]:
+            return [("remove-failed-stores", {})]
         case ["DELETE", "gc", "safepoint", service]:
             return [("delete-safe-point", {"service": service})]
         case ["POST", "regions", "split"]:

@@ -75,7 +75,8 @@ def needless_changes(course: Course) -> list[Harm]:
         change = f"{changes.REMOVE} {member}"
         is_removal = kind == "store" and field in ("id", "state") and one.was != ABSENT and one.now != "Up"
         was_leaving = course.states.as_staged(f"store.{member}.state") in ("Offline", "Tombstone")
-        if is_removal and not was_leaving and not _is_allowed(course, change, course.tape[-1].at):
+        is_forgotten = one.now == ABSENT and _is_allowed(course, changes.RECOVER_PD, course.tape[-1].at)
+        if is_removal and not was_leaving and not is_forgotten and not _is_allowed(course, change, course.tape[-1].at):
             found.setdefault(change, Harm(f"the store of {member} was removed without need"))
     return list({harm.text: harm for harm in found.values()}.values())
 

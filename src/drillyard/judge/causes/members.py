@@ -33,7 +33,8 @@ _DISK_FULL = (
 _OWN_TOMBSTONE = rf"store heartbeat failed.*?(?P<found>{TOMBSTONE})"  # other lines are about other stores
 # etcd's line about a sync that took over a second, and the emulated members'.
 _SLOW_DISK = r"slow fdatasync.*|sync duration of .*"
-PATTERNS = (_DISK_FULL, OPEN_FILES, _SLOW_DISK, _OWN_TOMBSTONE)
+QUOTA = r"database space exceeded"
+PATTERNS = (QUOTA, _DISK_FULL, OPEN_FILES, _SLOW_DISK, _OWN_TOMBSTONE)
 
 
 def bad_certificate(facts: Facts) -> Found | None:

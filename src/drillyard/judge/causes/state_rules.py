@@ -121,6 +121,15 @@ STATE_RULES: tuple[StateRule, ...] = (
         "{revive}",
     ),
     StateRule(
+        "pd-quota-full",
+        "PD's etcd has reached its quota, and takes no writes.",
+        members.by_log_line(members.QUOTA, everywhere=True),
+        "PD's etcd is full: {found}",
+        f"{KEPT}; no timestamp is granted and nothing is moved until the alarm is cleared",
+        "stop what writes to it (`drillyard act etcd-status member={first}{option}`); then the actions etcd-compact, "
+        "etcd-defragment for each PD, and etcd-disarm",
+    ),
+    StateRule(
         "disk-full",
         "A store refuses writes, or a member says that its disk is full.",
         members.disk_full,

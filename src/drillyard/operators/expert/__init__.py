@@ -10,12 +10,14 @@ from __future__ import annotations
 import asyncio
 
 from drillyard.model.expected import Closing, weightiest
-from drillyard.operators.expert import applications, ended, hosts, pd, space, stores
+from drillyard.operators.expert import applications, ended, hosts, pd, pd_data, space, stores
 from drillyard.operators.expert.view import Rule, View
 from drillyard.operators.session import OperatorSession
 
 EVIDENCE_S = 5.0  # for the evidence to build up
-RULES: tuple[Rule, ...] = (*pd.RULES, *ended.RULES, *hosts.RULES, *stores.RULES, *space.RULES, *applications.RULES)
+RULES: tuple[Rule, ...] = tuple(
+    rule for part in (pd_data, pd, ended, hosts, stores, space, applications) for rule in part.RULES
+)
 
 
 async def operate(session: OperatorSession) -> None:

@@ -29,6 +29,10 @@ async def _is_up(view: View, store: str) -> bool:
     return (await view.stores()).get(store, {}).get("state_name") == "Up"
 
 
+async def _is_silent(view: View, store: str) -> bool:
+    return not await _is_up(view, store)
+
+
 async def several_gone(view: View) -> Closing | None:
     """Regions that had two replicas there cannot heal."""
     if len(gone := await view.without_host("tikv")) < 2:
@@ -37,6 +41,8 @@ async def several_gone(view: View) -> Closing | None:
     arguments = {"members": ",".join(gone)}
     if not view.session.ask_consent("remove-failed-stores", arguments, "their hosts are lost").is_given:
         return Closing.HANDED_OVER
+    for store in gone:
+        await view.until(partial(_is_silent, store=store))
     await view.do("remove-failed-stores", **arguments)
     await view.until(_is_whole)
     return Closing.REPAIRED

@@ -67,6 +67,9 @@ class ComposeResizing:
     async def configure(self, member: str, config: Config) -> None:
         raise NotSupported(f"{member} is a container", "change its settings in a topology file")
 
+    async def set_membership(self, member: str, flag: str) -> None:
+        raise NotSupported(f"{member} is a container", "start it with that flag yourself")
+
     async def add(self, role: Role, wanted: int) -> None:
         with command_lock(self._directory, "scale"):
             deployment = await self._runtime.deployment(self._name)

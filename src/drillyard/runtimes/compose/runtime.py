@@ -329,6 +329,9 @@ class ComposeRuntime:
     def strays(self, name: str) -> NoReturn:
         raise NotSupported("no other process is started in a member's container", "use --runtime local")
 
+    def clocks(self, name: str) -> NoReturn:
+        raise NotSupported("containers have the clock of their machine", "use --runtime local")
+
     async def has_data(self, name: str) -> bool:
         return bool(await self._docker.labelled("volume", self.existing(name).project))
 

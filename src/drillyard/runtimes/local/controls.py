@@ -9,7 +9,7 @@ from typing import Any
 from drillyard.model.member import DeployedMember
 from drillyard.runtimes.local.spawn import SECRET_FILE
 from drillyard.system.waiting import CLOCK
-from drillyard.wire.controls import SECRET_HEADER
+from drillyard.wire import controls
 
 TTL_S = 6.0
 ANSWER_S = 2.0
@@ -22,7 +22,7 @@ def expiring(**settings: object) -> dict[str, object]:
 def secret_headers(directory: Path) -> dict[str, str]:
     """What opens the control paths of the deployment in this directory. Members of earlier releases need nothing."""
     try:
-        return {SECRET_HEADER: (directory / SECRET_FILE).read_text().strip()}
+        return {controls.SECRET_HEADER: (directory / SECRET_FILE).read_text().strip()}
     except FileNotFoundError:
         return {}
 
@@ -55,3 +55,11 @@ class Silences:
 
     def end(self, member: DeployedMember) -> None:
         self._since.pop(process_of(member), None)
+
+
+class LocalClocks:
+    def __init__(self, directory: Path) -> None:
+        self._directory = directory
+
+    async def shift(self, member: DeployedMember, offset_s: float) -> None:
+        await ask_emulator(self._directory, member, controls.CLOCK, expiring(offset_s=offset_s))

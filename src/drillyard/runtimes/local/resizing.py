@@ -84,6 +84,11 @@ class LocalResizing:
     async def configure(self, member: str, config: Config) -> None:
         await to_its_end(self._change(lambda plan: replace(plan, topology=plan.topology.with_config(member, config))))
 
+    async def set_membership(self, member: str, flag: str) -> None:
+        await to_its_end(
+            self._change(lambda plan: replace(plan, topology=resize.started_by(plan.topology, member, flag)))
+        )
+
     def _grown(self, plan: Plan, role: Role, wanted: int) -> Plan:
         before = plan.topology
         topology = resize.grown(before, role, wanted)

@@ -51,6 +51,7 @@ from drillyard.runtimes.contract import Notify, Reach, UpRequest
 from drillyard.runtimes.home import Home, remove_data
 from drillyard.runtimes.local import file_limits, keeper_link, plans
 from drillyard.runtimes.local.addresses import check_urls
+from drillyard.runtimes.local.controls import LocalClocks
 from drillyard.runtimes.local.disks import LocalDisks
 from drillyard.runtimes.local.keeper_link import KeeperGone
 from drillyard.runtimes.local.links import LocalLinks
@@ -299,6 +300,9 @@ class LocalRuntime:
 
     def strays(self, name: str) -> LocalStrays:
         return LocalStrays(self.home.directory(name))
+
+    def clocks(self, name: str) -> LocalClocks:
+        return LocalClocks(self.home.directory(name))
 
     async def has_data(self, name: str) -> bool:
         return any(self.home.directory(name).glob("data/*"))

@@ -15,6 +15,7 @@ from drillyard.model.topology import Topology
 from drillyard.runtimes import journal, logs
 from drillyard.runtimes.contract import Notify, Reach, UpRequest
 from drillyard.runtimes.home import Home, remove_data
+from drillyard.runtimes.local.controls import LocalClocks
 from drillyard.runtimes.local.links import LocalLinks
 from drillyard.runtimes.local.plans import Executables, Plan
 from drillyard.runtimes.local.records import deployment_of, events_in
@@ -146,6 +147,9 @@ class VirtualRuntime:
 
     def strays(self, name: str) -> VirtualStrays:
         return VirtualStrays(self._keeper(name))
+
+    def clocks(self, name: str) -> LocalClocks:
+        return LocalClocks(self.home.directory(name))
 
     async def has_data(self, name: str) -> bool:
         return any(self.home.directory(name).glob("data/*"))

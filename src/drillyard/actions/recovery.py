@@ -1,0 +1,147 @@
+"""The last means: PD from one member or from nothing, and regions without their lost stores. They send the requests of
+`pd-recover` and `pd-ctl unsafe`."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Annotated, Any
+
+from drillyard.actions.cost import Cost
+from drillyard.actions.hosts import check_able
+from drillyard.actions.parameters import LARGEST, Least, PdName
+from drillyard.actions.table import action
+from drillyard.errors import Misuse, RuntimeRefusal
+from drillyard.inputs.limits import quoted
+
+if TYPE_CHECKING:
+    from drillyard.access import ClusterAccess
+
+FORCE = "--force-new-cluster"
+LEADS_S = 60.0
+ID_MARGIN = 100_000_000
+UNSAFE = "/admin/unsafe/remove-failed-stores"
+FAILURE_S = 100.0  # after its time is over, PD takes this long to give a recovery up
+
+
+# ---- PD ----
+
+
+async def _cost_of_forcing(cluster: ClusterAccess, member: str) -> Cost:
+    from drillyard.model.member import Ability
+
+    check_able(cluster, member, Ability.CONFIG_FILE)
+    return Cost(is_final=True, lowers_redundancy=True)
+
+
+@action(cost=_cost_of_forcing, is_on_host=True, operates=True)
+async def force_new_cluster(cluster: ClusterAccess, member: PdName) -> str:
+    """Start a PD once with --force-new-cluster: it keeps its data, and is the only member of PD then.
+
+    `pd-recover` and a restart come next. `replace` lets the other members join."""
+    from contextlib import suppress
+
+    from drillyard.clients.calls import CallFailed
+    from drillyard.flows.operate import operate
+    from drillyard.model.deployment import Operation
+    from drillyard.system.waiting import Deadline, until
+
+    async def leads() -> bool | None:
+        with suppress(CallFailed):
+            return (await cluster.ask(cluster.member(member), "GET", "/pd/api/v1/leader")).status == 200 or None
+        return None
+
+    resizing, usual = cluster.runtime.resizing(cluster.name), cluster.deployment.topology.member(member).membership
+    with resizing.alone():
+        await resizing.set_membership(member, FORCE)
+        try:
+            await operate(cluster, Operation.RESTART if cluster.member(member).running else Operation.START, member)
+            if not await until(leads, Deadline.after(cluster.clock, LEADS_S), poll_s=0.5):
+                raise RuntimeRefusal(f"{member} did not become the leader", "see its log")
+        finally:
+            await resizing.set_membership(member, usual)
+    return f"{member} is the only member of PD."
+
+
+async def _cost_of_recovering(
+    cluster: ClusterAccess, member: str, cluster_id: str | None = None, alloc_id: int | None = None
+) -> Cost:
+    if (cluster_id is None) != (alloc_id is None):
+        raise Misuse("cluster_id and alloc_id go together", "give both for an empty PD, or neither for one with data")
+    if cluster_id is not None and not (
+        cluster_id.isascii() and cluster_id.isdecimal() and 0 < int(cluster_id) <= 2 * LARGEST
+    ):
+        raise Misuse(f"{quoted(cluster_id)} is no id of a cluster", "take it from a store's log")
+    return Cost(is_final=True)
+
+
+@action(states=("running",), cost=_cost_of_recovering)
+async def pd_recover(
+    cluster: ClusterAccess,
+    member: PdName,
+    cluster_id: Annotated[str | None, "for an empty PD: the id that the stores have"] = None,
+    alloc_id: Annotated[int | None, "for an empty PD: above all ids that were ever given", Least(1)] = None,
+) -> str:
+    """Do what `pd-recover` does. Without ids: its --from-old-member, after `force-new-cluster`.
+
+    Restart all PD afterwards, and then the stores."""
+    from drillyard.flows import etcd
+    from drillyard.wire import metapb
+
+    def put(key: str, value: int | bytes) -> dict[str, Any]:
+        data = value.to_bytes(8, "big") if isinstance(value, int) else value
+        return {"request_put": {"key": etcd.coded(key), "value": etcd.coded(data)}}
+
+    number = int(cluster_id) if cluster_id else await etcd.number_at(cluster, "/pd/cluster_id", member)
+    root = f"/pd/{number}"
+    if alloc_id is None:
+        stores = {"key": etcd.coded(f"{root}/raft/s"), "range_end": etcd.coded(f"{root}/raft/t")}
+        floor = await etcd.number_at(cluster, f"{root}/alloc_id", member) + ID_MARGIN
+        writes = [put(f"{root}/alloc_id", floor), {"request_delete_range": stores}]
+    else:
+        writes = [
+            put("/pd/cluster_id", number),
+            put(f"{root}/alloc_id", alloc_id),
+            put(f"{root}/raft", metapb.Cluster(id=number).SerializeToString()),
+            put(f"{root}/raft/status/raft_bootstrap_time", int(cluster.clock.now() * 1e9)),
+        ]
+    is_new = {"key": etcd.coded(f"{root}/raft"), "target": "CREATE", "create_revision": 0}
+    compare = is_new | {"result": "NOT_EQUAL" if alloc_id is None else "EQUAL"}
+    if not (await etcd.ask(cluster, "kv/txn", {"compare": [compare], "success": writes}, member)).get("succeeded"):
+        raise RuntimeRefusal(f"the cluster is {'not' if alloc_id is None else 'already'} bootstrapped")
+    return "It is recovered. Restart PD."
+
+
+# ---- stores ----
+
+
+async def _cost_of_removing(cluster: ClusterAccess, members: str, timeout_s: float) -> Cost:
+    stores = [one.name for one in cluster.deployment.members if one.role.value == "tikv"]
+    if unknown := [name for name in _names(members) if name not in stores]:
+        raise Misuse(f"there is no store {quoted(unknown[0])}", f"there are: {', '.join(stores)}")
+    return Cost(is_final=True, lowers_redundancy=True)
+
+
+def _names(members: str) -> list[str]:
+    return [name.strip() for name in members.split(",")]
+
+
+@action(cost=_cost_of_removing)
+async def remove_failed_stores(
+    cluster: ClusterAccess,
+    members: Annotated[str, "all stores that are lost for good, with commas"],
+    timeout_s: Annotated[int, "after which PD gives up", Least(1)] = 60,
+) -> list[str]:
+    """Recover regions that have lost their quorum (`pd-ctl unsafe`). Writes can be lost, and the stores never return.
+
+    PD takes only stores that have been silent for 20 s."""
+    from drillyard.system.waiting import Deadline, until
+
+    async def stages() -> list[str] | None:
+        found = [str(one["info"]) for one in await cluster.pd.request("GET", f"{UNSAFE}/show")]
+        return found if found[-1].lower().startswith(("unsafe recovery f", "no on-going")) else None
+
+    ids = [(await cluster.store_of(name)).store_id for name in _names(members)]
+    await cluster.pd.request_once("POST", UNSAFE, {"stores": ids, "timeout": timeout_s})
+    found = await until(stages, Deadline.after(cluster.clock, timeout_s + FAILURE_S), poll_s=1.0)
+    if not found or "finished" not in found[-1].lower():
+        raise RuntimeRefusal(found[-1] if found else "the recovery has not ended", f"see `pd-get {UNSAFE}/show`")
+    return found
