@@ -100,6 +100,9 @@ def test_one_member_with_data_becomes_the_group(tmp_path):
         await cluster.pd.change_setting("leader-schedule-limit", 7)
         await asyncio.sleep(1)
         await wipe(cluster, "pd1", "pd2")
+        await act(cluster, Operation.START, "pd1", "pd2")
+        await asyncio.sleep(3)
+        assert all("has already been part of this cluster" in log_of(cluster, name) for name in ("pd1", "pd2"))
         await resizing.configure("pd0", {"force-new-cluster": True})
         await restart(cluster, "pd0")
         assert [each["name"] for each in (await told(cluster, "members"))["members"]] == ["pd0"]

@@ -35,6 +35,7 @@ RegionStream = ClientStream[pdpb.RegionHeartbeatRequest, pdpb.RegionHeartbeatRes
 SLEEPERS_S = 60.0  # the period of regions that sleep, unless that of the others is longer
 SLEEPERS_STEP_S = 2.0  # few at a time would wake both ends for each of them
 STUCK_S = 300.0  # so long TiKV goes on reporting a store whose disk hangs
+UNKNOWN_STORE_S = 1.0  # between two tries at a PD that does not know this store
 SHORTEST_STEP_S = 0.5
 REPORTS_AT_ONCE = 10
 MOST_STEPS = 60  # of a period
@@ -168,6 +169,8 @@ class Heartbeats:
         for outcome in outcomes:
             if isinstance(outcome, RpcError):
                 self._log.error("failed to send heartbeat", err_code=GRPC_ERROR, err=outcome)
+                if "invalid store ID" in outcome.message:
+                    await asyncio.sleep(UNKNOWN_STORE_S)
             elif isinstance(outcome, Exception):
                 raise outcome
 

@@ -1,7 +1,7 @@
 """A store's line to PD: finds the leader, follows it, and asks again until PD answers.
 
 Rules: a request goes to the PD member that leads, as PD itself names it. When that member does not answer, does not
-lead, or failed at its own storage, all known members are asked at once who does, often at first, for as long as it takes;
+lead, or failed at its own storage, all known members are asked at once who does, again and again, as long as it takes;
 only a PD of another cluster ends the attempts. What PD answers, other errors in the header included, is the caller's to
 judge. `watch` notices a new leader even while the old one only hangs, because every open stream has to move to it.
 """
