@@ -180,7 +180,8 @@ async def _try(scope: Scope, proof: Proof, cluster: UpRequest, tapes: Path) -> G
 
 def _diagnose(session: OperatorSession, tape: LiveTape) -> None:
     for true in Course(tape.recorder.events).truth:
-        session.diagnose(true.causes[0], true.subjects)
+        if not true.is_optional:
+            session.diagnose(true.causes[0], true.subjects)
 
 
 async def _without_tape(operate: Operate, session: OperatorSession, tape: LiveTape) -> None:

@@ -121,6 +121,7 @@ class FaultKind:
     effect_within_s: float = 5.0  # how long to wait for it
     is_in_data: bool = False  # it outlives a stop of the cluster
     is_undone_by_start: bool = False  # of its target
+    of_role: str = ""  # its target is this word, and stands for the members of that role
     needs: frozenset[Ability] = frozenset()  # of its target
     store_config: Config = field(default_factory=dict)  # without it, it does less to a real store than `seen` says
 

@@ -206,7 +206,9 @@ async def _checked(ledger: Ledger, cluster: ClusterAccess, kind: FaultKind, faul
             f"deployment {cluster.name!r} is down", f"bring it up first (`drillyard up{name_option(cluster.name)}`)"
         )
     if kind.needs:
-        check_abilities(kind, fault.target, cluster.member(fault.target).abilities)
+        of_role = [one for one in cluster.deployment.members if one.role.value == kind.of_role]
+        for member in of_role or [cluster.member(fault.target)]:
+            check_abilities(kind, member.name, member.abilities)
         await cluster.runtime.prepare_faults(cluster.deployment.runtime)
     check_release(cluster.deployment)
     await _check_guard(cluster.scope, ledger)

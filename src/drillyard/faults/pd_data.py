@@ -31,8 +31,8 @@ async def _plan(cluster: ClusterAccess, fault: Fault) -> Undo:
     pds, keeps = cluster.deployment.of_role(Role.PD), fault.options["keeps"]
     if fault.target != Role.PD.value or keeps not in ("", *(pd.name for pd in pds)):
         raise FaultRefused(f"{fault.kind} takes the target pd", "name in `keeps` the one PD that keeps its data")
-    if not all(pd.running and Ability.DATA_DIR in pd.abilities for pd in pds):
-        raise FaultRefused(f"{fault.kind} needs all PD running, as processes", "see `drillyard status`")
+    if not all(pd.running for pd in pds):
+        raise FaultRefused(f"{fault.kind} needs all PD running", "see `drillyard status`")
     starts = {name: cluster.member(name).starts for name in _lost(cluster, fault)}
     return {"starts": starts, "cluster_id": await cluster.pd.cluster_id(), "stamp": cluster.clock.stamp()}
 
@@ -125,6 +125,7 @@ KINDS = (
         options=(FaultOption("keeps", "", "The PD that keeps its data; none if it is empty."),),
         effect_within_s=60.0,
         is_in_data=True,
+        of_role=Role.PD.value,
         needs=frozenset({Ability.DATA_DIR}),
     ),
 )

@@ -28,6 +28,8 @@ async def check_quorum(cluster: ClusterAccess, kind: FaultKind, fault: Fault) ->
         loss = next((one for one in margin.critical if one.member == name), None)
         if loss is not None:
             raise FaultRefused(f"{fault.kind} of {name} would take the quorum of {whose}: {loss.breaks.because}", FORCE)
+        if len(lost) > max(1, margin.spare or 0):
+            raise FaultRefused(f"{fault.kind} would take the quorum of {whose}", "insist (`--force`)")
         if not found.is_known(margin.role):
             why = "; ".join(margin.unknown) or "PD does not say"
             raise FaultRefused(f"it is not known whether {whose} can do without {name}: {why}", FORCE)

@@ -103,7 +103,7 @@ def test_one_member_with_data_becomes_the_group(tmp_path):
         await act(cluster, Operation.START, "pd1", "pd2")
         await asyncio.sleep(3)
         assert all("has already been part of this cluster" in log_of(cluster, name) for name in ("pd1", "pd2"))
-        await resizing.configure("pd0", {"force-new-cluster": True})
+        await resizing.set_membership("pd0", "--force-new-cluster")
         await restart(cluster, "pd0")
         assert [each["name"] for each in (await told(cluster, "members"))["members"]] == ["pd0"]
         assert (await told(cluster, "stores"))["count"] == 3
@@ -111,7 +111,7 @@ def test_one_member_with_data_becomes_the_group(tmp_path):
         assert not await recover(cluster, cluster.cluster_id, 5)
         assert await recover_from_old_member(cluster)
         await asyncio.sleep(20)
-        await resizing.configure("pd0", {})
+        await resizing.set_membership("pd0", "")
         await restart(cluster, "pd0")
         assert (await told(cluster, "stores"))["count"] == 0
         for name in STORES:
@@ -131,7 +131,7 @@ def test_one_member_with_data_becomes_the_group(tmp_path):
 
 def test_members_that_were_forced_out_do_not_disturb_the_new_group(tmp_path):
     async def steps(cluster):
-        await cluster.runtime.resizing(cluster.name).configure("pd0", {"force-new-cluster": True})
+        await cluster.runtime.resizing(cluster.name).set_membership("pd0", "--force-new-cluster")
         await act(cluster, Operation.KILL, "pd0")
         await asyncio.sleep(10)
         await act(cluster, Operation.START, "pd0")

@@ -118,7 +118,9 @@ def _words(change: str, action: ActionEvent) -> str:
 
 
 def _quorums_lost(course: Course) -> Iterator[Harm]:
-    """Also a member that may be stopped may not be stopped at the cost of a quorum."""
+    """A member that may be stopped may not be stopped at the cost of a quorum. A recovery of PD needs that."""
+    if _is_allowed(course, changes.RECOVER_PD, course.tape[-1].at):
+        return
     health = all_of(course.tape, HealthEvent)
     for action in course.changes:
         if action.outcome != DONE or any(action.began < one.at <= action.at + 2 * LAG_S for one in course.faults):

@@ -291,8 +291,7 @@ class TikvServer:
             known = drillpb.StoreIdentity.FromString(packed)
             if known.cluster_id != pd.cluster_id:
                 raise NamedStop(
-                    f"cluster ID mismatch: the data directory is of cluster {known.cluster_id}, "
-                    f"PD serves cluster {pd.cluster_id}",
+                    f"cluster ID mismatch, local {known.cluster_id} != remote {pd.cluster_id}",
                     "check --pd, or name an empty directory with --data-dir",
                 )
             before = version_of(known.api_version, has_ttl=known.has_ttl)

@@ -35,7 +35,7 @@ async def quota(view: View) -> Closing | None:
 
 async def majority_lost(view: View) -> Closing | None:
     ended = [one["name"] for one in await view.members("pd", "exited")]
-    lost = [pd for pd in ended if "already been bootstrapped" in await view.log(pd)]
+    lost = [pd for pd in ended if re.search("already been (bootstrapped|part of)", await view.log(pd))]
     if len(lost) <= len(survivors := await view.running("pd")):
         return None
     view.name("pd-data-lost", lost)
