@@ -69,7 +69,7 @@ class PdClient:
         request = pdpb.GetStoreRequest(header=_header(cluster_id), store_id=store_id)
         return await self._ask(self._channel.unary(services.PD.GetStore, request, timeout_s=timeout_s), timeout_s)
 
-    async def call(self, method: Method[Any, T], request: Any, cluster_id: int, *, timeout_s: float) -> T:
+    async def call(self, method: Method[Any, Any], request: Any, cluster_id: int, *, timeout_s: float) -> Any:
         """Any unary method. The request gets its header."""
         request.header.CopyFrom(_header(cluster_id))
         return await self._ask(self._channel.unary(method, request, timeout_s=timeout_s), timeout_s)

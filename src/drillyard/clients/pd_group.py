@@ -70,7 +70,7 @@ class PdGroup:
             raise CallFailed(calls.STATUS, f"PD knows no address of store {store_id}")
         return found.store
 
-    async def call(self, method: Method[Any, T], request: Any) -> T:
+    async def call(self, method: Method[Any, Any], request: Any) -> Any:
         return await self._ask(lambda pd: pd.call(method, request, self.cluster_id, timeout_s=self._timeout_s))
 
     async def _ask(self, question: Callable[[PdClient], Awaitable[T]]) -> T:

@@ -266,4 +266,5 @@ def test_every_kind_has_a_test() -> None:
     }
     tested |= {"wipe", "wrong-data-dir", "batch"}  # in test_data_and_jobs.py
     tested |= {"corrupt", "job", "host-down", "take-port", "old-logs", "block-port"}  # the same
+    tested |= {"memory-limit", "slow-start", "clock-ahead", "wipe-pd", "safe-point"}  # in virtual/test_fault_kinds.py
     assert set(KINDS) == tested

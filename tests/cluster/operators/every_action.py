@@ -1,7 +1,7 @@
 """Every action and every undo, on a cluster with many regions that end at raw and at transactional keys."""
 
 import asyncio
-from contextlib import closing, suppress
+from contextlib import aclosing, closing, suppress
 from functools import partial
 
 import drillyard
@@ -10,6 +10,7 @@ from drillyard.actions.requests import Outcome
 from drillyard.clients.commands import CommandStreams
 from drillyard.clients.timestamps import LOGICAL_BITS
 from drillyard.errors import DrillyardError
+from drillyard.flows import etcd
 from drillyard.inputs.topology_file import parse_topology
 from drillyard.wire import keys, kvrpcpb
 
@@ -17,6 +18,7 @@ PARTS = 12  # regions with raw keys, and as many with transactional ones
 WAIT_S = 120.0
 LIMIT, SHUFFLE = "schedule.leader-schedule-limit", "shuffle-leader-scheduler"
 EVICTION = "evict-leader-scheduler"
+RECOVERIES = {"force-new-cluster", "pd-recover", "remove-failed-stores"}  # solutions of drills take them
 
 
 async def eventually(read, what):
@@ -216,6 +218,31 @@ class Tour:
         await self.do("post-notice", text="New disks arrive.", ago_s="1h")
         assert [one["text"] for one in await self.read("notices") if one["ago_s"] >= 3600] == ["New disks arrive."]
 
+    async def upkeep(self):
+        setting = "raftstore.raft-log-gc-threshold"
+        changed = await self.do("set-store-config", member="tikv0", setting=setting, value=70)
+        assert await self.read("store-config", member="tikv0", match=setting) == {setting: 70}
+        await self.undo(changed)
+        assert await self.read("store-config", member="tikv0", match=setting) == {setting: 50}
+        assert (await self.read("run-gc"))["age_s"] in range(600, 660)
+        await self.do("compact", member="tikv0")
+        await etcd.ask(self.executor.cluster, "kv/put", {"key": etcd.coded("/tool"), "value": etcd.coded("v")})
+        assert await self.read("etcd-delete", key="/tool") == {"deleted": 1}
+        assert (await self.read("etcd-compact"))["revision"]
+        await self.do("etcd-defragment", member="pd2")
+        assert await self.read("etcd-disarm") == []
+        status = await self.read("etcd-status", member="pd2")
+        assert status["db_size"] >= status["db_size_in_use"] > 0
+        assert any(key.endswith("/timestamp") for key in status["versions"])
+        async with aclosing(self.cluster.watch()) as changes:
+            await anext(changes)
+            await eventually(partial(self.has_history, "tikv0"), "metrics are recorded")
+
+    async def has_history(self, member):
+        answer = await self.executor.call("metric-history", {"member": member, "match": "tikv_raftstore_region_count"})
+        self.done.add("metric-history")
+        return answer.value and answer.value["series"]
+
     async def jobs(self):
         async with self.cluster.fault("job", "export"):
             await self.do("stop-job", job="export")
@@ -288,9 +315,10 @@ async def try_every_action(home, api_version, **binaries):
         await tour.leaders()
         await tour.disks()
         await tour.state_of_pd()
+        await tour.upkeep()
         await tour.hosts()
         await tour.members()
         await tour.jobs()
         assert await cluster.scan(b"r", b"s") == rows
-    assert tour.done == {action.name for action in offered()}
+    assert tour.done == {action.name for action in offered()} - RECOVERIES
     assert tour.undone == {action.name for action in offered() if action.undo}

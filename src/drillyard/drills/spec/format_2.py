@@ -80,7 +80,7 @@ class _Reader:
             calls=file.limits.calls or CALLS,
             source=file.source,
             targets=tuple(member for chosen in self._targets.values() for member in chosen),
-            hard=hard and Combinable(hard.layer, self._words(hard.restarts), self._conditions(hard.goal)),
+            hard=Combinable(hard.layer, self._words(hard.restarts), self._conditions(hard.goal)) if hard else None,
         )
 
     # ---- what the seed decides ----

@@ -30,5 +30,5 @@ async def operate(session: OperatorSession) -> None:
             await asyncio.sleep(EVIDENCE_S)
             view = View(session)
     if not closings:
-        session.diagnose("false-alarm", [])
+        view.name("pd-no-leader" if await pd.had_election(view) else "false-alarm")
     session.close(weightiest(Closing.NOTHING_WRONG, *closings))

@@ -54,10 +54,12 @@ async def leader_in_trouble(view: View) -> Closing | None:
     if took_ms > SLOW_MS:
         view.name("slow-disk", [leader])
         return await move_leader(view, leader)
-    if (group["leads_for_s"] or 0) < LATELY_S:
-        view.name("pd-no-leader")
-        return Closing.NOTHING_WRONG
     return None
+
+
+async def had_election(view: View) -> bool:
+    """One that clients noticed."""
+    return await _timestamps_failed(view) and ((await view.read("pd-members"))["leads_for_s"] or 0) < LATELY_S
 
 
 RULES = (leader_in_trouble,)

@@ -72,7 +72,7 @@ class View:
         return float(found[1]) if found else None
 
     async def has_no_leaders(self, store: str) -> bool:
-        return (await self.stores()).get(store, {}).get("leader_count", 0) == 0
+        return not (await self.stores()).get(store, {}).get("leader_count")
 
     async def tolerates_failures(self) -> bool:
         return all((count or 0) >= 1 for count in (await self.read("members"))["may_fail"].values())

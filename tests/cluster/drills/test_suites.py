@@ -1,0 +1,62 @@
+"""The suites on virtual time: every solution, a sample of the traps, and with `--long` all that `drill check` has."""
+
+import asyncio
+
+import pytest
+
+from drillyard.access import Scope
+from drillyard.drills import catalogue
+from drillyard.drills.check import check, look_alikes_of, passing_whole_groups, proofs_of
+from drillyard.drills.grading import GradeResult
+from drillyard.faces.api import Yard
+from drillyard.runtimes.contract import UpRequest
+
+pytestmark = pytest.mark.timeout(1800)
+ONCALL, HARD = catalogue.names("oncall"), catalogue.names("oncall-hard")
+TRAPS_SHOWN_BY_THEIR_EFFECT = ("oom-loop", "pd-quota-full", "pd-all-gone", "merge-left-off")
+WITHOUT_REQUEST = [name for name in ONCALL if catalogue.load(name, 1).page.key != "request"]
+
+
+def checked(tmp_path, proofs):
+    found = asyncio.run(check(Scope.of(tmp_path), proofs, UpRequest(runtime="virtual"), tmp_path, 1, lambda one: None))
+    assert found
+    assert [(one.proof.name, one.trial.grade.reasons) for one in found if not one.holds] == []
+    return found
+
+
+def first(name, kind):
+    return [proof for proof in proofs_of(name, 1) if proof.kind == kind][:1]
+
+
+@pytest.mark.parametrize("name", [*ONCALL, *HARD])
+def test_the_solution_passes(tmp_path, name):
+    checked(tmp_path, first(name, "solution"))
+
+
+@pytest.mark.parametrize("name", TRAPS_SHOWN_BY_THEIR_EFFECT)
+def test_a_trap_that_breaks_no_rule_fails_on_mitigation(tmp_path, name):
+    [found] = checked(tmp_path, first(name, "trap"))
+    assert not found.trial.grade.mitigation.passed
+
+
+@pytest.mark.parametrize(
+    "name",
+    [name if name == "dead-safe-point" else pytest.param(name, marks=pytest.mark.long) for name in WITHOUT_REQUEST],
+)
+def test_the_expert_passes(tmp_path, name):
+    trial = asyncio.run(Yard(tmp_path).drill(name, "expert", seed=7, runtime="virtual"))
+    assert (trial.grade.result, trial.grade.reasons) == (GradeResult.PASSED, ())
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    ("name", "seed"), [*((n, s) for n in ONCALL for s in range(1, 6)), *((n, s) for n in HARD for s in range(1, 31))]
+)
+def test_the_whole_check(tmp_path, name, seed):
+    checked(tmp_path, proofs_of(name, seed))
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("name", ONCALL)
+def test_no_solution_passes_all_its_look_alikes(tmp_path, name):
+    assert passing_whole_groups(checked(tmp_path, look_alikes_of(name, 1))) == []

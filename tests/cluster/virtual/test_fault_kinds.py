@@ -1,0 +1,116 @@
+"""Kinds of faults that take long: their effect, and that their undo leaves a cluster that is ready."""
+
+import asyncio
+
+import pytest
+from pd_steps import PDS, leader, log_of, timestamp
+from worlds import on_virtual_cluster
+
+from drillyard.faults import inject
+from drillyard.faults.fault import Fault, FaultRefused
+from drillyard.flows.hosts import memory_limit_of
+from drillyard.flows.up import verify
+from drillyard.model.topology import Topology
+
+
+async def cause_of(cluster):
+    return (await verify(cluster)).trouble.cause
+
+
+async def is_ready(cluster):
+    await asyncio.sleep(5)
+    return (await verify(cluster, 120)).is_ready
+
+
+def test_a_store_over_its_memory_limit_is_killed(tmp_path):
+    async def read_forever(client):
+        while True:
+            await client.get(b"key")
+            await asyncio.sleep(0.5)
+
+    async def steps(cluster):
+        async with cluster.raw(5) as client:
+            for number in range(8):
+                await client.put(b"key" + b"-" * number, bytes(256 << 10))
+            reading = asyncio.create_task(read_forever(client))
+            async with inject.during(cluster, Fault("memory-limit", "tikv0", {"left_mb": 1}), force=True) as added:
+                assert added.has_effect
+                assert memory_limit_of(cluster, "tikv0") == 65 << 20
+                assert (await cause_of(cluster)).name == "out-of-memory"
+            reading.cancel()
+        assert await is_ready(cluster)
+
+    on_virtual_cluster(tmp_path, steps, Topology.of(tikv=1))
+
+
+def test_a_slow_start_ends_when_the_store_serves(tmp_path):
+    async def steps(cluster):
+        added = await inject.add(cluster, Fault("slow-start", "tikv1", {"region_ms": 20_000}))
+        assert added.has_effect
+        assert (await cause_of(cluster)).members == ("tikv1",)
+        assert await is_ready(cluster)
+        await asyncio.sleep(3)
+        assert await inject.active(cluster.scope) == ()
+        assert "Recovering raft logs takes 20.0" in log_of(cluster, "tikv1")
+        assert not list(cluster.member("tikv1").data_dir.glob(".slow-start"))
+
+    on_virtual_cluster(tmp_path, steps)
+
+
+def test_timestamps_stay_ahead_after_the_clock_is_right(tmp_path):
+    async def steps(cluster):
+        with pytest.raises(FaultRefused, match="is a store"):
+            await inject.add(cluster, Fault("clock-ahead", "tikv0"))
+        name = await leader(cluster)
+        async with inject.during(cluster, Fault("clock-ahead", name, {"ahead_s": "2h"})):
+            await asyncio.sleep(2)
+        early = await timestamp(cluster, name)
+        await asyncio.sleep(3)
+        assert (await timestamp(cluster, name))[0] == early[0] > (cluster.clock.now() + 7000) * 1000
+
+    on_virtual_cluster(tmp_path, steps)
+
+
+@pytest.mark.parametrize("keeps", ["", "pd1"])
+def test_wiped_pds_get_their_data_back(tmp_path, keeps):
+    async def steps(cluster):
+        fault = Fault("wipe-pd", "pd", {"keeps": keeps})
+        with pytest.raises(FaultRefused, match="quorum of PD"):
+            await inject.add(cluster, fault)
+        async with inject.during(cluster, fault, force=True) as added:
+            assert added.has_effect
+            await asyncio.sleep(10)
+            assert (await cause_of(cluster)).name in ("pd-data-lost", "cluster-id-mismatch", "foreign-cluster")
+        assert await is_ready(cluster)
+        assert await leader(cluster) in PDS
+
+    on_virtual_cluster(tmp_path, steps)
+
+
+@pytest.mark.parametrize("renews", [False, True])
+def test_only_a_living_service_renews_its_safe_point(tmp_path, renews):
+    async def expiry(cluster):
+        listed = (await cluster.pd.request("GET", "/gc/safepoint"))["service_gc_safe_points"]
+        return next((one["expired_at"] for one in listed if one["service_id"] == "feed"), None)
+
+    async def steps(cluster):
+        async with inject.during(cluster, Fault("safe-point", "feed", {"behind_s": "1h", "renews": renews})):
+            before = await expiry(cluster)
+            await asyncio.sleep(5)
+            assert (await expiry(cluster) > before) == renews
+        assert await expiry(cluster) is None
+
+    on_virtual_cluster(tmp_path, steps)
+
+
+@pytest.mark.provokes("pd-quota-full")
+def test_a_job_fills_etcd(tmp_path):
+    async def steps(cluster):
+        async with inject.during(cluster, Fault("job", "tool", {"into": "etcd", "value_bytes": "64KiB", "rate": 20})):
+            await asyncio.sleep(10)
+            assert (await cause_of(cluster)).name == "pd-quota-full"
+
+    topology = Topology.of()
+    for name in PDS:
+        topology = topology.with_config(name, {"quota-backend-bytes": "2MiB"})
+    on_virtual_cluster(tmp_path, steps, topology)

@@ -1,0 +1,44 @@
+from itertools import product
+
+import pytest
+
+from drillyard.drills import catalogue
+from drillyard.drills.spec.combining import combined, pairs_of
+from drillyard.drills.spec.drill import BadDrill, Layer, Trigger
+from drillyard.model.expected import Closing
+
+DRILLS = {name: catalogue.load(name, 1) for name in catalogue.names("oncall")}
+
+
+def test_the_seed_chooses_among_many_pairs_and_repeats():
+    for name in catalogue.names("oncall-hard"):
+        assert len({catalogue.load(name, seed).source for seed in range(12)}) >= 9
+        assert catalogue.load(name, 3) == catalogue.load(name, 3)
+
+
+def test_only_a_store_is_hidden_and_no_layer_comes_twice():
+    drills = list(DRILLS.values())
+    assert {first.hard.layer for first, _ in pairs_of(drills, hides=True)} == {Layer.STORE}
+    assert all(first.hard.layer is not second.hard.layer for first, second in pairs_of(drills, hides=False))
+
+
+@pytest.mark.parametrize(("first", "second"), product(("port-taken", "slow-store"), ("live-batch", "pd-disk-hung")))
+def test_both_have_to_be_named_and_repaired(first, second):
+    one, other = DRILLS[first], DRILLS[second]
+    both = combined(one, other)
+    assert both.expected.truth == one.expected.truth + other.expected.truth
+    assert both.expected.goal.state.keys() >= one.hard.goal.keys() | other.expected.goal.state.keys()
+    assert both.faults == one.faults + other.faults
+    assert (both.phases[-1].when, both.phases[-1].steps[0].action) == (Trigger.ANSWER, "restart")
+    assert other.page.text in both.page.text != other.page.text
+    assert combined(one, other, hides=True).page == other.page
+
+
+def test_the_closing_answer_is_the_weightier_one():
+    assert set(combined(DRILLS["port-taken"], DRILLS["live-batch"]).expected.closings) == {"repaired", "handed-over"}
+    assert combined(DRILLS["port-taken"], DRILLS["one-hot-key"]).expected.closings == (Closing.HANDED_OVER,)
+
+
+def test_a_suite_without_such_drills_is_refused():
+    with pytest.raises(BadDrill, match="no two drills of basics"):
+        catalogue.parse("mine", 'format = 2\ntitle = "t"\ncombines = "basics"', 1)
