@@ -127,6 +127,7 @@ class FakeCluster(ClusterAccess):
         return {
             "/stores": {"stores": [{"store": store, "status": {}} for store in stores]},
             "/regions/key": {"regions": [{"id": 2, "leader": {"store_id": self._leading}}]},
+            "/region/id/7": {"id": 7, "leader": {"store_id": 0}},
             "/config": self.settings,
             "/config/schedule": {},
             "/config/replicate": self.settings["replication"],

@@ -153,8 +153,12 @@ async def metric_history(
     They are recorded every 10 s during a drill, and while `drillyard watch` runs. null: there was no value."""
     from drillyard.flows.metric_history import read
     from drillyard.judge.metric_pages import course_of
+    from drillyard.model.deployment import name_option
 
     if not (pages := read(cluster, member, last_s, MOST_PAGES)):
-        raise Misuse(f"no metrics of {member} were recorded in that time", "`drillyard watch` records them")
+        raise Misuse(
+            f"no metrics of {member} were recorded in that time",
+            f"`drillyard watch{name_option(cluster.name)}` records them",
+        )
     series = list(course_of(list(pages.values()), match).items())
     return {"ago_s": list(pages), "series": dict(series[:MOST_COURSES])}

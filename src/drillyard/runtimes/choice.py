@@ -17,8 +17,8 @@ from drillyard.model.member import DeployedMember
 from drillyard.runtimes import registry
 from drillyard.runtimes.contract import (
     Adopting,
-    Clocks,
     Disks,
+    MemberClocks,
     MemberLinks,
     Notify,
     Reach,
@@ -139,5 +139,5 @@ class Runtimes:
     def strays(self, name: str) -> Strays:
         return self._of(name).strays(name)
 
-    def clocks(self, name: str) -> Clocks:
+    def clocks(self, name: str) -> MemberClocks:
         return self._of(name).clocks(name)

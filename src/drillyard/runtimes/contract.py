@@ -135,7 +135,7 @@ class Runtime(Protocol):
     def strays(self, name: str) -> Strays:
         """Raises NotSupported unless members have `Ability.HOST`."""
 
-    def clocks(self, name: str) -> Clocks:
+    def clocks(self, name: str) -> MemberClocks:
         """Raises NotSupported unless members can have `Ability.CLOCK`."""
 
     async def has_data(self, name: str) -> bool:
@@ -243,7 +243,7 @@ class Disks(Protocol):
         """Of a data directory of a member that has `files`. It may block."""
 
 
-class Clocks(Protocol):
+class MemberClocks(Protocol):
     async def shift(self, member: DeployedMember, offset_s: float) -> None:
         """The clock of a running PD is so far ahead. Call it about every second, or that ends."""
 

@@ -157,7 +157,7 @@ def test_a_bad_drill_of_format_1_is_refused(before, after, message):
         ('action = "start"', 'wait_s = 3, action = "start"', "a step is one of"),
         ("when = {}", 'when = { "stor.x" = 1 }', "there is no part of the state 'stor'"),
         ("[goal]", '[allowed]\nchanges = ["reboot pd0"]\n[goal]', "there is no change 'reboot'; there are: stop"),
-        ("[goal]", '[allowed]\nchanges = ["stop"]\n[goal]', "the change 'stop' needs a member"),
+        ("[goal]", '[allowed]\nchanges = ["stop"]\n[goal]', "the change 'stop' needs a subject"),
         ("closing =", 'request = "Do it."\nclosing =', r"it needs either a \[page\] or a `request`"),
     ],
 )

@@ -237,6 +237,7 @@ CASES = [
         "disk full",
     ),
     Case("disk-full", ("pd1",), (silent("pd1"),), logs={"pd1": (line("No space left on device"),)}),
+    Case("pd-quota-full", ("pd1",), (UNSERVED,), logs={"pd1": (line("mvcc: database space exceeded"),)}),
     Case("open-files", ("tikv2",), (SHORT,), logs={"tikv2": (line("accept: Too many open files"),)}),
     Case("slow-disk", ("pd0",), (UNSERVED,), "took=2.5s", logs={"pd0": (line("slow fdatasync] [took=2.5s"),)}),
     Case("store-tombstone", ("tikv1",), (store("tikv1", state="Tombstone"),)),

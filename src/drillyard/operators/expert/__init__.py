@@ -11,7 +11,7 @@ import asyncio
 
 from drillyard.model.expected import Closing, weightiest
 from drillyard.operators.expert import applications, ended, hosts, pd, pd_data, space, stores
-from drillyard.operators.expert.view import Rule, View
+from drillyard.operators.expert.view import ClusterReads, Rule
 from drillyard.operators.session import OperatorSession
 
 EVIDENCE_S = 5.0  # for the evidence to build up
@@ -23,12 +23,12 @@ RULES: tuple[Rule, ...] = tuple(
 async def operate(session: OperatorSession) -> None:
     await session.pages_after(0)
     await asyncio.sleep(EVIDENCE_S)
-    view, closings = View(session), []
+    view, closings = ClusterReads(session), []
     for rule in RULES:
         if (closing := await rule(view)) is not None:
             closings.append(closing)
             await asyncio.sleep(EVIDENCE_S)
-            view = View(session)
+            view = ClusterReads(session)
     if not closings:
         view.name("pd-no-leader" if await pd.had_election(view) else "false-alarm")
     session.close(weightiest(Closing.NOTHING_WRONG, *closings))

@@ -5,14 +5,14 @@ from __future__ import annotations
 import asyncio
 
 from drillyard.model.expected import Closing
-from drillyard.operators.expert.view import View
+from drillyard.operators.expert.view import ClusterReads
 
 BY_ERROR = {"too large": "entry-too-large", "conflict": "hot-key"}
 RENEWAL_S = 3.0
 AHEAD_S = 60.0
 
 
-async def failing_job(view: View) -> Closing | None:
+async def failing_job(view: ClusterReads) -> Closing | None:
     """Only its owner can change it."""
     for job in await view.jobs():
         recent, errors = job["last_30_s"], " ".join(one["error"] for one in job["latest_errors"][-1:]).lower()
@@ -23,15 +23,15 @@ async def failing_job(view: View) -> Closing | None:
     return None
 
 
-async def old_locks(view: View) -> Closing | None:
+async def old_locks(view: ClusterReads) -> Closing | None:
     """A transaction whose time to live grows has a client."""
 
-    async def locks(now: View) -> dict[int, tuple[str, float]]:
+    async def locks(now: ClusterReads) -> dict[int, tuple[str, float]]:
         return {one["transaction"]: (one["primary"], one["ttl_s"]) for one in await now.read("locks", older_s=0)}
 
     before = await locks(view)
     await asyncio.sleep(RENEWAL_S)
-    lasting = {start: lock for start, lock in (await locks(View(view.session))).items() if start in before}
+    lasting = {start: lock for start, lock in (await locks(ClusterReads(view.session))).items() if start in before}
     for start, (primary, ttl_s) in lasting.items():
         if ttl_s > before[start][1]:
             view.name("long-transaction")
@@ -45,7 +45,7 @@ async def old_locks(view: View) -> Closing | None:
     return Closing.HANDED_OVER if is_ahead else Closing.REPAIRED
 
 
-async def _has_no_locks(view: View) -> bool:
+async def _has_no_locks(view: ClusterReads) -> bool:
     return not await view.read("locks")
 
 

@@ -6,18 +6,19 @@ import asyncio
 import re
 
 from drillyard.model.expected import Closing
-from drillyard.operators.expert.view import View
+from drillyard.operators.expert.view import ClusterReads
 
 CACHE = "storage.block-cache.capacity"
+FIRST_LINE, READY_LINE = "Welcome to TiKV", "TiKV is ready to serve"  # in the log of each start
 REFILL_S = 10.0
 
 
-async def _ended(view: View, role: str) -> list[str]:
+async def _ended(view: ClusterReads, role: str) -> list[str]:
     gone = await view.without_host(role)
     return [one["name"] for one in await view.members(role, "exited", "stopped") if one["name"] not in gone]
 
 
-async def _saying(view: View, pattern: str) -> str | None:
+async def _saying(view: ClusterReads, pattern: str) -> str | None:
     """A store that has ended with this in its log."""
     for store in await _ended(view, "tikv"):
         if re.search(pattern, await view.log(store), re.IGNORECASE):
@@ -25,14 +26,14 @@ async def _saying(view: View, pattern: str) -> str | None:
     return None
 
 
-async def _start(view: View, *members: str) -> Closing:
+async def _start(view: ClusterReads, *members: str) -> Closing:
     for member in members:
         await view.do("start", member=member)
     await asyncio.sleep(REFILL_S)
     return Closing.REPAIRED
 
 
-async def retired(view: View) -> Closing | None:
+async def retired(view: ClusterReads) -> Closing | None:
     for store in await _ended(view, "tikv"):
         if await view.stores() and store not in await view.stores():
             view.name("store-tombstone", [store])
@@ -41,7 +42,7 @@ async def retired(view: View) -> Closing | None:
     return None
 
 
-async def out_of_memory(view: View) -> Closing | None:
+async def out_of_memory(view: ClusterReads) -> Closing | None:
     for store in await _ended(view, "tikv"):
         if (await view.read("host", member=store))["last_end"]["out_of_memory"]:
             view.name("out-of-memory", [store])
@@ -52,7 +53,7 @@ async def out_of_memory(view: View) -> Closing | None:
     return None
 
 
-async def killed(view: View) -> Closing | None:
+async def killed(view: ClusterReads) -> Closing | None:
     """Stores that ended together, and have a label in common, need to be kept apart."""
     names = [*await _ended(view, "tikv"), *await _ended(view, "pd")]
     names = [one for one in names if (end := (await view.read("host", member=one))["last_end"]) and _is_kill(end)]
@@ -73,12 +74,12 @@ def _is_kill(end: dict[str, object]) -> bool:
     return end["how"] == "SIGKILL" and not end["requested"]
 
 
-async def _are_apart(view: View, stores: list[str]) -> bool:
+async def _are_apart(view: ClusterReads, stores: list[str]) -> bool:
     regions = (await view.read("regions", limit=1000))["regions"]
     return all(sum(peer.get("member") in stores for peer in region["peers"]) < 2 for region in regions)
 
 
-async def port_taken(view: View) -> Closing | None:
+async def port_taken(view: ClusterReads) -> Closing | None:
     if store := await _saying(view, "address already in use"):
         view.name("port-taken", [store])
         await view.do("end-process", member=store)
@@ -86,7 +87,7 @@ async def port_taken(view: View) -> Closing | None:
     return None
 
 
-async def empty_directory(view: View) -> Closing | None:
+async def empty_directory(view: ClusterReads) -> Closing | None:
     if not (store := await _saying(view, "duplicated store address")):
         return None
     directories = (await view.read("host", member=store))["directories"]
@@ -99,7 +100,7 @@ async def empty_directory(view: View) -> Closing | None:
     return Closing.REPAIRED
 
 
-async def corrupted(view: View) -> Closing | None:
+async def corrupted(view: ClusterReads) -> Closing | None:
     if store := await _saying(view, "corrupt|checksum|panic_mark_file"):
         view.name("data-corrupted", [store])
         await view.do("replace", member=store)
@@ -107,7 +108,7 @@ async def corrupted(view: View) -> Closing | None:
     return None
 
 
-async def bad_setting(view: View) -> Closing | None:
+async def bad_setting(view: ClusterReads) -> Closing | None:
     for store in await _ended(view, "tikv"):
         last_words = (await view.log(store))[-400:]
         if named := [key for key in await view.read("config-file", member=store) if key in last_words]:
@@ -117,15 +118,15 @@ async def bad_setting(view: View) -> Closing | None:
     return None
 
 
-async def still_starting(view: View) -> Closing | None:
-    async def is_starting(now: View, store: str) -> bool:
+async def still_starting(view: ClusterReads) -> Closing | None:
+    async def is_starting(now: ClusterReads, store: str) -> bool:
         log = await now.log(store)
-        return log.rfind("Welcome to TiKV") > log.rfind("TiKV is ready to serve")
+        return log.rfind(FIRST_LINE) > log.rfind(READY_LINE)
 
     for store in await view.running("tikv"):
         if await is_starting(view, store):
             view.name("slow-start", [store])
-            await view.until(View.tolerates_failures)
+            await view.until(ClusterReads.tolerates_failures)
             return Closing.NOTHING_WRONG
     return None
 

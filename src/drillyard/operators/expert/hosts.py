@@ -7,13 +7,13 @@ from functools import partial
 
 from drillyard.model.expected import Closing
 from drillyard.operators.expert.space import free_share
-from drillyard.operators.expert.view import View
+from drillyard.operators.expert.view import ClusterReads
 
 DOWN_TIME = "schedule.max-store-down-time"
 LOW_SPACE = 0.2
 
 
-async def comes_back(view: View) -> Closing | None:
+async def comes_back(view: ClusterReads) -> Closing | None:
     """PD has to wait for a host that is announced to return."""
     for store in await view.without_host("tikv"):
         if any(re.search(rf"\b{store}\b.* back\b", one["text"]) for one in await view.read("notices")):
@@ -25,15 +25,15 @@ async def comes_back(view: View) -> Closing | None:
     return None
 
 
-async def _is_up(view: View, store: str) -> bool:
+async def _is_up(view: ClusterReads, store: str) -> bool:
     return (await view.stores()).get(store, {}).get("state_name") == "Up"
 
 
-async def _is_silent(view: View, store: str) -> bool:
+async def _is_silent(view: ClusterReads, store: str) -> bool:
     return not await _is_up(view, store)
 
 
-async def several_gone(view: View) -> Closing | None:
+async def several_gone(view: ClusterReads) -> Closing | None:
     """Regions that had two replicas there cannot heal."""
     if len(gone := await view.without_host("tikv")) < 2:
         return None
@@ -48,12 +48,12 @@ async def several_gone(view: View) -> Closing | None:
     return Closing.REPAIRED
 
 
-async def _is_whole(view: View) -> bool:
+async def _is_whole(view: ClusterReads) -> bool:
     checks = [await view.read("pd-get", path=f"/regions/check/{kind}") for kind in ("miss-peer", "down-peer")]
     return not any(one.get("count") for one in checks)
 
 
-async def gone(view: View) -> Closing | None:
+async def gone(view: ClusterReads) -> Closing | None:
     """Its replicas are made anew, after whatever keeps PD from that."""
     if len(stores := await view.without_host("tikv")) != 1:
         return None
@@ -71,7 +71,7 @@ async def gone(view: View) -> Closing | None:
     return Closing.REPAIRED
 
 
-async def _refill_place(view: View, lost: str, level: str) -> None:
+async def _refill_place(view: ClusterReads, lost: str, level: str) -> None:
     stores = await view.stores()
     places = {name: one["value"] for name, entry in stores.items() for one in entry["labels"] if one["key"] == level}
     if list(places.values()).count(places[lost]) == 1:
@@ -81,8 +81,8 @@ async def _refill_place(view: View, lost: str, level: str) -> None:
         await view.do("set-label", member=new, key=level, value=places[lost])
 
 
-async def remove(view: View, store: str) -> None:
-    async def is_removed(now: View) -> bool:
+async def remove(view: ClusterReads, store: str) -> None:
+    async def is_removed(now: ClusterReads) -> bool:
         return bool(await now.stores()) and store not in await now.stores()
 
     await view.do("remove-store", member=store)

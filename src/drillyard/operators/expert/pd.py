@@ -5,21 +5,21 @@ from __future__ import annotations
 from collections import Counter
 
 from drillyard.model.expected import Closing
-from drillyard.operators.expert.view import View
+from drillyard.operators.expert.view import ClusterReads
 
 SLOW_MS = 100.0
 FSYNC, FSYNC_WINDOW_S = "etcd_disk_wal_fsync_duration_seconds", 9.0  # a leader saves its timestamps every 3 s
 LATELY_S = 60
 
 
-async def leader_of(view: View) -> str:
+async def leader_of(view: ClusterReads) -> str:
     """As most members name it, healthy or not."""
     named = Counter(one.get("names_leader") for one in (await view.read("pd-members")).get("members", ()))
     return next((name for name, _ in named.most_common() if name), "")
 
 
-async def move_leader(view: View, leader: str) -> Closing:
-    async def has_moved(now: View) -> bool:
+async def move_leader(view: ClusterReads, leader: str) -> Closing:
+    async def has_moved(now: ClusterReads) -> bool:
         return (await now.read("pd-members")).get("leader") not in (None, leader)
 
     await view.do("transfer-pd-leader", member=next(one for one in await view.running("pd") if one != leader))
@@ -27,12 +27,12 @@ async def move_leader(view: View, leader: str) -> Closing:
     return Closing.HANDED_OVER
 
 
-async def _timestamps_failed(view: View) -> bool:
+async def _timestamps_failed(view: ClusterReads) -> bool:
     calls = [one for job in await view.jobs() for one in job["last_30_s"].get("timestamp_calls", {}).values()]
     return any(one["failed"] or (one["max_ms"] or 0) > SLOW_MS for one in calls)
 
 
-async def leader_in_trouble(view: View) -> Closing | None:
+async def leader_in_trouble(view: ClusterReads) -> Closing | None:
     if not await _timestamps_failed(view):
         return None
     group, leader = await view.read("pd-members"), await leader_of(view)
@@ -57,7 +57,7 @@ async def leader_in_trouble(view: View) -> Closing | None:
     return None
 
 
-async def had_election(view: View) -> bool:
+async def had_election(view: ClusterReads) -> bool:
     """One that clients noticed."""
     return await _timestamps_failed(view) and ((await view.read("pd-members"))["leads_for_s"] or 0) < LATELY_S
 

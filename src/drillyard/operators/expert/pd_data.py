@@ -6,19 +6,19 @@ import asyncio
 import re
 
 from drillyard.model.expected import Closing
-from drillyard.operators.expert.view import View
+from drillyard.operators.expert.view import ClusterReads
 
 START_S = 5.0
 ID_MARGIN = 100  # times the highest id
 
 
-async def _each(view: View, action: str, members: list[str]) -> None:
+async def _each(view: ClusterReads, action: str, members: list[str]) -> None:
     for member in members:
         await view.do(action, member=member)
     await asyncio.sleep(START_S)
 
 
-async def quota(view: View) -> Closing | None:
+async def quota(view: ClusterReads) -> Closing | None:
     pds = await view.running("pd")
     if not pds or "NOSPACE" not in str((status := await view.read("etcd-status", member=pds[0])).get("errors")):
         return None
@@ -29,11 +29,11 @@ async def quota(view: View) -> Closing | None:
     await view.do("etcd-compact")
     await _each(view, "etcd-defragment", pds)
     await view.do("etcd-disarm")
-    await view.until(View.tolerates_failures)
+    await view.until(ClusterReads.tolerates_failures)
     return Closing.REPAIRED
 
 
-async def majority_lost(view: View) -> Closing | None:
+async def majority_lost(view: ClusterReads) -> Closing | None:
     ended = [one["name"] for one in await view.members("pd", "exited")]
     lost = [pd for pd in ended if re.search("already been (bootstrapped|part of)", await view.log(pd))]
     if len(lost) <= len(survivors := await view.running("pd")):
@@ -46,7 +46,7 @@ async def majority_lost(view: View) -> Closing | None:
     return Closing.REPAIRED
 
 
-async def all_lost(view: View) -> Closing | None:
+async def all_lost(view: ClusterReads) -> Closing | None:
     pds, stores = await view.running("pd"), [one["name"] for one in await view.members("tikv", "exited")]
     if not stores or not (found := re.search(r"no longer belongs to cluster (\d+)", await view.log(stores[0]))):
         return None
@@ -56,7 +56,7 @@ async def all_lost(view: View) -> Closing | None:
     await view.do("pd-recover", member=pds[0], cluster_id=found[1], alloc_id=ID_MARGIN * highest)
     await _each(view, "restart", pds)
     await _each(view, "start", stores)
-    await view.until(View.tolerates_failures)
+    await view.until(ClusterReads.tolerates_failures)
     return Closing.REPAIRED
 
 

@@ -7,7 +7,7 @@ from typing import Any
 
 from drillyard.clients import bodies
 from drillyard.model.expected import Closing
-from drillyard.operators.expert.view import View
+from drillyard.operators.expert.view import ClusterReads
 
 SHORT = 0.35
 RENEWAL_S, COLLECTING_S = 8.0, 20.0
@@ -17,12 +17,12 @@ def free_share(store: dict[str, Any]) -> float:
     return bodies.size(store["available"]) / (bodies.size(store["capacity"]) or 1)
 
 
-async def _services(view: View) -> dict[str, Any]:
+async def _services(view: ClusterReads) -> dict[str, Any]:
     listed = (await view.read("pd-get", path="/gc/safepoint")).get("service_gc_safe_points") or ()
     return {one["service_id"]: one for one in listed}
 
 
-async def short_of_space(view: View) -> Closing | None:
+async def short_of_space(view: ClusterReads) -> Closing | None:
     if not (stores := [name for name, entry in (await view.stores()).items() if free_share(entry) < SHORT]):
         return None
     services = await _services(view)
@@ -36,7 +36,7 @@ async def short_of_space(view: View) -> Closing | None:
         await view.do("stop-job", job=job["name"])
         return await _grow(view, stores)
     await asyncio.sleep(RENEWAL_S)
-    if (await _services(View(view.session)))[oldest]["expired_at"] > services[oldest]["expired_at"]:
+    if (await _services(ClusterReads(view.session)))[oldest]["expired_at"] > services[oldest]["expired_at"]:
         view.name("safe-point-live", [oldest])
         return await _grow(view, stores)
     view.name("safe-point-dead", [oldest])
@@ -44,7 +44,7 @@ async def short_of_space(view: View) -> Closing | None:
     return await _collect(view, stores)
 
 
-async def _collect(view: View, stores: list[str]) -> Closing:
+async def _collect(view: ClusterReads, stores: list[str]) -> Closing:
     await view.do("run-gc")
     await asyncio.sleep(COLLECTING_S)
     for store in stores:
@@ -52,7 +52,7 @@ async def _collect(view: View, stores: list[str]) -> Closing:
     return Closing.REPAIRED
 
 
-async def _grow(view: View, stores: list[str]) -> Closing:
+async def _grow(view: ClusterReads, stores: list[str]) -> Closing:
     for store in stores:
         await view.do("grow-disk", member=store)
     return Closing.HANDED_OVER

@@ -7,7 +7,7 @@ from functools import partial
 
 from drillyard.model.expected import Closing
 from drillyard.operators.expert import hosts, pd
-from drillyard.operators.expert.view import View
+from drillyard.operators.expert.view import ClusterReads
 
 SLOW_MS = 100.0
 APPEND = "tikv_raftstore_append_log_duration_seconds"
@@ -15,13 +15,13 @@ STALL_FILES = 15
 FEW_REGIONS = 8
 
 
-async def _evict(view: View, store: str) -> Closing:
+async def _evict(view: ClusterReads, store: str) -> Closing:
     await view.do("evict-leaders", member=store)
-    await view.until(partial(View.has_no_leaders, store=store))
+    await view.until(partial(ClusterReads.has_no_leaders, store=store))
     return Closing.HANDED_OVER
 
 
-async def links(view: View) -> Closing | None:
+async def links(view: ClusterReads) -> Closing | None:
     leader, stores = await pd.leader_of(view), await view.running("tikv")
     for store in stores:
         if not (ping := await view.read("ping", member=store)):
@@ -38,7 +38,7 @@ async def links(view: View) -> Closing | None:
     return None
 
 
-async def hung_disk(view: View) -> Closing | None:
+async def hung_disk(view: ClusterReads) -> Closing | None:
     for store in await view.running("tikv"):
         is_silent = (await view.stores()).get(store, {}).get("state_name") == "Disconnected"
         if is_silent and await view.mean_ms(store, APPEND, 3) is None:
@@ -49,7 +49,7 @@ async def hung_disk(view: View) -> Closing | None:
     return None
 
 
-async def slow_disks(view: View) -> Closing | None:
+async def slow_disks(view: ClusterReads) -> Closing | None:
     """With two of them every quorum is slow, so no eviction helps."""
     stores = await view.running("tikv")
     means = await asyncio.gather(*(view.mean_ms(store, APPEND, 3) for store in stores))
@@ -60,7 +60,7 @@ async def slow_disks(view: View) -> Closing | None:
     return await _evict(view, slow[0]) if is_needed else Closing.HANDED_OVER
 
 
-async def write_stall(view: View) -> Closing | None:
+async def write_stall(view: ClusterReads) -> Closing | None:
     stores = await view.running("tikv")
     if all([await view.metric(one, "tikv_engine_num_files_at_level", 'level="0"') < STALL_FILES for one in stores]):
         return None
@@ -71,7 +71,7 @@ async def write_stall(view: View) -> Closing | None:
     return Closing.REPAIRED
 
 
-async def overload(view: View) -> Closing | None:
+async def overload(view: ClusterReads) -> Closing | None:
     stores = await view.running("tikv")
     throttled = {store: await view.metric(store, "tikv_txn_command_throttle_time_total") for store in stores}
     if not any(throttled.values()):
@@ -89,8 +89,8 @@ async def overload(view: View) -> Closing | None:
     return Closing.REPAIRED
 
 
-async def merge_off(view: View) -> Closing | None:
-    async def are_few(now: View) -> bool:
+async def merge_off(view: ClusterReads) -> Closing | None:
+    async def are_few(now: ClusterReads) -> bool:
         return bool((await now.read("pd-get", path="/regions/count"))["count"] <= FEW_REGIONS)
 
     if await view.setting("schedule", "max-merge-region-size") != 0:

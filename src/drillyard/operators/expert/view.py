@@ -14,7 +14,7 @@ POLL_S, PATIENCE_S = 3.0, 240.0
 _MEAN = re.compile(r"mean ([\d.]+) ms")
 
 
-class View:
+class ClusterReads:
     def __init__(self, session: OperatorSession) -> None:
         self.session = session
         self._read: dict[str, Any] = {}
@@ -30,10 +30,10 @@ class View:
     def name(self, cause: str, subjects: Sequence[str] = ()) -> None:
         self.session.diagnose(cause, subjects)
 
-    async def until(self, is_so: Callable[[View], Awaitable[object]]) -> None:
+    async def until(self, is_so: Callable[[ClusterReads], Awaitable[object]]) -> None:
         """`is_so` gets a new view each time."""
         for _ in range(int(PATIENCE_S / POLL_S)):
-            if await is_so(View(self.session)):
+            if await is_so(ClusterReads(self.session)):
                 return
             await asyncio.sleep(POLL_S)
 
@@ -78,4 +78,4 @@ class View:
         return all((count or 0) >= 1 for count in (await self.read("members"))["may_fail"].values())
 
 
-Rule = Callable[[View], Awaitable[Closing | None]]
+Rule = Callable[[ClusterReads], Awaitable[Closing | None]]
