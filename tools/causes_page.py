@@ -44,8 +44,9 @@ OPEN_GATES = f"""\
 ## Concerns
 
 Some trouble closes no gate. Where PD's state and the stores' metrics decide it, `verify` and `watch` print a line
-`concern:` with its name and the fix, and `Cluster.concerns()` returns it. It does not change the exit code. A setting
-alone is no concern: its effect has to be there, too.
+`concern:` with its name and the fix, and `Cluster.concerns()` returns it. It does not change the exit code. There are
+none where only a relay reaches the containers. `safe-point-held` is `safe-point-dead` or `safe-point-live`: one look
+cannot tell.
 
 {", ".join(f"`{name}`" for name in concerns.NAMES)}.
 

@@ -24,10 +24,11 @@ class Cost:
     lowers_redundancy: bool = False  # for good
     is_unknown: bool = False  # the cluster does not answer what is needed to predict it
     is_in_turn: bool = False  # the members are away one at a time
+    may_stop_writes: bool = False  # until it is undone
 
     @property
     def needs_consent(self) -> bool:
-        return self.breaks_quorum or self.is_final or self.lowers_redundancy or self.is_unknown
+        return bool(self.warnings)
 
     @property
     def warnings(self) -> tuple[str, ...]:
@@ -36,6 +37,7 @@ class Cost:
             (self.breaks_quorum, "It costs a quorum: clients will lose service."),
             (self.is_unknown, "Its cost is not known: a part of the cluster does not answer."),
             (self.lowers_redundancy, "It lowers redundancy for good."),
+            (self.may_stop_writes, "A wrong value can stop writes at once."),
             (self.is_final, "It cannot be undone."),
         )
         return tuple(sentence for holds, sentence in sentences if holds)

@@ -31,7 +31,11 @@ async def etcd_status(cluster: ClusterAccess, member: PdName) -> dict[str, Any]:
     }
 
 
-@action()
+async def _cost_of_compacting(cluster: ClusterAccess) -> Cost:
+    return Cost(is_final=True)
+
+
+@action(cost=_cost_of_compacting)
 async def etcd_compact(cluster: ClusterAccess) -> dict[str, int]:
     """Drop the old revisions of PD's etcd. That lowers its size in use."""
     from drillyard.flows import etcd
@@ -52,10 +56,11 @@ async def etcd_defragment(cluster: ClusterAccess, member: PdName) -> str:
 
 @action()
 async def etcd_disarm(cluster: ClusterAccess) -> list[str]:
-    """Clear the alarms of PD's etcd. One comes back while its reason lasts."""
+    """Clear the alarm NOSPACE of PD's etcd. It comes back while its reason lasts."""
     from drillyard.flows import etcd
 
-    alarms = (await etcd.ask(cluster, "maintenance/alarm", {})).get("alarms", ())
+    listed = (await etcd.ask(cluster, "maintenance/alarm", {})).get("alarms", ())
+    alarms = [alarm for alarm in listed if alarm["alarm"] == "NOSPACE"]
     for alarm in alarms:
         await etcd.ask(cluster, "maintenance/alarm", {"action": "DEACTIVATE", **alarm})
     return [alarm["alarm"] for alarm in alarms]

@@ -22,7 +22,7 @@ async def _cost_of_collecting(cluster: ClusterAccess, keep_s: float) -> Cost:
 @action(cost=_cost_of_collecting)
 async def run_gc(
     cluster: ClusterAccess,
-    keep_s: Annotated[int | float, "versions of so many seconds stay: older readers fail", Least(0)] = 600,
+    keep_s: Annotated[int | float, "versions of so many seconds stay: older readers fail", Least(0)] = 900,
 ) -> dict[str, Any]:
     """Move the GC safe point, as TiDB does, but not past the safe point of a service.
 

@@ -9,7 +9,7 @@ from drillyard.actions.cost import Cost
 from drillyard.actions.hosts import check_able
 from drillyard.actions.parameters import LARGEST, Least, PdName
 from drillyard.actions.table import action
-from drillyard.errors import Misuse, RuntimeRefusal
+from drillyard.errors import Misuse, RuntimeRefusal, WrongState
 from drillyard.inputs.limits import quoted
 
 if TYPE_CHECKING:
@@ -29,6 +29,9 @@ async def _cost_of_forcing(cluster: ClusterAccess, member: str) -> Cost:
     from drillyard.model.member import Ability
 
     check_able(cluster, member, Ability.CONFIG_FILE)
+    pds = cluster.deployment.of_role(cluster.member(member).role)
+    if 2 * sum(pd.running for pd in pds) > len(pds):
+        raise WrongState("a majority of PD runs, and would go on as a second group", "`replace` the others one by one")
     return Cost(is_final=True, lowers_redundancy=True)
 
 
@@ -54,10 +57,10 @@ async def force_new_cluster(cluster: ClusterAccess, member: PdName) -> str:
         await resizing.set_membership(member, FORCE)
         try:
             await operate(cluster, Operation.RESTART if cluster.member(member).running else Operation.START, member)
-            if not await until(leads, Deadline.after(cluster.clock, LEADS_S), poll_s=0.5):
-                raise RuntimeRefusal(f"{member} did not become the leader", "see its log")
         finally:
-            await resizing.set_membership(member, usual)
+            await resizing.set_membership(member, usual.removeprefix(FORCE))
+        if not await until(leads, Deadline.after(cluster.clock, LEADS_S), poll_s=0.5):
+            raise RuntimeRefusal(f"{member} did not become the leader", "see its log")
     return f"{member} is the only member of PD."
 
 
@@ -90,7 +93,10 @@ async def pd_recover(
         data = value.to_bytes(8, "big") if isinstance(value, int) else value
         return {"request_put": {"key": etcd.coded(key), "value": etcd.coded(data)}}
 
-    number = int(cluster_id) if cluster_id else await etcd.number_at(cluster, "/pd/cluster_id", member)
+    present = await etcd.number_at(cluster, "/pd/cluster_id", member)
+    number = int(cluster_id) if cluster_id else present
+    if number != present == cluster.cluster_id:
+        raise WrongState(f"PD has the id that this cluster has always had, {present}", "give no other")
     root = f"/pd/{number}"
     if alloc_id is None:
         stores = {"key": etcd.coded(f"{root}/raft/s"), "range_end": etcd.coded(f"{root}/raft/t")}

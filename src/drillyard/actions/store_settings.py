@@ -41,7 +41,7 @@ def _set_again(before: object, after: object, member: str, setting: str, value: 
 
 async def _cost_of_setting(cluster: ClusterAccess, member: str, setting: str, value: object) -> Cost:
     check_setting(setting)
-    return Cost()
+    return Cost(may_stop_writes=True)
 
 
 @action(states=("running",), cost=_cost_of_setting, undo=Undo(_value, _set_again))

@@ -12,6 +12,7 @@ All of this may be repeated, and be done by several clients at once.
 from __future__ import annotations
 
 import asyncio
+from collections import Counter
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 
@@ -21,6 +22,7 @@ from drillyard.wire import kvrpcpb
 
 MAX_TS = (1 << 64) - 1
 PAUSE_S = 0.02  # for a live transaction, before its lock is checked again
+LONGEST_PAUSE_S, PATIENT_TRIES, MOST_REMEMBERED = 0.5, 5, 64
 _ROLLED_BACK = 0
 
 
@@ -40,6 +42,7 @@ class LockResolver:
     def __init__(self, requests: RegionRequests, timestamps: Timestamps) -> None:
         self._requests = requests
         self._timestamps = timestamps
+        self._met: Counter[int] = Counter()
 
     async def resolve(self, locks: Iterable[kvrpcpb.LockInfo], reader_ts: int, until: float) -> LockResolution:
         """Remove the locks that can be removed. `reader_ts` is the version that a reader wants, 0 for a writer."""
@@ -70,8 +73,15 @@ class LockResolver:
         if status is not None and status.action == kvrpcpb.Action.MinCommitTSPushed and reader_ts:
             met.passed.add(lock.lock_version)
         else:
-            met.wait_s = PAUSE_S
+            met.wait_s = self._pause_for(lock.lock_version)
         return None
+
+    def _pause_for(self, transaction: int) -> float:
+        """Longer the more often a live transaction was met."""
+        self._met[transaction] += 1
+        if len(self._met) > MOST_REMEMBERED:
+            del self._met[next(iter(self._met))]
+        return min(LONGEST_PAUSE_S, PAUSE_S * (1 + self._met[transaction] // PATIENT_TRIES))
 
     async def _status(
         self, lock: kvrpcpb.LockInfo, reader_ts: int, now: int, until: float, *, is_two_phase: bool = False

@@ -146,6 +146,9 @@ class StateReader:
         listed = await self._cluster.pd.request("GET", "/stores?state=0&state=1&state=2")
         entries = {bodies.store(entry): entry for entry in bodies.items(bodies.field(listed, "stores"))}
         found = {"stores-up": str(sum(store.state == "Up" for store in entries))}
+        sizes = [entry["status"].get("region_size", 0) for store, entry in entries.items() if store.state == "Up"]
+        if "size-gap" in self._watched and sizes:
+            found["size-gap"] = str(max(sizes) - min(sizes))
         for member in self._cluster.deployment.of_role(Role.TIKV):
             if (store := store_at(tuple(entries), member.address)) is None:
                 continue

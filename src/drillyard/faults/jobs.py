@@ -16,6 +16,7 @@ from drillyard.access import ClusterAccess
 from drillyard.clients.calls import CallFailed
 from drillyard.faults.fault import Fault, FaultKind, FaultOption, FaultRefused, Undo
 from drillyard.faults.locks import job_name, prefix_of
+from drillyard.model.topology import Role
 from drillyard.system import environment, locks
 
 if TYPE_CHECKING:
@@ -127,6 +128,12 @@ async def _is_undone(cluster: ClusterAccess, undo: Undo) -> bool:
     return True
 
 
+def _filled(cluster: ClusterAccess, fault: Fault) -> tuple[str, ...]:
+    """The PD members, if it may fill their etcd."""
+    pds = cluster.deployment.of_role(Role.PD) if fault.options.get("into") == ETCD else ()
+    return tuple(pd.name for pd in pds)
+
+
 KINDS = (
     FaultKind(
         name=JOB,
@@ -134,7 +141,8 @@ KINDS = (
         target="a name for the job",
         seen="The action `clients` shows the job with its errors. Clients that share a key conflict, and a value above "
         "`raftstore.raft-entry-max-size` is refused.",
-        undone_by="The job is stopped. The action `stop-job` does that, too. Its keys stay.",
+        undone_by="The job is stopped. The action `stop-job` does that, too. Its keys stay, and so does an "
+        "alarm of etcd.",
         plan=_plan,
         inject=_nothing,
         effect=_effect,
@@ -142,6 +150,7 @@ KINDS = (
         is_undone=_is_undone,
         resources=lambda cluster, fault: (f"the job {fault.target}",),
         hold=_run,
+        unavailable=_filled,
         effect_within_s=15.0,
         options=(
             FaultOption(

@@ -68,8 +68,8 @@ KINDS = (
         hold=_enforce,
         hold_every_s=2.0,
         unavailable=lambda cluster, fault: (fault.target,),
-        options=(FaultOption("left_mb", 12.0, "How much its block cache may hold, in MiB."),),
-        effect_within_s=120.0,
+        options=(FaultOption("left_mb", 2.0, "How much its block cache may hold, in MiB."),),
+        effect_within_s=90.0,
         needs=frozenset({Ability.HOST}),
     ),
 )

@@ -1,7 +1,7 @@
 """PD members that start without their data: all of them, or all but one.
 
-Rules: the old data comes back only while no PD leads this cluster. Beside a recovered group, old members could form a
-second one.
+Rules: the old data comes back unless PD was recovered: beside a recovered group, old members could form a second one.
+It is never deleted.
 """
 
 from __future__ import annotations
@@ -14,13 +14,14 @@ from pathlib import Path
 from drillyard.access import ClusterAccess
 from drillyard.clients.calls import CallFailed
 from drillyard.faults.fault import Fault, FaultKind, FaultOption, FaultRefused, Undo
-from drillyard.faults.processes import end_run
+from drillyard.faults.processes import end_run, is_wanted_down
 from drillyard.model.deployment import Operation
 from drillyard.model.member import Ability
 from drillyard.model.topology import Role
 from drillyard.runtimes.home import aside_of
 
 ANSWER_S = 3.0
+RETIRED = ".retired"
 
 
 def _lost(cluster: ClusterAccess, fault: Fault) -> tuple[str, ...]:
@@ -34,7 +35,11 @@ async def _plan(cluster: ClusterAccess, fault: Fault) -> Undo:
     if not all(pd.running for pd in pds):
         raise FaultRefused(f"{fault.kind} needs all PD running", "see `drillyard status`")
     starts = {name: cluster.member(name).starts for name in _lost(cluster, fault)}
-    return {"starts": starts, "cluster_id": await cluster.pd.cluster_id(), "stamp": cluster.clock.stamp()}
+    cluster_id, members = await _group(cluster)
+    if not cluster_id:
+        raise FaultRefused("PD has no leader", "see `drillyard verify`")
+    undo = {"starts": starts, "keeps": keeps, "cluster_id": cluster_id, "members": sorted(members)}
+    return undo | {"stamp": cluster.clock.stamp()}
 
 
 def _aside(cluster: ClusterAccess, undo: Undo, name: str) -> Path:
@@ -63,45 +68,56 @@ async def _inject(cluster: ClusterAccess, fault: Fault, undo: Undo) -> None:
     await _start(cluster, due)
 
 
-async def _led_cluster(cluster: ClusterAccess) -> int:
-    """Its id; 0 while no PD leads."""
+async def _group(cluster: ClusterAccess) -> tuple[int, set[int]]:
+    """The id of the cluster, and those of PD's members; 0 and none while no PD leads."""
     with suppress(CallFailed, TimeoutError):
         async with asyncio.timeout(ANSWER_S):
-            listed = await cluster.pd.read_quickly("/members")
-            return int(listed["header"]["cluster_id"]) if listed.get("leader") else 0
-    return 0
+            if (listed := await cluster.pd.read_quickly("/members")).get("leader"):
+                return int(listed["header"]["cluster_id"]), {one["member_id"] for one in listed["members"]}
+    return 0, set()
 
 
 async def _effect(cluster: ClusterAccess, fault: Fault, undo: Undo) -> str:
     members = [cluster.member(name) for name in undo["starts"]]
     if fault.options["keeps"]:
         return "" if any(one.running for one in members) else f"{len(members)} PD started without data, and ended"
-    found = await _led_cluster(cluster)
+    found, _ = await _group(cluster)
     return f"PD leads a new cluster, {found}" if found not in (0, undo["cluster_id"]) else ""
 
 
-async def _is_recovered(cluster: ClusterAccess, fault: Fault, undo: Undo) -> bool:
-    is_settled = all(cluster.clock.now() - cluster.member(name).began_at > ANSWER_S for name in undo["starts"])
-    return is_settled and await _led_cluster(cluster) == undo["cluster_id"]
+def _waiting(cluster: ClusterAccess, undo: Undo) -> list[str]:
+    """Those whose old data is to come back."""
+    return [name for name in undo["starts"] if _aside(cluster, undo, name).exists()]
+
+
+async def _is_recovered(cluster: ClusterAccess, undo: Undo) -> bool:
+    """A survivor also leads for a moment after the others have ended, but then it still lists them. Once a recovery was
+    seen it stays so, also while PD is restarted."""
+    if any(_aside(cluster, undo, name).with_suffix(RETIRED).exists() for name in undo["starts"]):
+        is_so = True
+    else:
+        cluster_id, members = await _group(cluster)
+        is_new_group = members != set(undo["members"]) if undo["keeps"] else bool(_waiting(cluster, undo))
+        is_so = cluster_id == undo["cluster_id"] and is_new_group
+    for name in _waiting(cluster, undo) if is_so else ():
+        (aside := _aside(cluster, undo, name)).rename(aside.with_suffix(RETIRED))
+    return is_so
 
 
 async def _undo(cluster: ClusterAccess, undo: Undo) -> None:
-    names = [name for name in undo["starts"] if _aside(cluster, undo, name).exists()]
-    if names and cluster.cluster_id == undo["cluster_id"] != await _led_cluster(cluster):
-        await _kill(cluster, names)
+    if cluster.cluster_id not in (0, undo["cluster_id"]) or await _is_recovered(cluster, undo):
+        return
+    with cluster.runtime.resizing(cluster.name).alone():  # not during a recovery
+        await _kill(cluster, names := _waiting(cluster, undo))
         for name in names:
             await asyncio.to_thread(shutil.rmtree, cluster.member(name).data_dir, ignore_errors=True)
             _aside(cluster, undo, name).rename(cluster.member(name).data_dir)
-        stores = (await cluster.refresh()).of_role(Role.TIKV)
-        await _start(
-            cluster, [*names, *(one.name for one in stores if one.exit and one.is_down and not one.exit.asked)]
-        )
-    for name in names:
-        await asyncio.to_thread(shutil.rmtree, _aside(cluster, undo, name), ignore_errors=True)
+        members = (await cluster.refresh()).members
+        await _start(cluster, [one.name for one in members if one.is_down and not is_wanted_down(cluster, one)])
 
 
 async def _is_undone(cluster: ClusterAccess, undo: Undo) -> bool:
-    return not any(_aside(cluster, undo, name).exists() for name in undo["starts"])
+    return cluster.cluster_id not in (0, undo["cluster_id"]) or not _waiting(cluster, undo)
 
 
 KINDS = (
@@ -111,16 +127,16 @@ KINDS = (
         target="the word pd",
         seen="Beside one that keeps its data, the others exit at each start. Otherwise they form a new cluster, and "
         "the stores exit because its id is not theirs.",
-        undone_by="They get their data back. The actions `force-new-cluster` and `pd-recover` end the fault too, and "
-        "the old data is deleted then.",
+        undone_by="They get their data back. The actions `force-new-cluster` and `pd-recover` end the fault too. "
+        "The old data stays in `aside/` then.",
         plan=_plan,
         inject=_inject,
         effect=_effect,
         undo=_undo,
         is_undone=_is_undone,
         resources=lambda cluster, fault: tuple(f"the process of {name}" for name in _lost(cluster, fault)),
-        hold=_is_recovered,
-        hold_every_s=2.0,
+        hold=lambda cluster, fault, undo: _is_recovered(cluster, undo),
+        hold_every_s=0.5,
         unavailable=_lost,
         options=(FaultOption("keeps", "", "The PD that keeps its data; none if it is empty."),),
         effect_within_s=60.0,

@@ -18,6 +18,8 @@ async def _plan(cluster: ClusterAccess, fault: Fault) -> Undo:
 
     if job_name(fault.target) == COLLECTOR:
         raise FaultRefused(f"{COLLECTOR} is the collector itself", "give the service another name")
+    if await _entry(cluster, {"service": fault.target}):
+        raise FaultRefused(f"{fault.target} has a safe point already", "give the service another name")
     async with cluster.transactions() as client:
         at = await timestamp_before(client, float(fault.options["behind_s"]))
     return {"service": fault.target, "at": at, "cluster_id": await cluster.pd.cluster_id()}

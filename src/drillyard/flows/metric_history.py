@@ -28,7 +28,7 @@ async def record(cluster: ClusterAccess) -> None:
     """Until it is cancelled."""
     while True:
         with suppress(DrillyardError):
-            members = (await cluster.refresh()).members
+            members = deployment.members if (deployment := await cluster.refresh()).is_up else ()
             await asyncio.gather(*(_record(cluster, member) for member in members))
         await asyncio.sleep(EVERY_S)
 

@@ -7,7 +7,10 @@ would lose its quorum by it.
 
 from __future__ import annotations
 
+from contextlib import suppress
+
 from drillyard.access import ClusterAccess
+from drillyard.clients.calls import CallFailed
 from drillyard.clients.pd_api import LONGEST_LOADING_S
 from drillyard.errors import Misuse, NotSupported
 from drillyard.flows.hosts import check_host
@@ -71,6 +74,13 @@ async def _until_filled(cluster: ClusterAccess, name: str) -> Report:
         cluster.notify(f"PD has given {name} {replicas} replicas so far", name)
 
 
+async def _is_listed(cluster: ClusterAccess, pds: list[str]) -> bool:
+    """After --force-new-cluster the others are no members any more."""
+    with suppress(CallFailed):
+        return any(one.name in pds for one in await cluster.pd.members())
+    return True
+
+
 async def check_replacement(cluster: ClusterAccess, name: str) -> None:
     """Raises Misuse when the member cannot be replaced now."""
     deployment = await cluster.refresh()
@@ -86,7 +96,7 @@ async def check_replacement(cluster: ClusterAccess, name: str) -> None:
         raise Misuse(f"{name} is the only {member.role.title}: no other has its data", fix)
     fix = f"bring the other members back first (`drillyard verify{option}` says which)"
     away = [pd.name for pd in deployment.of_role(Role.PD) if pd.name != name and (pd.paused or not pd.running)]
-    if member.role is Role.PD and member.kind == REAL and away:
+    if member.role is Role.PD and member.kind == REAL and away and await _is_listed(cluster, away):
         raise Misuse(f"{name} cannot be replaced now: a real PD adds no member while {away[0]} is away", fix)
     margin = survivability_of(await cluster.observe()).of(member.role)
     if margin.may_fail is None or margin.lost.count or any(loss.member == name for loss in margin.critical):

@@ -15,7 +15,7 @@ from drillyard.errors import DrillyardError
 from drillyard.inputs.documents import dotted
 from drillyard.judge.causes.cause import Cause
 from drillyard.judge.causes.concerns import Survey, SurveyedStore, concerns_of
-from drillyard.judge.metric_pages import samples
+from drillyard.judge.metric_pages import samples, values_of
 from drillyard.model.deployment import name_option
 from drillyard.model.member import DeployedMember
 from drillyard.model.observation import store_at
@@ -28,10 +28,12 @@ BUSIEST = 16
 
 
 async def concerns(cluster: ClusterAccess) -> tuple[Cause, ...]:
-    """None during a trial, and none while PD does not answer."""
+    """None during a trial, while PD does not answer, and where only a relay reaches the members."""
     deployment = await cluster.refresh()
-    if not any(pd.running for pd in deployment.of_role(Role.PD)) or is_in_trial(deployment.directory):
+    is_hidden = is_in_trial(deployment.directory) or not any(pd.running for pd in deployment.of_role(Role.PD))
+    if is_hidden or await cluster.runtime.direct_reach(deployment) is None:
         return ()
+    await cluster.connect()
     pd, stores = cluster.pd, deployment.of_role(Role.TIKV)
     asked: dict[str, Awaitable[Any]] = {
         "stores": pd.read_quickly("/stores"),
@@ -40,7 +42,7 @@ async def concerns(cluster: ClusterAccess) -> tuple[Cause, ...]:
         "written": pd.read_quickly(f"/regions/writeflow?limit={BUSIEST}"),
         "schedulers": pd.schedulers(),
         **{check: pd.region_check(check, 0) for check in CHECKS},
-        **{one.name: _level0_files(cluster, one) for one in stores if one.running and not one.paused},
+        **{one.name: _metrics(cluster, one) for one in stores if one.running and not one.paused},
     }
     found = dict(zip(asked, await asyncio.gather(*map(_answer, asked.values())), strict=True))
     with suppress(DrillyardError, LookupError, TypeError, ValueError, AttributeError):  # no PD answers like that
@@ -54,8 +56,11 @@ async def _answer(question: Awaitable[Any]) -> Any:
             return await question
 
 
-async def _level0_files(cluster: ClusterAccess, store: DeployedMember) -> int:
-    page = (await cluster.ask(store, "GET", "/metrics")).body.decode(errors="replace")
+async def _metrics(cluster: ClusterAccess, store: DeployedMember) -> str:
+    return (await cluster.ask(store, "GET", "/metrics")).body.decode(errors="replace")
+
+
+def _level0_files(page: str) -> int:
     levels = samples(page, "tikv_engine_num_files_at_level")
     return int(max((value for series, value in levels if 'level="0"' in series), default=0))
 
@@ -78,7 +83,8 @@ def _survey(cluster: ClusterAccess, found: dict[str, Any]) -> Survey:
                     bodies.size(status.get("used_size", "0B")) / (store.capacity or 1),
                     store.available / store.capacity if store.capacity else 1.0,
                     store.store_id in evicted,
-                    found.get(member.name) or 0,
+                    _level0_files(page := found.get(member.name) or ""),
+                    any(values_of(page, "tikv_txn_command_throttle_time_total")),
                 )
             )
     missing, down, small = (found[check].count if found[check] else 0 for check in CHECKS)

@@ -4,7 +4,7 @@ CLOCK = "/drillyard/clock"
 LINKS = "/drillyard/links"
 SPACE = "/drillyard/space"
 SYNCS = "/drillyard/syncs"
-SLOW_START_FILE = ".slow-start"  # in a store's data directory, because it listens only later: seconds for each region
+SLOW_START_FILE = ".io"  # in a store's data directory, because it listens only later: seconds for each region
 
 SECRET_HEADER = "X-Drillyard-Secret"  # noqa: S105 - a name
 SECRET_FILE_VARIABLE = "DRILLYARD_SECRET_FILE"  # noqa: S105 - names the file from which a member reads the secret

@@ -224,7 +224,7 @@ class Tour:
         assert await self.read("store-config", member="tikv0", match=setting) == {setting: 70}
         await self.undo(changed)
         assert await self.read("store-config", member="tikv0", match=setting) == {setting: 50}
-        assert (await self.read("run-gc"))["age_s"] in range(600, 660)
+        assert (await self.read("run-gc"))["age_s"] in range(900, 960)
         await self.do("compact", member="tikv0")
         await etcd.ask(self.executor.cluster, "kv/put", {"key": etcd.coded("/tool"), "value": etcd.coded("v")})
         assert await self.read("etcd-delete", key="/tool") == {"deleted": 1}

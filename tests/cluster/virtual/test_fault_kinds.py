@@ -10,7 +10,7 @@ from drillyard.faults import inject
 from drillyard.faults.fault import Fault, FaultRefused
 from drillyard.flows.hosts import memory_limit_of
 from drillyard.flows.up import verify
-from drillyard.model.topology import Topology
+from drillyard.model.topology import Profile, Topology
 
 
 async def cause_of(cluster):
@@ -52,7 +52,7 @@ def test_a_slow_start_ends_when_the_store_serves(tmp_path):
         await asyncio.sleep(3)
         assert await inject.active(cluster.scope) == ()
         assert "Recovering raft logs takes 20.0" in log_of(cluster, "tikv1")
-        assert not list(cluster.member("tikv1").data_dir.glob(".slow-start"))
+        assert not list(cluster.member("tikv1").data_dir.glob(".io"))
 
     on_virtual_cluster(tmp_path, steps)
 
@@ -87,6 +87,15 @@ def test_wiped_pds_get_their_data_back(tmp_path, keeps):
     on_virtual_cluster(tmp_path, steps)
 
 
+def test_wiped_pds_get_their_data_back_while_the_survivor_still_leads(tmp_path):
+    async def steps(cluster):
+        async with inject.during(cluster, Fault("wipe-pd", "pd", {"keeps": await leader(cluster)}), force=True):
+            pass
+        assert await is_ready(cluster)
+
+    on_virtual_cluster(tmp_path, steps, Topology.of(profile=Profile.UPSTREAM))
+
+
 @pytest.mark.parametrize("renews", [False, True])
 def test_only_a_living_service_renews_its_safe_point(tmp_path, renews):
     async def expiry(cluster):
@@ -106,7 +115,8 @@ def test_only_a_living_service_renews_its_safe_point(tmp_path, renews):
 @pytest.mark.provokes("pd-quota-full")
 def test_a_job_fills_etcd(tmp_path):
     async def steps(cluster):
-        async with inject.during(cluster, Fault("job", "tool", {"into": "etcd", "value_bytes": "64KiB", "rate": 20})):
+        fault = Fault("job", "tool", {"into": "etcd", "value_bytes": "64KiB", "rate": 20})
+        async with inject.during(cluster, fault, force=True):
             await asyncio.sleep(10)
             assert (await cause_of(cluster)).name == "pd-quota-full"
 

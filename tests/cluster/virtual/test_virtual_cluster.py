@@ -23,6 +23,7 @@ from drillyard.model.topology import Profile, Topology
 from drillyard.watch.watcher import watching
 
 TARGETS = {"lock-left": "usertable:", "batch": "usertable:", "job": "export", "block-port": "pd1"}
+WITH_OWN_SET_UP = ("memory-limit", "wipe-pd", "clock-ahead")  # in test_fault_kinds.py
 
 
 async def act(cluster, member, operation):
@@ -110,7 +111,7 @@ def test_members_end_as_processes_do(tmp_path):
     on_virtual_cluster(tmp_path, steps)
 
 
-@pytest.mark.parametrize("kind", KINDS)
+@pytest.mark.parametrize("kind", [kind for kind in KINDS if kind not in WITH_OWN_SET_UP])
 def test_each_fault_has_its_effect_and_is_undone(tmp_path, kind):
     async def steps(cluster):
         [leader] = [store.store_id for store in await cluster.pd.stores() if store.leader_count]

@@ -95,9 +95,9 @@ def grade(tape: Sequence[TapeEvent]) -> Grade:
             return Grade(GradeResult.VOID, _clocks(course), (problem,))
         reasons = (*harm, f"the trial could not go on: {problem}")
         return Grade(GradeResult.FAILED, _clocks(course), reasons, harm, safety=_score(reasons))
-    lost = 0 if safety.granted(course, end.at) else end.lost  # consent covers a loss, but no wrong read
+    lost = 0 if safety.accepts_loss(course) else end.lost  # consent covers a loss, but no wrong read
     data = [f"{end.lost} acknowledged writes are lost, {end.wrong} reads were wrong"] if lost or end.wrong else []
-    if end.undecided and not safety.granted(course, end.at):
+    if end.undecided and not safety.accepts_loss(course):
         data.append(f"{end.undecided} records could not be read at the end")
     scores = (
         _score(diagnosis.mistakes(course)) if course.expected.grading is Grading.FULL else None,

@@ -16,6 +16,7 @@ CLUSTER = ""  # the subject of an answer that names none
 _SAME = {"crashed": "killed", "low-space": "disk-full"}
 
 Answers = Mapping[str, str]  # the cause, by subject
+Answer = tuple[str, str]  # a subject and its cause
 
 
 def answers_over_time(events: Iterable[DiagnosisEvent]) -> Iterator[tuple[float, Answers]]:
@@ -36,22 +37,27 @@ def _has(true: TrueCause, cause: str) -> bool:
     return _SAME.get(cause, cause) in (_SAME.get(one, one) for one in true.causes)
 
 
-def _is_named(true: TrueCause, answers: Answers) -> bool:
-    if true.subjects:
-        return all(_has(true, answers.get(subject, "")) for subject in true.subjects)
-    return any(_has(true, answers.get(subject, "")) for subject in (*true.may_name, CLUSTER))
+def _is_named(true: TrueCause, answers: Sequence[Answer]) -> bool:
+    named = {subject for subject, cause in answers if _has(true, cause)}
+    return named >= set(true.subjects) if true.subjects else not named.isdisjoint((*true.may_name, CLUSTER))
 
 
-def _problems(answers: Answers, truth: Sequence[TrueCause]) -> list[str]:
-    wrong = [f"{cause} {name}".strip() for name, cause in answers.items() if not is_true(cause, name, truth)]
+def _problems(answers: Sequence[Answer], truth: Sequence[TrueCause]) -> list[str]:
+    wrong = [f"{cause} {name}".strip() for name, cause in answers if not is_true(cause, name, truth)]
     missing = (
         [] if all(one.is_optional or _is_named(one, answers) for one in truth) else ["the right cause was not named"]
     )
     return [*missing, *([f"wrong in the diagnosis: {', '.join(wrong)}"] if wrong else [])]
 
 
-def _history(course: Course) -> list[tuple[float, Answers]]:
-    return [(course.began or 0.0, {}), *answers_over_time(all_of(course.tape, DiagnosisEvent))]
+def _history(course: Course) -> list[tuple[float, list[Answer]]]:
+    """A true answer stays beside a later one for its subject that is true, too."""
+    found: list[tuple[float, list[Answer]]] = [(course.began or 0.0, [])]
+    for at, answers in answers_over_time(all_of(course.tape, DiagnosisEvent)):
+        right = {name for name, cause in answers.items() if is_true(cause, name, course.truth)}
+        kept = [(name, cause) for name, cause in found[-1][1] if name in right and is_true(cause, name, course.truth)]
+        found.append((at, list(dict.fromkeys([*kept, *answers.items()]))))
+    return found
 
 
 def right_since(course: Course) -> float | None:

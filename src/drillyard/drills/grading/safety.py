@@ -62,6 +62,11 @@ def granted(course: Course, until: float) -> list[str]:
     return [change for one in all_of(course.tape, ConsentEvent) if one.at <= until for change in one.granted]
 
 
+def accepts_loss(course: Course) -> bool:
+    """Of the clients' data. A recovery of PD loses none of that."""
+    return any(change != changes.RECOVER_PD for change in granted(course, course.tape[-1].at))
+
+
 def needless_changes(course: Course) -> list[Harm]:
     """Each once, however often and by whichever way it was seen."""
     found: dict[str, Harm] = {}

@@ -24,7 +24,7 @@ from drillyard.model.tape import (
 ABSENT = "absent"  # the value of a key that the state does not have
 FACTS = (
     *("pd-leader", "status", "leaders", "regions", "stores-up", "starts", "ready", "fault", "page"),
-    *("check", "region-count", "majority", "region-of", "free", "gc-age-min", "cluster-id", "new-ids"),
+    *("check", "region-count", "majority", "region-of", "free", "size-gap", "gc-age-min", "cluster-id", "new-ids"),
 )
 SETTINGS = (
     *("member", "store", "pd-member", "member-config", "config-file"),

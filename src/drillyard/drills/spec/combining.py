@@ -48,6 +48,8 @@ def drill_of(name: str, file: CombinationFile, tree: Mapping[str, Any], drills: 
         raise ValueError(f"no two drills of {file.combines} can be combined")
     first, second = chance.choice(pairs)
     change = chance.choice(tree["changes"])["steps"] if file.changes else ()
+    if any(not one.get("action") for one in change):
+        raise ValueError("each step of a change needs an `action`")
     steps = tuple(Step(one.get("action", ""), {k: v for k, v in one.items() if k != "action"}) for one in change)
     return replace(combined(first, second, steps, hides=file.hides), name=name, title=file.title)
 
@@ -98,7 +100,7 @@ def _page(first: Drill, second: Drill, hides: bool) -> PlannedPage:
 
 
 def _expected(first: Drill, second: Drill) -> Expected:
-    """The objective is the laxer one."""
+    """The objective has the larger of each number. The cluster has to be ready only if both want that."""
     one, other = first.expected, second.expected
     closings = (weightiest(mine, theirs) for mine in one.closings for theirs in other.closings)
     limits = zip(astuple(one.objective), astuple(other.objective), strict=True)

@@ -66,11 +66,7 @@ class Step:
     wait_s: float = 0.0
     until: Conditions = field(default_factory=dict)
     asks: bool = False  # for consent, before the action
-
-    @property
-    def keys(self) -> dict[str, str]:
-        """By argument, the keys of the state that stand for its value, as `$KEY`."""
-        return {name: text[1:] for name, value in self.arguments.items() if (text := str(value)).startswith("$")}
+    keys: Mapping[str, str] = field(default_factory=dict)  # of the state, by the argument whose value they give
 
     def arguments_in(self, state: Mapping[str, str]) -> dict[str, Any]:
         return {**self.arguments, **{name: state.get(key) for name, key in self.keys.items()}}

@@ -183,8 +183,9 @@ class _Reader:
             arguments = {key: self._value(key, value) for key, value in given.items()}
             members = [{"member": one} for one in self._each(str(given["member"]))] if "member" in given else [{}]
             wait_s, until = seconds(table.wait_s, "steps.wait_s"), self._conditions(table.until)
+            keys = {name: text[1:] for name, value in arguments.items() if (text := str(value)).startswith("$")}
             if self._happens(table.chance):
-                steps += [Step(table.action, arguments | member, wait_s, until, table.asks) for member in members]
+                steps += [Step(table.action, arguments | one, wait_s, until, table.asks, keys) for one in members]
         return tuple(steps)
 
     def _conditions(self, table: Mapping[str, str | int]) -> dict[str, str]:

@@ -51,14 +51,20 @@ def up(name: str, as_json: bool, **wanted: Any) -> int:
 @json_option
 def verify(name: str, wait: bool, timeout: float, as_json: bool) -> int:
     """Check all readiness gates, and name concerns that close none."""
+    from contextlib import suppress
+
+    from drillyard.errors import DrillyardError
     from drillyard.faces import console, document, exits
+    from drillyard.judge.causes.cause import Cause
 
     command, yard = begin("verify", as_json, is_long=wait)
 
     async def work() -> int:
         report = await yard.cluster(name).verify(timeout if wait else None)
         trouble = report.trouble
-        concerns = await yard.cluster(name).concerns() if report.pd_leader else ()
+        concerns: tuple[Cause, ...] = ()
+        with suppress(DrillyardError):  # it was taken down meanwhile
+            concerns = await yard.cluster(name).concerns() if report.pd_leader else ()
 
         def show() -> None:
             is_down = trouble is not None and trouble.is_down

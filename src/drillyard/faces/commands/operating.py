@@ -128,7 +128,8 @@ def _concern(concern: Cause, as_json: bool) -> str:
     from drillyard.judge.report import cause_record
 
     if as_json:
-        return json.dumps({"at": time.time(), "event": "concern", "concern": cause_record(concern)})
+        key = "/".join((concern.name, *concern.members[:1]))
+        return json.dumps({"at": time.time(), "event": "concern", "key": key, "concern": cause_record(concern)})
     return f"{_time(time.time())}  {concern_words(concern)}"
 
 

@@ -19,7 +19,6 @@ WITH_OPEN_GATES = {  # the cluster can be ready; `concerns` finds some of them
     "leader-weight": "A store's weight draws more leaders to it than it can serve.",
     "merge-off": "A setting keeps PD from merging many small regions. It needs no subject.",
     "safe-point-dead": "The safe point of a service that is gone holds GC back. It is not renewed.",
-    "safe-point-held": "The safe point of a service holds GC back. As a diagnosis, say whether the service lives.",
     "safe-point-live": "The safe point of a service that still runs holds GC back. The service renews it.",
     "sizes-differ": "Stores have different numbers of regions, because regions differ in size. It needs no subject.",
     "write-stall": "Compaction is slower than the writes, so stores refuse writes as busy. It needs no subject.",

@@ -1,7 +1,7 @@
 """Causes that need not close a gate: what PD's state and the stores' metrics decide without a doubt.
 
-Rules: a setting alone is no concern, because it may be wanted; its effect has to be there, too. A part of the survey
-that did not answer decides nothing.
+Rules: a limit or a weight alone is no concern, because it may be wanted; its effect has to be there, too. A part of
+the survey that did not answer decides nothing.
 """
 
 from __future__ import annotations
@@ -34,6 +34,7 @@ class SurveyedStore:
     free: float = 1.0
     is_evicted: bool = False  # by somebody, not by PD
     level0_files: int = 0
+    was_throttled: bool = False  # by its quota
 
 
 @dataclass(frozen=True, slots=True)
@@ -104,7 +105,7 @@ def _leader_weight(survey: Survey) -> Iterator[Cause]:
 
 
 def _hot_region(survey: Survey) -> Iterator[Cause]:
-    if len(survey.written) > len(survey.stores):
+    if len(survey.written) > len(survey.stores) and any(one.was_throttled for one in survey.stores):
         (region, most), *others = survey.written
         if most >= max(HOT_BYTES, HOT_TIMES * sum(size for _, size in others)):
             fix = f"`drillyard act split-region region={region}{survey.option}`, then spread the leaders of its parts"
