@@ -12,7 +12,7 @@ from contextlib import AsyncExitStack, asynccontextmanager, closing
 from dataclasses import dataclass, field, replace
 from functools import cached_property
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from drillyard.clients import calls
 from drillyard.clients.calls import CallFailed
@@ -36,6 +36,7 @@ if TYPE_CHECKING:
 
 ANSWER_S = 2.0  # for one answer of a member
 QUICK_S = 1.0
+ETCD_S = 5.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -194,6 +195,15 @@ class ClusterAccess:
             return RunningPds(addresses, self.dial, can_elect=2 * len(addresses) > joined)
 
         return PdApi(ToLeader(running, self.clock), self.clock)
+
+    async def etcd(self, method: str, body: object, member: str | None = None) -> dict[str, Any]:
+        """A request to the etcd in this PD, or in the first that runs. It needs no leader of PD. Raises CallFailed."""
+        from drillyard.clients.etcd import result_of
+
+        serving = (pd.name for pd in (await self.refresh()).of_role(Role.PD) if pd.running and not pd.paused)
+        if (member := member or next(serving, None)) is None:
+            raise CallFailed(calls.REFUSED, "no PD runs")
+        return result_of(await self.ask(self.member(member), "POST", f"/v3/{method}", body, ETCD_S), member)
 
     async def store_of(self, member: str) -> StoreSeen:
         """PD's entry of a TiKV member. Raises CallFailed."""

@@ -17,11 +17,11 @@ MOST_KEYS, MOST_READ = 30, 10_000
 @action(changes=False, states=("running",))
 async def etcd_status(cluster: ClusterAccess, member: PdName) -> dict[str, Any]:
     """Show the size of a PD's etcd, the alarms, and the keys that were written most often."""
-    from drillyard.flows import etcd
+    from drillyard.clients import etcd
 
-    status = await etcd.ask(cluster, "maintenance/status", {}, member)
+    status = await cluster.etcd("maintenance/status", {}, member)
     every_key = {"key": etcd.coded("\0"), "range_end": etcd.coded("\0"), "keys_only": True, "limit": MOST_READ}
-    pairs = (await etcd.ask(cluster, "kv/range", every_key | {"serializable": True}, member)).get("kvs", ())
+    pairs = (await cluster.etcd("kv/range", every_key | {"serializable": True}, member)).get("kvs", ())
     versions = {etcd.decoded(one["key"]).decode(errors="backslashreplace"): int(one.get("version", 0)) for one in pairs}
     return {
         "db_size": int(status.get("dbSize", 0)),
@@ -38,31 +38,28 @@ async def _cost_of_compacting(cluster: ClusterAccess) -> Cost:
 @action(cost=_cost_of_compacting)
 async def etcd_compact(cluster: ClusterAccess) -> dict[str, int]:
     """Drop the old revisions of PD's etcd. That lowers its size in use."""
-    from drillyard.flows import etcd
 
-    revision = (await etcd.ask(cluster, "maintenance/status", {}))["header"]["revision"]
-    await etcd.ask(cluster, "kv/compaction", {"revision": revision, "physical": True})
+    revision = (await cluster.etcd("maintenance/status", {}))["header"]["revision"]
+    await cluster.etcd("kv/compaction", {"revision": revision, "physical": True})
     return {"revision": int(revision)}
 
 
 @action(states=("running",))
 async def etcd_defragment(cluster: ClusterAccess, member: PdName) -> str:
     """Shrink the etcd of one PD to its size in use."""
-    from drillyard.flows import etcd
 
-    await etcd.ask(cluster, "maintenance/defragment", {}, member)
+    await cluster.etcd("maintenance/defragment", {}, member)
     return f"{member} is defragmented."
 
 
 @action()
 async def etcd_disarm(cluster: ClusterAccess) -> list[str]:
     """Clear the alarm NOSPACE of PD's etcd. It comes back while its reason lasts."""
-    from drillyard.flows import etcd
 
-    listed = (await etcd.ask(cluster, "maintenance/alarm", {})).get("alarms", ())
+    listed = (await cluster.etcd("maintenance/alarm", {})).get("alarms", ())
     alarms = [alarm for alarm in listed if alarm["alarm"] == "NOSPACE"]
     for alarm in alarms:
-        await etcd.ask(cluster, "maintenance/alarm", {"action": "DEACTIVATE", **alarm})
+        await cluster.etcd("maintenance/alarm", {"action": "DEACTIVATE", **alarm})
     return [alarm["alarm"] for alarm in alarms]
 
 
@@ -75,7 +72,7 @@ async def etcd_delete(
     cluster: ClusterAccess, key: Annotated[str, "<cluster-id> stands for the id of the cluster"]
 ) -> dict[str, int]:
     """Delete one key of PD's etcd."""
-    from drillyard.flows import etcd
+    from drillyard.clients import etcd
 
     body = {"key": etcd.coded(key.replace("<cluster-id>", str(cluster.cluster_id)))}
-    return {"deleted": int((await etcd.ask(cluster, "kv/deleterange", body)).get("deleted", 0))}
+    return {"deleted": int((await cluster.etcd("kv/deleterange", body)).get("deleted", 0))}

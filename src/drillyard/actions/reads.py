@@ -151,9 +151,9 @@ async def metric_history(
     """Show how the metrics of a member went, also of one that is down now. A histogram is shown as its mean.
 
     They are recorded every 10 s during a drill, and while `drillyard watch` runs. null: there was no value."""
-    from drillyard.flows.metric_history import read
     from drillyard.judge.metric_pages import course_of
     from drillyard.model.deployment import name_option
+    from drillyard.watch.metric_history import read
 
     if not (pages := read(cluster, member, last_s, MOST_PAGES)):
         raise Misuse(

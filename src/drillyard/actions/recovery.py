@@ -86,21 +86,24 @@ async def pd_recover(
     """Do what `pd-recover` does. Without ids: its --from-old-member, after `force-new-cluster`.
 
     Restart all PD afterwards, and then the stores."""
-    from drillyard.flows import etcd
+    from drillyard.clients import etcd
     from drillyard.wire import metapb
+
+    async def number_at(key: str) -> int:
+        return etcd.number_in(await cluster.etcd("kv/range", {"key": etcd.coded(key)}, member))
 
     def put(key: str, value: int | bytes) -> dict[str, Any]:
         data = value.to_bytes(8, "big") if isinstance(value, int) else value
         return {"request_put": {"key": etcd.coded(key), "value": etcd.coded(data)}}
 
-    present = await etcd.number_at(cluster, "/pd/cluster_id", member)
+    present = await number_at("/pd/cluster_id")
     number = int(cluster_id) if cluster_id else present
     if number != present == cluster.cluster_id:
         raise WrongState(f"PD has the id that this cluster has always had, {present}", "give no other")
     root = f"/pd/{number}"
     if alloc_id is None:
         stores = {"key": etcd.coded(f"{root}/raft/s"), "range_end": etcd.coded(f"{root}/raft/t")}
-        floor = await etcd.number_at(cluster, f"{root}/alloc_id", member) + ID_MARGIN
+        floor = await number_at(f"{root}/alloc_id") + ID_MARGIN
         writes = [put(f"{root}/alloc_id", floor), {"request_delete_range": stores}]
     else:
         writes = [
@@ -111,7 +114,7 @@ async def pd_recover(
         ]
     is_new = {"key": etcd.coded(f"{root}/raft"), "target": "CREATE", "create_revision": 0}
     compare = is_new | {"result": "NOT_EQUAL" if alloc_id is None else "EQUAL"}
-    if not (await etcd.ask(cluster, "kv/txn", {"compare": [compare], "success": writes}, member)).get("succeeded"):
+    if not (await cluster.etcd("kv/txn", {"compare": [compare], "success": writes}, member)).get("succeeded"):
         raise RuntimeRefusal(f"the cluster is {'not' if alloc_id is None else 'already'} bootstrapped")
     return "It is recovered. Restart PD."
 

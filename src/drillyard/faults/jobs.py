@@ -62,12 +62,12 @@ async def _update(client: TxnClient, key: bytes, size: int) -> OperationResult:
 
 
 async def _put_in_etcd(cluster: ClusterAccess, key: bytes, size: int) -> OperationResult:
+    from drillyard.clients import etcd
     from drillyard.clients.tikv import AttemptResult
-    from drillyard.flows import etcd
     from drillyard.load.pacing import OperationResult
 
     try:
-        await etcd.ask(cluster, "kv/put", {"key": etcd.coded(key), "value": etcd.coded(bytes(size))})
+        await cluster.etcd("kv/put", {"key": etcd.coded(key), "value": etcd.coded(bytes(size))})
     except CallFailed as failed:
         return OperationResult(AttemptResult.FAILED, key.decode(errors="backslashreplace"), failed.text)
     return OperationResult(AttemptResult.OK)

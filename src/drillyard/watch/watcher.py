@@ -13,13 +13,13 @@ from dataclasses import dataclass, field
 from types import TracebackType
 
 from drillyard.access import ClusterAccess
-from drillyard.flows.metric_history import record
 from drillyard.judge.incidents import IncidentEvent, OpenIncidents
 from drillyard.judge.readiness import Gate, Status, judge
 from drillyard.judge.report import Picture
 from drillyard.judge.survivability import survivability_of
 from drillyard.model.observation import Observation, Probe
 from drillyard.probes.processes import process_readings
+from drillyard.watch.metric_history import record
 from drillyard.watch.observer import Observer
 
 EVERY_S = 1.0

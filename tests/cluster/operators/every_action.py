@@ -7,10 +7,10 @@ from functools import partial
 import drillyard
 from drillyard.actions.executor import offered
 from drillyard.actions.requests import Outcome
+from drillyard.clients import etcd
 from drillyard.clients.commands import CommandStreams
 from drillyard.clients.timestamps import LOGICAL_BITS
 from drillyard.errors import DrillyardError
-from drillyard.flows import etcd
 from drillyard.inputs.topology_file import parse_topology
 from drillyard.wire import keys, kvrpcpb
 
@@ -226,7 +226,7 @@ class Tour:
         assert await self.read("store-config", member="tikv0", match=setting) == {setting: 50}
         assert (await self.read("run-gc"))["age_s"] in range(900, 960)
         await self.do("compact", member="tikv0")
-        await etcd.ask(self.executor.cluster, "kv/put", {"key": etcd.coded("/tool"), "value": etcd.coded("v")})
+        await self.executor.cluster.etcd("kv/put", {"key": etcd.coded("/tool"), "value": etcd.coded("v")})
         assert await self.read("etcd-delete", key="/tool") == {"deleted": 1}
         assert (await self.read("etcd-compact"))["revision"]
         await self.do("etcd-defragment", member="pd2")

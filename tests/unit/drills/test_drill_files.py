@@ -2,7 +2,7 @@
 
 import json
 import re
-from collections import defaultdict
+from collections import Counter, defaultdict
 from dataclasses import replace
 from pathlib import Path
 
@@ -53,6 +53,15 @@ def test_pages_of_one_group_read_the_same_and_name_no_cause():
     del texts["request"]
     assert min(len(names) for key, names in catalogue.groups("oncall").items() if key != "uneven-stores") > 1
     assert {len(group) for group in texts.values()} == {1}
+
+
+def test_no_fixed_diagnosis_without_an_action_passes_more_than_three_drills():
+    """`drill check` shows that in all other drills doing nothing fails, whatever is said."""
+    drills = (catalogue.load(name, 1) for name in ONCALL)
+    idle = [one for one in drills if any(not script.steps for script in one.solutions)]
+    passed = Counter(cause for drill in idle for cause in set(drill.truth.causes))
+    assert len(ONCALL) == 50
+    assert 0 < max(passed.values()) <= 3
 
 
 def test_the_task_is_the_same_for_all_drills_of_oncall():

@@ -144,6 +144,12 @@ def test_a_cause_without_subjects_needs_one_answer():
         assert (not failures(mitigated(expected).say(12, "long-transaction", *subjects).close(25))) == passes
 
 
+def test_a_true_answer_stays_beside_a_later_true_one_but_not_after_a_wrong_one():
+    expected = replace(SLOW_DISK, truth=(TrueCause(("gc-off",)), TrueCause(("low-space",), is_optional=True)))
+    assert not failures(mitigated(expected).say(12, "gc-off").say(13, "low-space").close(25))
+    assert failures(mitigated(expected).say(12, "gc-off").say(13, "paused").say(14, "low-space").close(25))
+
+
 def test_the_closing_answer_is_needed_and_must_be_right():
     tape = mitigated().say(19, "slow-disk", "tikv1")
     assert failures(tape) == {"diagnosis": "there was no closing answer"}

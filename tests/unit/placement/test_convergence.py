@@ -212,7 +212,9 @@ def operators_of_merged_regions_stay(patch: pytest.MonkeyPatch) -> None:
 def ids_from_the_beginning(patch: pytest.MonkeyPatch) -> None:
     """Every lead begins its ids where the first one did."""
     patch.setattr(
-        placement_world, "start_of", lambda outcome, cluster: LeadershipStart(outcome.value, outcome.value, (1, 1001))
+        placement_world,
+        "start_of",
+        lambda outcome, cluster: LeadershipStart(outcome.value, outcome.value, (1, 1001), outcome.answer),
     )
 
 

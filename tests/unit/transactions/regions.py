@@ -41,6 +41,7 @@ class Node:
         self.is_reading = False
         self.may_lease = False  # each read asks the group
         self.number = self.transferee = 0
+        self.failed: frozenset[int] = frozenset()
         self.committed: list[LogEntry] = []
         self.reads: list[ReadState] = []
         self.aborted: list[bytes] = []

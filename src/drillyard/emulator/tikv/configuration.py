@@ -256,7 +256,7 @@ def sample() -> str:
     """A configuration file with the settings that have an effect here, at their defaults."""
     lines = ["# The settings of TiKV that have an effect in this emulated store. The others are accepted."]
     table = ""
-    for key in sorted(KEYS, key=lambda key: key.name):
+    for key in sorted(KEYS, key=lambda key: key.name.rpartition(".")):
         first, _, name = key.name.rpartition(".")
         if first != table:
             lines += ["", f"[{first}]"]
