@@ -91,7 +91,7 @@ async def end_process(
 ) -> str:
     """Kill the process that listens on a member's port and is not the member."""
     await cluster.strays.end(member)
-    return f"Nothing listens on {cluster.member(member).address}."
+    return f"It has ended. Nothing listens on {cluster.member(member).address}."
 
 
 def check_able(cluster: ClusterAccess, member: str, ability: Ability) -> DeployedMember:

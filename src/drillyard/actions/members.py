@@ -85,7 +85,9 @@ async def _cost_of_replacing(cluster: ClusterAccess, member: str) -> Cost:
 
 @action(cost=_cost_of_replacing, command=OwnCommand())
 async def replace(cluster: ClusterAccess, member: MemberName) -> Report:
-    """Start a member anew, without its old data."""
+    """Start a member anew, without its old data.
+
+    PD is told that the old member is gone for good, and the new one is filled from the others."""
     from drillyard.flows.replace import replace_member
 
     return await replace_member(cluster, member)

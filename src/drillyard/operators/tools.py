@@ -66,13 +66,14 @@ def _tool_of(action: Action) -> Tool:
         properties["reason"] = _text("why; it is recorded")
     required = tuple(parameter.name for parameter in action.parameters if parameter.is_required)
     may_destroy = action.cost is not None or action is undo
-    return Tool(action.python_name, action.about, properties, required, not action.changes, may_destroy)
+    about = " ".join(action.help.split())
+    return Tool(action.python_name, about, properties, required, not action.changes, may_destroy)
 
 
 def trial_tools(causes: Mapping[str, str]) -> list[Tool]:
     """What an operator under test has besides the actions."""
     cause = _text("the root cause") | {"enum": list(causes)}
-    members = {"type": "array", "items": {"type": "string"}, "description": "the members or the job that it is in"}
+    members = {"type": "array", "items": {"type": "string"}, "description": "the members, job or service that it is in"}
     after = {"type": "integer", "default": 0, "description": "number of the last message that you have read"}
     meanings = "".join(f"\n- {name}: {about}" for name, about in causes.items())
     consent = {
