@@ -43,7 +43,7 @@ policy_option = option(
 def watch(
     name: str, webhook: Receiver | None, alertmanager: Receiver | None, metrics: int | None, as_json: bool
 ) -> int:
-    """Watch a cluster, and print incidents as they open and close, and concerns as they come."""
+    """Watch a cluster, and print its incidents and concerns."""
     import asyncio
 
     from drillyard.errors import DrillyardError
