@@ -66,10 +66,17 @@ class Step:
     wait_s: float = 0.0
     until: Conditions = field(default_factory=dict)
     asks: bool = False  # for consent, before the action
-    keys: Mapping[str, str] = field(default_factory=dict)  # of the state, by the argument whose value they give
+    keys: tuple[str, ...] = ()  # of the state, that stand in its arguments as `$KEY`
 
     def arguments_in(self, state: Mapping[str, str]) -> dict[str, Any]:
-        return {**self.arguments, **{name: state.get(key) for name, key in self.keys.items()}}
+        """In JSON, `"$KEY"` becomes a number."""
+        found = dict(self.arguments)
+        for key in self.keys:
+            value = state.get(key, "null")
+            for name, given in found.items():
+                if isinstance(given, str):
+                    found[name] = value if given == f"${key}" else given.replace(f'"${key}"', value)
+        return found
 
 
 @dataclass(frozen=True, slots=True)
@@ -168,5 +175,5 @@ class Drill:
     def keys(self) -> frozenset[str]:
         """Of the state, in any of its conditions and arguments."""
         goal, waits = self.expected.goal, [one.until for one in self.steps] + [one.until for one in self.phases]
-        values = (one.keys.values() for one in self.steps)
+        values = (one.keys for one in self.steps)
         return frozenset().union(goal.state, goal.always, (self.page and self.page.when) or (), *waits, *values)

@@ -39,6 +39,7 @@ REQUEST = "request"  # the key of its page
 HEALTHY_S = 8.0  # before a request or a page without any phase
 OWN_TIME_S, CALLS = 300.0, 500  # the limits if a file sets none
 _TARGET = re.compile(r'\{([^{}"]+)\}')  # an object of JSON is none
+_STATE_KEY = re.compile(r'(?:^|")\$([a-z][^"]*)')
 Tree = Mapping[str, Any]
 
 
@@ -183,7 +184,7 @@ class _Reader:
             arguments = {key: self._value(key, value) for key, value in given.items()}
             members = [{"member": one} for one in self._each(str(given["member"]))] if "member" in given else [{}]
             wait_s, until = seconds(table.wait_s, "steps.wait_s"), self._conditions(table.until)
-            keys = {name: text[1:] for name, value in arguments.items() if (text := str(value)).startswith("$")}
+            keys = tuple(key for value in arguments.values() for key in _STATE_KEY.findall(str(value)))
             if self._happens(table.chance):
                 steps += [Step(table.action, arguments | one, wait_s, until, table.asks, keys) for one in members]
         return tuple(steps)

@@ -16,6 +16,8 @@ async def failing_job(view: ClusterReads) -> Closing | None:
     """Only its owner can change it."""
     for job in await view.jobs():
         recent, errors = job["last_30_s"], " ".join(one["error"] for one in job["latest_errors"][-1:]).lower()
+        if any(calls["failed"] for calls in recent.get("timestamp_calls", {}).values()):
+            continue  # it has suffered from PD
         for words, cause in BY_ERROR.items():
             if recent["failed"] > recent["succeeded"] and words in errors:
                 view.name(cause, [job["name"]])
