@@ -104,12 +104,17 @@ class Group:
             storage.close()
 
     async def leader(self) -> Consensus:
+        """One that a majority follows: after a start on a slow disk, the first leader may be replaced at once."""
+
         def find() -> Consensus | None:
             leading = [node for member, node in self.nodes.items() if node.leads and member not in self.network.cut_off]
             return max(leading, key=lambda node: node.term, default=None)
 
-        found: Consensus = await until(find, "a leader")
-        return found
+        while True:
+            found: Consensus = await until(find, "a leader")
+            with contextlib.suppress(RaftNotLeader):
+                await found.confirm()
+                return found
 
     def lose_power(self, where: Path) -> None:
         """What the disks hold now, without what was not synced."""
@@ -152,11 +157,7 @@ async def what_is_left(home: Path) -> int:
     group = Group(home)
     group.start()
     try:
-        while True:
-            leader = await group.leader()
-            with contextlib.suppress(RaftNotLeader):  # another was elected meanwhile
-                await leader.confirm()
-                return leader.cluster.safe_points().gc
+        return (await group.leader()).cluster.safe_points().gc
     finally:
         group.stop()
 
@@ -327,7 +328,7 @@ def test_keys_with_their_history_come_with_the_state_and_stay(tmp_path: Path) ->
         assert member.cluster.etcd.store.versions() == kept
 
     async def look_again(group: Group) -> None:
-        await (await group.leader()).confirm()
+        await group.leader()
         for node in group.nodes.values():
             await until(lambda node=node: node.cluster.etcd.store.versions() == kept, "the same keys")
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import signal
 import sys
+from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
 
@@ -19,6 +20,14 @@ from drillyard.system.processes import identity
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="the fork server needs Linux")
 
 
+def open_files(process: Path) -> list[str]:
+    found = []
+    for handle in process.joinpath("fd").iterdir():
+        with suppress(FileNotFoundError):  # the member runs, and has closed it since
+            found.append(str(handle.readlink()))
+    return found
+
+
 def test_a_forked_member_looks_as_if_it_was_started_alone(runtime: LocalRuntime) -> None:
     async def scenario() -> None:
         plan = await runtime.plan(Topology.of(pd=1, tikv=1), "a")
@@ -29,7 +38,7 @@ def test_a_forked_member_looks_as_if_it_was_started_alone(runtime: LocalRuntime)
             process = Path("/proc", str(pid))
             assert process.joinpath("cmdline").read_bytes().decode().split("\0")[:-1] == list(plan.argv(member))
             assert int(process.joinpath("stat").read_text().rpartition(") ")[2].split()[1]) == deployment.keeper_pid
-            handles = [str(handle.readlink()) for handle in process.joinpath("fd").iterdir()]
+            handles = open_files(process)
             assert str(plan.out_path(member.name)) in handles
             assert not any("keeper" in handle or "command.lock" in handle for handle in handles)
         known = [(m.pid, identity(m.pid)) for m in deployment.members if m.pid is not None]
