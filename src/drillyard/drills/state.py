@@ -235,8 +235,10 @@ def _part_of(key: str) -> str:
 
 
 def settings_of(store: str, config: Mapping[str, Any]) -> Part:
-    """At each start a real store chooses Titan's settings itself, by what its data directory has."""
-    return {f"member-config.{store}.{key}": value for key, value in _flat(config) if ".titan." not in key}
+    """Without those that a real store chooses at each start: Titan's, by what its data directory has, and its memory
+    limit, by its block cache. A value that somebody gave is in `config-file`."""
+    settings = {key: value for key, value in _flat(config) if ".titan." not in key and key != "memory-usage-limit"}
+    return {f"member-config.{store}.{key}": value for key, value in settings.items()}
 
 
 async def _answers(asked: Mapping[str, Ask], within_s: float) -> dict[str, Part]:

@@ -5,4 +5,5 @@ from drillyard.drills.state import settings_of
 
 def test_what_a_real_store_chooses_at_its_start_is_not_the_operators():
     rocksdb = {"max-background-jobs": 2, "titan": {"enabled": True}, "defaultcf": {"titan": {"min-blob-size": "32KiB"}}}
-    assert settings_of("tikv0", {"rocksdb": rocksdb}) == {"member-config.tikv0.rocksdb.max-background-jobs": "2"}
+    config = {"rocksdb": rocksdb, "memory-usage-limit": "447392426B"}
+    assert settings_of("tikv0", config) == {"member-config.tikv0.rocksdb.max-background-jobs": "2"}
