@@ -43,7 +43,8 @@ _PARTS = {
 }
 _OFTEN = ("members", "stores", "pd")
 _SECTIONS = ("schedule", "replication", "pd-server", "label-property", "replication-mode", "keyspace")
-_BY_PD = ("schedule.schedulers-", "schedule.store-limit.", "pd-server.dashboard-address")  # it changes these itself
+# PD changes these itself; the last one, in 8.1, when another member leads.
+_BY_PD = ("schedule.schedulers-", "schedule.store-limit.", "pd-server.dashboard-address", "pd-server.flow-round-by-")
 _BALANCERS = {"balance-leader-scheduler", "balance-hot-region-scheduler"}  # those with settings that can be changed
 _GROUPS = "/resource-manager/api/v1/config/groups"
 # The grade needs these even if they never change.
