@@ -45,9 +45,10 @@ class Times:
     def interval(self) -> tuple[float, float | None] | None:
         """Of the median; its end is None if that may be never. None: there are too few trials."""
         count = len(self.known) + self.never
-        left_out, below = -1, 0.0
-        while (below := below + math.comb(count, left_out + 1) / 2**count) <= (1 - CONFIDENCE) / 2:
+        left_out, below, log_chance = -1, 0.0, -count * math.log(2)  # that exactly left_out + 1 are below the median
+        while (below := below + math.exp(log_chance)) <= (1 - CONFIDENCE) / 2:
             left_out += 1
+            log_chance += math.log((count - left_out) / (left_out + 1))
         if left_out < 0 or self._at(left_out) == math.inf:
             return None
         return self._at(left_out), _finite(self._at(count - 1 - left_out))
@@ -86,7 +87,7 @@ def _times(found: Sequence[float | None]) -> Times:
     return Times(tuple(known), len(found) - len(known))
 
 
-def wilson(successes: int, count: int) -> tuple[float, float]:
+def wilson(successes: float, count: float) -> tuple[float, float]:
     """The interval of a rate; from 0 to 1 when nothing was tried."""
     if not count:
         return 0.0, 1.0
