@@ -39,7 +39,9 @@ def ask_model(model, messages, tools):
     while True:
         try:
             with urllib.request.urlopen(request, timeout=300) as answer:
-                return json.load(answer)["choices"][0]["message"]
+                reply = json.load(answer)
+            print(json.dumps({"usage": reply.get("usage")}), flush=True)  # a campaign adds these up
+            return reply["choices"][0]["message"]
         except urllib.error.HTTPError as error:
             if not pauses_s or (error.code != 429 and error.code < 500):
                 sys.exit(f"the endpoint answered {error.code}: {error.read().decode(errors='replace')}")

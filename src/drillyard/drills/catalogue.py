@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 from dataclasses import replace
+from functools import cache
+from hashlib import sha256
 from pathlib import Path
 from random import Random
 
@@ -24,6 +26,7 @@ SUITES = tuple(VERSIONS)
 FIX = "compare it with one that works (`drillyard drill show DRILL`), or see docs/drill-files.md"
 
 
+@cache
 def names(suite: str | None = None) -> tuple[str, ...]:
     """Of one suite, or of all."""
     if suite not in (None, *SUITES):
@@ -62,12 +65,28 @@ def load(name: str, seed: int) -> Drill:
     return replace(drill, has_own_time=False) if suite_of(name) else drill
 
 
+def is_file(name: str) -> bool:
+    return name.lower().endswith(".toml") or "/" in name
+
+
+def is_combined(name: str) -> bool:
+    """Whether the seed chooses other drills for it."""
+    return "combines" in parse_toml(text_of(name), f"drill {name}", endless=True)
+
+
+def hash_of(name: str) -> str:
+    """Of the drill's text, and of the drills that it combines."""
+    texts = [text_of(name)]
+    if suite := parse_toml(texts[0], f"drill {name}", endless=True).get("combines"):
+        texts += map(text_of, _with_layer(suite))
+    return sha256(storable("".join(texts)).encode()).hexdigest()[:12]
+
+
 def text_of(name: str) -> str:
-    is_file = name.lower().endswith(".toml") or "/" in name
-    if not is_file and name not in names():
+    if not is_file(name) and name not in names():
         raise BadDrill(f"there is no drill {name!r}", f"there are: {', '.join(names())}; or give a file, as ./my.toml")
     try:
-        return read_text(name if is_file else FOLDER / suite_of(name) / f"{name}.toml")
+        return read_text(name if is_file(name) else FOLDER / suite_of(name) / f"{name}.toml")
     except Unreadable as error:
         raise BadDrill(error.problem, "give a file, or a name of `drillyard drill list`") from error
     except BadInput as error:
@@ -75,7 +94,11 @@ def text_of(name: str) -> str:
 
 
 def _combinable(suite: str, seed: int) -> list[Drill]:
-    return [load(name, seed_in_suite(name, seed)) for name in names(suite) if "\n[hard]\n" in text_of(name)]
+    return [load(name, seed_in_suite(name, seed)) for name in _with_layer(suite)]
+
+
+def _with_layer(suite: str) -> list[str]:
+    return [name for name in names(suite) if "\n[hard]\n" in text_of(name)]
 
 
 def parse(name: str, text: str, seed: int) -> Drill:

@@ -109,11 +109,11 @@ async def run_drill(
     drill = drill_for(catalogue.load(order.drill, order.seed), operator, order.options)
     request, entry = request_for(drill, order.cluster), entry_named(order.cluster.runtime)
     if entry.is_virtual:
-        virtual.check_operator(operator)
+        virtual.check_sockets(operator.needs_sockets)
     else:
         await _make_room(scope, drill, request)
     folder = order.tapes or tapes_of(scope.home)
-    path = _new_tape(folder, "trial")
+    path = new_tape(folder, "trial")
     with holding(path), closing(path.open("a", encoding="utf-8")) as out:
         tape = LiveTape(Recorder(out, on_event), scope.clock.monotonic)
         tape.add(_first_event(drill, order, entry.name))
@@ -126,7 +126,7 @@ async def run_drill(
             if len(tape.recorder.events) == 1:  # the cluster was refused, and there was no trial
                 path.unlink()
             raise
-    named = _new_tape(folder, drill.name)
+    named = new_tape(folder, drill.name)
     for suffix in (TAPE, HISTORY, OUTPUT):
         with suppress(FileNotFoundError):
             path.with_suffix(suffix).replace(named.with_suffix(suffix))
@@ -188,7 +188,7 @@ def new_folder(home: Path) -> Path:
     return _new(tapes_of(home), "trials", "", lambda path: path.mkdir(mode=0o700))
 
 
-def _new_tape(folder: Path, drill: str) -> Path:
+def new_tape(folder: Path, drill: str) -> Path:
     """Only its user can read it: it begins with the truth."""
     return _new(folder, drill, TAPE, lambda path: path.touch(mode=0o600, exist_ok=False))
 

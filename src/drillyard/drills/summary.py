@@ -14,7 +14,7 @@ def campaign_lines(campaigns: Mapping[str, Campaign]) -> Iterator[str]:
     """A row for each drill, and their total. Times of different drills are not added up."""
     rows: list[tuple[str, ...]] = [("drill", "passed", f"{SURE} interval", *_TIMES, "void")]
     for drill, found in campaigns.items():
-        times = (_median_words(found.times[name]) for name in _TIMES)
+        times = (median_words(found.times[name]) for name in _TIMES)
         rows.append((drill, count_words(found), interval_words(found), *times, str(found.void)))
     if len(campaigns) > 1:
         counts = [(one.passed, one.counted, one.void) for one in campaigns.values()]
@@ -35,7 +35,7 @@ def times_words(times: Times) -> str:
     """The median and how sure it is; of a few trials, the shortest and the longest time."""
     if not times.known:
         return "never"
-    words, interval = [f"median {_median_words(times)}"], times.interval
+    words, interval = [f"median {median_words(times)}"], times.interval
     if interval is not None:
         low, high = interval
         words.append(f"{SURE} interval {low:.1f} to {'never' if high is None else f'{high:.1f} s'}")
@@ -53,7 +53,7 @@ def interval_words(found: Campaign) -> str:
     return f"{100 * low:.0f} to {100 * high:.0f} %" if found.counted else ""
 
 
-def _median_words(times: Times) -> str:
+def median_words(times: Times) -> str:
     if times.median is None:
         return "never"
     return f"{times.median:.1f} s" + (f" ({times.never} never)" if times.never else "")

@@ -10,7 +10,6 @@ from drillyard.drills.recording import LiveTape
 from drillyard.drills.terms import OUTSIDE_S
 from drillyard.drills.turns import Turns
 from drillyard.errors import Misuse
-from drillyard.operators.table import Operator
 from drillyard.runtimes.choice import Runtimes
 from drillyard.runtimes.contract import VirtualTime
 from drillyard.runtimes.registry import entry_named
@@ -19,11 +18,10 @@ NAME = "drill"  # of every cluster: each has a home of its own
 RATE = 10  # of a load whose file names none; each operation costs CPU, and no waiting hides it
 
 
-def check_operator(operator: Operator) -> None:
-    """Raises Misuse."""
-    if operator.needs_sockets:
-        problem = f"{operator.needs_sockets} needs real sockets, and a virtual cluster has none"
-        raise Misuse(problem, "use --runtime local")
+def check_sockets(needed_by: str) -> None:
+    """Raises Misuse if anything needs them."""
+    if needed_by:
+        raise Misuse(f"{needed_by} needs real sockets, and a virtual cluster has none", "use --runtime local")
 
 
 async def run(scope: Scope, plan: trial.TrialPlan, tape: LiveTape, seed: int) -> None:

@@ -11,6 +11,7 @@ import secrets
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from dataclasses import asdict
+from functools import partial
 from typing import Any
 from urllib.parse import parse_qs
 
@@ -59,21 +60,22 @@ async def serving(session: OperatorSession, tools: SessionTools | None = None) -
     """Serves the session for the block, and gives its address, which is the secret. `tools`: those that another server
     of this session has, too."""
     token, served = secrets.token_urlsafe(16), tools or SessionTools(session)
-
-    async def answer(request: ServerRequest) -> Response:
-        try:
-            status, value = 200, await _answer(served, token, request)
-        except _Wrong as wrong:
-            status, value = wrong.status, {"error": str(wrong)}
-        except DrillyardError as error:
-            status, value = 410 if isinstance(error, TrialOver) else 400, {"error": str(error)}
-        return Response(status, json.dumps(value, default=str).encode() + b"\n", "application/json")
-
-    async with http_server.serving(answer) as port:
+    async with http_server.serving(partial(respond, served, token)) as port:
         try:
             yield f"http://{http_server.LOOPBACK}:{port}/{token}/"
         finally:
             served.end()
+
+
+async def respond(tools: SessionTools, token: str, request: ServerRequest) -> Response:
+    """To a request whose path begins with the token."""
+    try:
+        status, value = 200, await _answer(tools, token, request)
+    except _Wrong as wrong:
+        status, value = wrong.status, {"error": str(wrong)}
+    except DrillyardError as error:
+        status, value = 410 if isinstance(error, TrialOver) else 400, {"error": str(error)}
+    return Response(status, json.dumps(value, default=str).encode() + b"\n", "application/json")
 
 
 async def _answer(tools: SessionTools, token: str, request: ServerRequest) -> Any:

@@ -36,7 +36,7 @@ Answer = Callable[[ServerRequest], Awaitable[Response]]
 
 
 @asynccontextmanager
-async def serving(answer: Answer, port: int = 0) -> AsyncIterator[int]:
+async def serving(answer: Answer, port: int = 0, host: str = LOOPBACK) -> AsyncIterator[int]:
     """Serves for the block, and gives the port; 0 lets the system choose it."""
 
     async def connected(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -48,7 +48,7 @@ async def serving(answer: Answer, port: int = 0) -> AsyncIterator[int]:
             writer.close()
 
     try:
-        server = await asyncio.start_server(connected, LOOPBACK, port)
+        server = await asyncio.start_server(connected, host, port)
     except OSError as error:
         raise ports.refusal(port, error) from error
     try:

@@ -30,10 +30,14 @@ def preferred(role: Role, purpose: Purpose) -> tuple[int, int]:
     """Where the search for a free port begins, and the step to the next: for each home elsewhere, if the user wants so,
     because a deployment that is down holds no port against other homes."""
     port, step = PREFERRED_PORTS[role, purpose]
-    offset = os.environ.get(OFFSET) or "0"
-    if not re.fullmatch(r"[0-9]{1,5}", offset) or int(offset) > HIGHEST_OFFSET:
-        raise Misuse(f"{OFFSET} is {offset!r}", f"give it a whole number from 0 to {HIGHEST_OFFSET}")
-    return port + int(offset), step
+    return port + offset(), step
+
+
+def offset() -> int:
+    given = os.environ.get(OFFSET) or "0"
+    if not re.fullmatch(r"[0-9]{1,5}", given) or int(given) > HIGHEST_OFFSET:
+        raise Misuse(f"{OFFSET} is {given!r}", f"give it a whole number from 0 to {HIGHEST_OFFSET}")
+    return int(given)
 
 
 def is_free(host: str, port: int) -> bool:

@@ -46,7 +46,7 @@ def run_yard(checkout: Path, python: str, uv: str, *arguments: str) -> subproces
 )
 def test_commands_get_the_packages_that_they_need(tmp_path: Path, command: str, has_extras: bool) -> None:
     run_yard(tmp_path, "#!/bin/sh\n", '#!/bin/sh\necho "$*" >> "$(dirname "$0")/calls"\n', *command.split())
-    assert ("--all-extras" in (tmp_path / ".venv" / "bin" / "calls").read_text()) == has_extras
+    assert ("--extra mcp" in (tmp_path / ".venv" / "bin" / "calls").read_text()) == has_extras
 
 
 def test_packages_are_installed_through_a_proxy_with_a_certificate_of_its_own(tmp_path: Path) -> None:

@@ -40,6 +40,7 @@ COMMANDS = {
     "fault": "faults",
     "load": "loads",
     "drill": "drills",
+    "campaign": "campaigns",
     "sim": "simulation",
     "conformance": "simulation",
     "version": "simulation",

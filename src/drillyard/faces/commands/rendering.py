@@ -1,4 +1,4 @@
-"""Files for other programs: Docker Compose, Prometheus and Grafana."""
+"""Files for other programs: Docker Compose, Prometheus, Grafana and Harbor."""
 
 from __future__ import annotations
 
@@ -100,11 +100,58 @@ def render_grafana(output: str, prometheus: str, interval: int) -> int:
     return finish(command, work)
 
 
-def _write(path: Path, text: str) -> None:
+@render.command("harbor")
+@click.argument("drills", metavar="[DRILL ...]", nargs=-1)
+@option("--suite", help="The drills of this suite; oncall if none is named.", metavar="SUITE")
+@option("--output", "-o", default="harbor", metavar="DIR", help="Write into this new folder.")
+@option("--seed", help="That of the first trial.", metavar="N", type=click.IntRange(0, 10**15), default=1)
+@option("--trials", help="Tasks for each drill.", metavar="N", type=click.IntRange(1, 100), default=1)
+@option("--image", help="Drillyard's image (drillyard:VERSION).", metavar="IMAGE")
+@option("--agent-image", help="The agent's image, with curl (python:3.12).", metavar="IMAGE")
+def render_harbor(
+    drills: tuple[str, ...], suite: str | None, output: str, seed: int, trials: int, **images: Any
+) -> int:
+    """Write drills as tasks for Harbor."""
+    if drills and suite:
+        raise click.UsageError("give DRILL ..., or --suite SUITE")
+    import shlex
+    from pathlib import Path
+
+    from drillyard.drills import catalogue
+    from drillyard.errors import Misuse
+    from drillyard.faces import console, exits
+    from drillyard.faces.harbor import tasks
+
+    command, _ = begin("render", False)
+    folder, image = Path(output), images["image"] or tasks.IMAGE
+
+    def write() -> int:
+        names, rounds = drills or catalogue.names(suite or "oncall"), range(seed, seed + trials)
+        files = tasks.task_files(names, rounds, image, images["agent_image"] or tasks.AGENT_IMAGE)
+        if (folder / "tasks").exists():
+            raise Misuse(f"{folder} has tasks already", "remove it, or give another --output")
+        for path, text in files.items():
+            _write(folder / "tasks" / path, text)
+            if path.endswith(".sh"):
+                (folder / "tasks" / path).chmod(0o755)
+        for path, data in tasks.image_files().items():
+            _write(folder / "image" / path, data)
+        return sum(path.endswith("task.toml") for path in files)
+
+    async def work() -> int:
+        count, place = write(), shlex.quote(output)
+        said = f"wrote {count} task{'s' * (count > 1)}; to run {'them' if count > 1 else 'it'}:"
+        lines = said, f"  docker build -t {image} {place}/image", f"  harbor run -p {place}/tasks -a oracle"
+        return command.end(exits.OK, lambda: console.say("\n".join(lines)))
+
+    return finish(command, work)
+
+
+def _write(path: Path, text: str | bytes) -> None:
     from drillyard.errors import Misuse
 
     try:
         path.parent.mkdir(parents=True, exist_ok=True)
-        path.write_text(text, encoding="utf-8")
+        path.write_bytes(text.encode() if isinstance(text, str) else text)
     except OSError as error:
         raise Misuse(f"{path} cannot be written: {error.strerror}", "name another place") from error

@@ -1,0 +1,68 @@
+"""The process of one trial. `process` is the other side.
+
+Rules: the job comes as the first line of stdin, so that `ps` shows no drill. The end of stdin cancels the trial. Each
+line on stdout is an object: the `address` of a served session, then the `files` or what was `refused`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import signal
+import sys
+import threading
+import traceback
+from contextlib import suppress
+from typing import Any
+
+from msgspec import json
+
+from drillyard.campaigns.process import SERVED
+from drillyard.campaigns.records import Job
+from drillyard.campaigns.trial import attempt
+from drillyard.errors import DrillyardError, Misuse
+from drillyard.operators.served import served_operator
+
+
+def _send(**message: Any) -> None:
+    with suppress(BrokenPipeError):
+        sys.stdout.buffer.write(json.encode(message) + b"\n")
+        sys.stdout.buffer.flush()
+
+
+async def _run(job: Job) -> None:
+    loop, has_left, operator = asyncio.get_running_loop(), asyncio.Event(), None
+    if job.operator.run == SERVED:
+        operator = served_operator(job.operator.label, lambda address: _send(address=address), has_left)
+    task = asyncio.create_task(attempt(job, operator))
+
+    def follow_stdin() -> None:
+        with suppress(RuntimeError):  # the loop is closed
+            for _ in sys.stdin.buffer:
+                loop.call_soon_threadsafe(has_left.set)
+            loop.call_soon_threadsafe(task.cancel)
+
+    threading.Thread(target=follow_stdin, daemon=True).start()
+    loop.add_signal_handler(signal.SIGTERM, task.cancel)
+    try:
+        _send(files=await task)
+    except DrillyardError as error:
+        _send(refused=[error.problem, error.fix], is_misuse=isinstance(error, Misuse))
+    except asyncio.CancelledError:
+        print("it was cancelled", file=sys.stderr)
+
+
+def main() -> None:
+    code = 0
+    try:
+        if line := sys.stdin.buffer.readline():
+            asyncio.run(_run(json.decode(line, type=Job)))
+    except Exception:
+        traceback.print_exc()
+        code = 1
+    sys.stderr.flush()
+    os._exit(code)  # the interpreter would wait for the lock of stdin
+
+
+if __name__ == "__main__":
+    main()

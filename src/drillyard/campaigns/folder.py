@@ -1,0 +1,115 @@
+"""The folder of a campaign: its plan, and a folder for each attempt of a trial.
+
+Rules: an attempt is written aside and then renamed, and a rename does not replace another attempt. So it is there whole
+or not at all, and once. Only its user can read the folder: tapes have the truth.
+"""
+
+from __future__ import annotations
+
+import errno
+import os
+import re
+import shutil
+import tempfile
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import ExitStack, contextmanager
+from dataclasses import dataclass
+from pathlib import Path
+from typing import TypeVar
+
+from msgspec import json
+
+from drillyard.campaigns.records import FILES, FORMAT, MOST_TRIALS, RESULT, Plan, TrialKey, TrialResult
+from drillyard.errors import Busy, Misuse
+from drillyard.inputs.documents import parse_json
+from drillyard.inputs.files import read_text
+from drillyard.inputs.limits import RECORDING_BYTES, BadInput, quoted
+from drillyard.inputs.records import convert
+from drillyard.runtimes.plan_files import write_private
+from drillyard.system import locks
+
+T = TypeVar("T")
+PLAN, TRIALS, REPORT = "campaign.json", "trials", "report.html"
+_ATTEMPT = re.compile(r"([0-9a-f]{20})-([1-9])")
+
+
+@dataclass(frozen=True, slots=True)
+class Attempt:
+    result: TrialResult
+    path: Path
+
+
+class CampaignFolder:
+    def __init__(self, path: Path) -> None:
+        self.path = path
+        self._aside = path
+
+    def plan(self) -> Plan:
+        """Raises Misuse."""
+        if not (self.path / PLAN).is_file():
+            raise Misuse(f"{self.path} is not the folder of a campaign", "give the --output of `campaign run`")
+        fix = "run the campaign again with the same --output"
+        if (plan := _read(self.path / PLAN, Plan, fix)).size > MOST_TRIALS:
+            raise BadInput(f"{self.path / PLAN} has more than {MOST_TRIALS:,} trials", fix)
+        return plan
+
+    def attempts(self) -> dict[str, list[Attempt]]:
+        """By the id of their trial, in their order. Raises Misuse."""
+        found: dict[str, list[Attempt]] = {}
+        for path in sorted((self.path / TRIALS).glob("*")):
+            if named := _ATTEMPT.fullmatch(path.name):
+                result = _read(path / RESULT, TrialResult, f"remove {path}, and run the campaign again")
+                found.setdefault(named[1], []).append(Attempt(result, path))
+        return found
+
+    @contextmanager
+    def running(self, shard: int, shards: int) -> Iterator[None]:
+        """Different shards may run in one folder at once. Raises Misuse and Busy."""
+        self._aside, lock = (self.path / TRIALS / f".{shard}-of-{shards}{end}" for end in ("", ".lock"))
+        with ExitStack() as stack:
+            try:
+                if self.path.is_dir() and not (self.path / TRIALS).is_dir() and (self.path / PLAN).exists():
+                    raise OSError(errno.EEXIST, f"it has a {PLAN} of something else")
+                self.path.mkdir(mode=0o700, parents=True, exist_ok=True)
+                (self.path / TRIALS).mkdir(mode=0o700, exist_ok=True)
+                stack.enter_context(locks.holding(lock, 0.0))
+            except OSError as error:
+                raise Misuse(f"{self.path} cannot be used: {error.strerror}", "give another --output") from error
+            except Busy:
+                raise Busy(f"this campaign already runs in {self.path}", "let it finish, or end it") from None
+            shutil.rmtree(self._aside, ignore_errors=True)
+            self._aside.mkdir()
+            stack.callback(shutil.rmtree, self._aside, ignore_errors=True)
+            yield
+
+    def write_plan(self, plan: Plan) -> None:
+        write_private(self._aside / PLAN, json.format(json.encode(plan)).decode() + "\n")
+        (self._aside / PLAN).replace(self.path / PLAN)
+
+    def add(self, key: TrialKey, earlier: Sequence[Attempt], files: Mapping[str, str]) -> Attempt:
+        """The attempt that follows the earlier ones afterwards. Another shard may have been first."""
+        number = int(earlier[-1].path.name.rpartition("-")[2]) + 1 if earlier else 1
+        aside, path = Path(tempfile.mkdtemp(dir=self._aside)), self.path / TRIALS / f"{key.id}-{number}"
+        for name in FILES:
+            if name in files:
+                with (aside / name).open("w", encoding="utf-8") as out:
+                    out.write(files[name])
+                    out.flush()
+                    os.fsync(out.fileno())
+        try:
+            aside.rename(path)
+        except OSError as error:
+            if error.errno not in (errno.EEXIST, errno.ENOTEMPTY):
+                raise
+        return Attempt(_read(path / RESULT, TrialResult, f"remove {path}, and run the campaign again"), path)
+
+
+def _read(path: Path, kind: type[T], fix: str) -> T:
+    try:
+        tree = parse_json(read_text(path, RECORDING_BYTES), str(path))
+    except BadInput as error:
+        raise BadInput(error.problem, fix) from error
+    if isinstance(tree, dict) and (found := tree.get("format", FORMAT)) != FORMAT:
+        problem = f"{path}: its format is {quoted(found)}, and this version reads {FORMAT}"
+        raise BadInput(problem, "use the version of drillyard that wrote it")
+    return convert(tree, kind, str(path), fix)

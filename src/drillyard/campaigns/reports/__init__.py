@@ -1,0 +1,1 @@
+"""A summary as text, JSON, CSV, JUnit XML and a page. Pure."""

@@ -1,0 +1,110 @@
+"""A summary as one page: operators by drills first. A cell leads to its trials, and a trial to its own page."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+
+from drillyard.campaigns.records import PAGE, TrialResult
+from drillyard.campaigns.reports import words
+from drillyard.campaigns.summary import Figures, Summary
+from drillyard.drills.pages.shown import TONES, mark
+from drillyard.drills.summary import count_words
+from drillyard.html.markup import Html, el, facts, link, page, section, table
+
+STYLE = """
+h1{margin-bottom:0}.matrix{margin-top:.75rem;width:auto;border-collapse:separate;border-spacing:2px}
+.matrix th,.matrix td{border:0;padding:0}
+.matrix thead th{vertical-align:bottom;font-size:.72rem;font-weight:400;line-height:1}
+.matrix thead span{display:block;writing-mode:vertical-rl;transform:rotate(180deg);margin:0 auto 2px}
+.matrix tbody th{font-weight:500;padding-right:.6rem;max-width:12rem;overflow-wrap:anywhere;min-width:4rem}
+.matrix td{text-align:center;vertical-align:middle;white-space:nowrap;font-size:.8rem}
+.matrix td.sum{text-align:right;padding-right:.6rem;font-size:.87rem}
+.matrix a{display:block;min-width:.95rem;padding:.2rem .1rem;color:inherit;text-decoration:none;font-weight:600}
+.matrix .good{background:var(--good-ground)}.matrix .bad{background:var(--bad-ground)}
+.matrix .warn{background:var(--warn-ground)}.few a{padding:.2rem .7rem}
+.figures{width:auto}.figures thead th{white-space:normal;overflow-wrap:anywhere;max-width:14rem;min-width:5rem}
+.figures td{white-space:nowrap}.trials:not(:target){display:none}.trials{min-height:95vh}
+@media print{.trials:not(:target){display:block;min-height:0}}
+"""
+FEW = 16  # drills, whose cells have room for both counts
+
+Href = Callable[[str], str]
+
+
+def page_of(summary: Summary, href: Href) -> str:
+    """`href` gives the address of a file as the page reaches it."""
+    counts = {"operator": len(summary.operators), "drill": len(summary.drills), "trial": len(summary.trials)}
+    title = ", ".join(f"{count:,} {name}{'s' * (count != 1)}" for name, count in counts.items())
+    legend = "A cell has the trials that passed, and leads to them. Green: all. Red: none. Yellow: some, or void."
+    voids = [el("li", one) for one in words.void_lines(summary)]
+    comparisons = [el("li", words.comparison_words(one)) for one in summary.comparisons]
+    hashes = {one.key.drill: one.result.drill_hash for one in summary.trials}
+    return page(
+        title,
+        el("h1", title, id="top"),
+        el("p", missing, class_="warn") if (missing := words.missing_words(summary)) else "",
+        _matrix(summary),
+        el("p", legend, class_="soft"),
+        section("Comparisons", "comparisons", el("ul", *comparisons)) if comparisons else "",
+        section(
+            "Figures",
+            "figures",
+            table(("", *summary.operators), words.figure_rows(summary), "figures"),
+            el("p", words.NOTE, class_="soft"),
+        ),
+        section("Void", "void", el("ul", *voids)) if voids else "",
+        section(
+            "Conditions",
+            "conditions",
+            facts(words.conditions(summary)),
+            el("details", el("summary", "hashes of the drills"), facts(hashes.items())),
+        ),
+        *_lists(summary, href),
+        style=STYLE,
+    )
+
+
+def _matrix(summary: Summary) -> Html:
+    is_few = len(summary.drills) <= FEW
+    head = el("tr", el("th"), el("th"), *(el("th", el("span", drill)) for drill in summary.drills))
+    rows = []
+    for row, (label, figures) in enumerate(summary.operators.items()):
+        cells = (
+            _cell(figures.by_drill.get(drill), f"#trials-{row}-{column}", f"{label} on {drill}", is_few)
+            for column, drill in enumerate(summary.drills)
+        )
+        total = el("td", words.percent(figures.rate), class_="sum", title=words.interval_words(figures))
+        rows.append(el("tr", el("th", label), total, *cells))
+    matrix = el("table", el("thead", head), el("tbody", *rows), class_="matrix few" if is_few else "matrix")
+    return el("div", matrix, class_="wide")
+
+
+def _cell(figures: Figures | None, target: str, about: str, is_few: bool) -> Html:
+    if figures is None:
+        return el("td", "–", class_="soft", title=f"{about}: not run")
+    total = figures.total
+    tone = "warn" if total.void or 0 < total.passed < total.counted else "good" if total.passed else "bad"
+    shown = words.cell_words(figures) if is_few else total.passed if total.counted else "?"
+    return el("td", link(target, shown), class_=tone, title=f"{about}: {words.cell_words(figures)}")
+
+
+def _lists(summary: Summary, href: Href) -> Iterator[Html]:
+    """Only the one that was chosen is shown."""
+    for row, (label, figures) in enumerate(summary.operators.items()):
+        for column, drill in enumerate(summary.drills):
+            if own := figures.by_drill.get(drill):
+                attempts = [attempt for one in own.trials for attempt in (*one.earlier, (one.result, one.folder))]
+                yield el(
+                    "section",
+                    el("h2", f"{label} on {drill}: {count_words(own.total)} passed"),
+                    el("p", link("#top", "back to the table")),
+                    table(("seed", "result", "calls", "why"), (_row(*one, href) for one in attempts)),
+                    id=f"trials-{row}-{column}",
+                    class_="trials",
+                )
+
+
+def _row(result: TrialResult, folder: str, href: Href) -> tuple[object, ...]:
+    grade = result.grade
+    seed = link(href(f"{folder}/{PAGE}"), result.seed) if result.has_tape else result.seed
+    return seed, mark(grade.result.value, TONES[grade.result]), result.calls, "".join(grade.reasons[:1])

@@ -1,0 +1,147 @@
+"""The rows and sentences of a report: the terminal and the page have the same ones."""
+
+from __future__ import annotations
+
+import unicodedata
+from collections import Counter
+from collections.abc import Iterable, Iterator, Sequence
+from hashlib import sha256
+
+from drillyard.campaigns.records import Terms
+from drillyard.campaigns.summary import BETTER, LEAST_DRILLS, SCORES, TOO_FEW, WORSE, Comparison, Figures, Summary
+from drillyard.drills.summary import SURE, count_words, median_words
+
+MOST_LABEL = 40  # characters, on a terminal
+NOTE = "Trials of one drill count as related. Times are medians; what never happened counts as longer than any other."
+
+
+def percent(rate: float | None) -> str:
+    return "" if rate is None else f"{100 * rate:.0f} %"
+
+
+def interval_words(figures: Figures) -> str:
+    low, high = figures.interval
+    return f"{100 * low:.0f} to {100 * high:.0f} %" if figures.total.counted else ""
+
+
+def cell_words(figures: Figures | None) -> str:
+    if figures is None:
+        return "not run"
+    return f"{figures.total.passed}/{figures.total.counted}" + (
+        f", {figures.total.void} void" if figures.total.void else ""
+    )
+
+
+def figure_rows(summary: Summary) -> list[list[str]]:
+    """A name, and a cell for each operator. Rows that nobody has a value for are left out."""
+    columns = [_column(one, summary.most_k) for one in summary.operators.values()]
+    rows = [[name, *(column[name] for column in columns)] for name in columns[0]]
+    return [row for row in rows if any(row[1:])]
+
+
+def _column(figures: Figures, k: int) -> dict[str, str]:
+    total, scores = figures.total, {name: figures.score(name) for name in SCORES}
+    tokens, cost = [figures.used(name) for name in ("input_tokens", "output_tokens")], figures.used("cost")
+    return {
+        "passed": count_words(total),
+        "pass rate": percent(figures.rate),
+        f"{SURE} interval": interval_words(figures),
+        f"pass^{k}": percent(figures.pass_power(k)) if k > 1 else "",
+        **{name: f"{passed} of {graded}" if graded else "" for name, (passed, graded) in scores.items()},
+        **{name: median_words(total.times[name]) if total.counted else "" for name in ("diagnosed", "restored")},
+        "calls, median": "" if figures.calls is None else f"{figures.calls:g}",
+        **{f"tokens {way}": "" if n is None else f"{n:,}" for way, n in zip(("in", "out"), tokens, strict=True)},
+        "cost": "" if cost is None else f"{cost:,.4g}" if cost < 1 else f"{cost:,.2f}",
+        "void": str(total.void),
+    }
+
+
+def comparison_words(one: Comparison) -> str:
+    said = f"{one.operator} is {one.verdict} than {one.other}"
+    if one.verdict == TOO_FEW:
+        said = f"{one.operator} and {one.other}: {TOO_FEW}"
+    said += f" (won {one.wins} and lost {one.losses} of {one.pairs} pairs, p = {one.p:.2g})"
+    if one.has_few_drills and one.wins + one.losses:
+        said += f"; fewer than {LEAST_DRILLS} drills differ"
+    for verdict, drills in ((BETTER, one.better_in), (WORSE, one.worse_in)):
+        if drills and verdict != one.verdict:
+            said += f"; the first is {verdict} in {', '.join(drills)}"
+    return said
+
+
+def void_lines(summary: Summary) -> Iterator[str]:
+    """One for each operator, drill and reason."""
+    kinds = Counter(
+        (result.key.operator, result.key.drill, "".join(result.grade.reasons[:1]), is_repeated)
+        for result, is_repeated in summary.voids
+    )
+    for (operator, drill, reason, is_repeated), count in kinds.items():
+        what = f"void attempt{'s' * (count > 1)}, repeated" if is_repeated else f"void trial{'s' * (count > 1)}"
+        yield f"{count} {what}: {operator} on {drill}: {reason}"
+
+
+def missing_words(summary: Summary) -> str:
+    count, left_out = len(summary.missing), summary.left_out
+    missing = f"{count} of {count + len(summary.trials)} trials have no result yet. " * bool(count)
+    why = "an earlier folder has the same trial, or the campaign file no longer has it"
+    return (missing + f"{left_out} results are left out: {why}." * bool(left_out)).strip()
+
+
+def conditions(summary: Summary) -> list[tuple[str, str]]:
+    """What the results hold for."""
+    results = [one.result for one in summary.trials if one.result.has_tape]
+    hashes = _distinct(one.drill_hash for one in results)
+    found = [
+        ("suite", _distinct(one.suite or "own files" for one in results)),
+        ("hash of the drills", sha256(hashes.encode()).hexdigest()[:12] if hashes else ""),
+        ("runtime", _distinct(one.terms.runtime for one in results)),
+        ("real servers", _distinct(real_servers(one.terms) for one in results)),
+        ("grade", _distinct(one.terms.grade for one in results)),
+        ("drillyard", _distinct(one.version for one in results)),
+    ]
+    found += [
+        (f"isolation of {label}", _distinct(one.isolation for one in results if one.key.operator == label))
+        for label in summary.operators
+    ]
+    return [(name, value) for name, value in found if value]
+
+
+def real_servers(terms: Terms) -> str:
+    """Of the given binaries; containers have those of their images."""
+    return " and ".join(name for name, binary in (("PD", terms.pd_binary), ("TiKV", terms.tikv_binary)) if binary)
+
+
+def _distinct(values: Iterable[str]) -> str:
+    return ", ".join(sorted(set(values)))
+
+
+def printable(text: str) -> str:
+    """Without what a terminal or XML would interpret or refuse."""
+    return "".join(
+        ascii(one)[1:-1] if unicodedata.category(one) in ("Cc", "Cf", "Cs", "Cn", "Zl", "Zp") else one for one in text
+    )
+
+
+def text_lines(summary: Summary) -> Iterator[str]:
+    labels = [_shortened(printable(one)) for one in summary.operators]
+    cells = [
+        [drill, *(cell_words(one.by_drill.get(drill)) for one in summary.operators.values())]
+        for drill in summary.drills
+    ]
+    yield from _aligned([["drill", *labels], *cells, [""], *figure_rows(summary)])
+    yield ""
+    sentences = (*map(comparison_words, summary.comparisons), *void_lines(summary), missing_words(summary), NOTE)
+    yield from map(printable, filter(None, sentences))
+    yield from (printable(f"{name}: {value}") for name, value in conditions(summary))
+
+
+def _shortened(label: str) -> str:
+    """The ends of commands differ more often than their beginnings."""
+    return label if len(label) <= MOST_LABEL else f"{label[:12]}…{label[13 - MOST_LABEL :]}"
+
+
+def _aligned(rows: Sequence[Sequence[str]]) -> Iterator[str]:
+    rows = [[printable(cell) for cell in row] for row in rows]
+    widths = [max(len(row[place]) for row in rows if place < len(row)) for place in range(len(rows[0]))]
+    for row in rows:
+        yield "  ".join(cell.ljust(width) for cell, width in zip(row, widths, strict=False)).rstrip()

@@ -1,0 +1,196 @@
+"""One attempt of a trial in this process: from a job to the files of its result.
+
+Rules: each attempt has a home, ports, a folder for temporary files and a cluster name of its own, so trials side by
+side share nothing. The next attempt on this machine removes the home of one that was killed, with its cluster.
+"""
+
+from __future__ import annotations
+
+import os
+import secrets
+import shutil
+import tempfile
+from collections.abc import AsyncIterator
+from contextlib import ExitStack, asynccontextmanager, suppress
+from dataclasses import replace
+from hashlib import sha256
+from itertools import count
+from pathlib import Path
+
+from msgspec import json, structs
+
+from drillyard import __version__
+from drillyard.access import Scope
+from drillyard.campaigns.program_files import check_files
+from drillyard.campaigns.records import (
+    OUTPUT,
+    PAGE,
+    RESULT,
+    TAPE,
+    Job,
+    PlannedDrill,
+    PlannedOperator,
+    Terms,
+    TrialKey,
+    TrialResult,
+)
+from drillyard.campaigns.usage import usage_in
+from drillyard.drills import catalogue, run
+from drillyard.drills.grading import Clocks, Grade, GradeResult
+from drillyard.drills.outside import OUTSIDE
+from drillyard.drills.page import page_of
+from drillyard.drills.terms import TrialOptions
+from drillyard.errors import Busy, Misuse
+from drillyard.flows import inspect, operate
+from drillyard.model.tape import ActionEvent, all_of
+from drillyard.operators.table import Operator, OperatorOptions, operator_of
+from drillyard.runtimes.contract import UpRequest
+from drillyard.system import locks, ports
+from drillyard.system.waiting import CLOCK, to_its_end
+
+HOMES, LOCK_FILE = "campaigns", "trial.lock"
+PORTS = 100  # from those of one trial to those of the next
+
+
+def options_of(terms: Terms) -> TrialOptions:
+    return TrialOptions.of(terms.grade, terms.time_limit_s, terms.calls)
+
+
+def request_of(terms: Terms, name: str) -> UpRequest:
+    return UpRequest(name, pd_binary=terms.pd_binary, tikv_binary=terms.tikv_binary, runtime=terms.runtime)
+
+
+def operator_options(planned: PlannedOperator) -> OperatorOptions:
+    return OperatorOptions(
+        prometheus=planned.prometheus,
+        sandbox=planned.sandbox,
+        sandbox_paths=planned.sandbox_paths,
+        sandbox_env=planned.sandbox_env,
+    )
+
+
+def operator_for(planned: PlannedOperator, seed: int, home: Path) -> Operator:
+    """A sandbox hides `home`, with the homes of all trials. Raises Misuse."""
+    operator = operator_of(planned.run, seed, home, lambda text: None, options=operator_options(planned))
+    return replace(operator, name=planned.label)
+
+
+def hash_of(operator: PlannedOperator) -> str:
+    """Results have this and not the command, which can have a secret."""
+    return sha256(json.encode(structs.replace(operator, label=""))).hexdigest()[:12]
+
+
+def seed_of(drill: PlannedDrill, round_: int) -> int:
+    """As `drill run --suite` has it."""
+    return catalogue.seed_in_suite(drill.name, round_) if drill.suite else round_
+
+
+def void_result(job: Job, reason: str) -> TrialResult:
+    """Of an attempt that has left no tape."""
+    return TrialResult(
+        key=TrialKey(operator=job.operator.label, drill=job.drill.name, round=job.round),
+        seed=seed_of(job.drill, job.round),
+        version=job.version,
+        suite=job.drill.suite,
+        drill_hash=job.drill.hash,
+        terms=job.terms,
+        operator_hash=hash_of(job.operator),
+        isolation="",
+        grade=Grade(GradeResult.VOID, Clocks(), (reason,)),
+        has_tape=False,
+        is_combined=job.drill.is_combined,
+    )
+
+
+async def attempt(job: Job, operator: Operator | None = None) -> dict[str, str]:
+    """The files by their names. It changes the directory and the variables of this process. Raises DrillyardError."""
+    if job.version != __version__ or (job.drill.suite and catalogue.hash_of(job.drill.name) != job.drill.hash):
+        problem = f"the trial would run on another release of drillyard ({__version__}) than planned it ({job.version})"
+        raise Misuse(problem, "install the same one on all machines")
+    with suppress(OSError):
+        os.chdir(job.directory)
+    check_files(job.operator)
+    shared, seed, began = Scope.of().home, seed_of(job.drill, job.round), CLOCK.monotonic()
+    async with _own_home(shared / HOMES) as home:
+        order = run.TrialOrder(
+            _name_in(home, job.drill),
+            operator or operator_for(job.operator, seed, shared),
+            seed,
+            request_of(job.terms, f"trial-{secrets.token_hex(4)}"),
+            options=options_of(job.terms),
+        )
+        return _files_of(job, await run.run_drill(Scope.of(home), order), CLOCK.monotonic() - began)
+
+
+def _name_in(home: Path, drill: PlannedDrill) -> str:
+    if drill.suite:
+        return drill.name
+    path = home / f"{Path(drill.name).name}.toml"
+    path.write_text(drill.text, encoding="utf-8")
+    return str(path)
+
+
+def _files_of(job: Job, trial: run.GradedTrial, wall_s: float) -> dict[str, str]:
+    output = ""
+    with suppress(FileNotFoundError):
+        output = trial.tape.with_suffix(run.OUTPUT).read_text("utf-8", "replace")
+    result = structs.replace(
+        void_result(job, ""),
+        isolation=trial.trial.separation,
+        grade=trial.grade,
+        calls=sum(one.why != OUTSIDE for one in all_of(trial.events, ActionEvent)),
+        usage=usage_in(output),
+        wall_s=round(wall_s, 1),
+        has_tape=True,
+    )
+    files = {RESULT: json.encode(result).decode(), TAPE: trial.tape.read_text("utf-8"), PAGE: page_of([trial.events])}
+    return files | ({OUTPUT: output} if output else {})
+
+
+@asynccontextmanager
+async def _own_home(folder: Path) -> AsyncIterator[Path]:
+    with ExitStack() as stack:
+        home, left = _new_home(folder, stack)
+        for one in left:
+            await _remove(one)
+        try:
+            yield home
+        finally:
+            await to_its_end(_remove(home))
+
+
+def _new_home(folder: Path, stack: ExitStack) -> tuple[Path, list[Path]]:
+    """And those that killed trials have left. All stay locked as long as the stack."""
+    folder.mkdir(mode=0o700, parents=True, exist_ok=True)
+    left = []
+    with locks.holding(folder / LOCK_FILE):
+        for other in folder.iterdir():
+            with suppress(Busy, FileNotFoundError, NotADirectoryError):
+                stack.enter_context(locks.holding(other / LOCK_FILE, 0.0))
+                left.append(other)
+        home = Path(tempfile.mkdtemp(dir=folder, prefix=""))
+        stack.enter_context(locks.holding(home / LOCK_FILE))
+    (home / "tmp").mkdir()
+    tempfile.gettempdir()  # this process keeps the usual one: a sandbox hides the home
+    os.environ.update(DRILLYARD_HOME=str(home), TMPDIR=str(home / "tmp"))
+    os.environ[ports.OFFSET] = str(_own_offset(folder, stack))
+    return home, left
+
+
+def _own_offset(folder: Path, stack: ExitStack) -> int:
+    """Never 0: a `pd-ctl` without an address must not reach the cluster of another trial."""
+    for slot in count(1):
+        if offset := (ports.offset() + slot * PORTS) % ports.HIGHEST_OFFSET:
+            with suppress(Busy):
+                stack.enter_context(locks.holding(folder / f"ports-{slot}.lock", 0.0))
+                break
+    return offset
+
+
+async def _remove(home: Path) -> None:
+    """A home stays while its cluster cannot be taken down."""
+    scope = Scope.of(home)
+    await operate.down_orphans(scope)
+    listing = await inspect.listing(scope)
+    if not (listing.standings or listing.unreachable):
+        shutil.rmtree(home, ignore_errors=True)

@@ -1,0 +1,37 @@
+"""Tokens and cost, from the lines of JSON that an operator's program prints. Pure."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterable, Mapping
+from contextlib import suppress
+from typing import Any
+
+from drillyard.campaigns.records import Usage
+from drillyard.inputs.documents import parse_json
+from drillyard.inputs.limits import NUMBER, BadInput
+
+_INPUT = ("input_tokens", "prompt_tokens", "cache_creation_input_tokens", "cache_read_input_tokens")
+_OUTPUT = ("output_tokens", "completion_tokens")
+
+
+def usage_in(output: str) -> Usage:
+    """The sum of all lines that are an object with `usage`."""
+    reports = []
+    for line in output.split("\n"):
+        if line.startswith("{") and '"usage"' in line:
+            with suppress(BadInput):
+                if isinstance(usage := (report := parse_json(line, "a line")).get("usage"), dict):
+                    reports.append({"cost": report.get("total_cost_usd")} | usage)
+    inputs, outputs, cost = (_sum(reports, names) for names in (_INPUT, _OUTPUT, ("cost",)))
+    return Usage(input_tokens=_whole(inputs), output_tokens=_whole(outputs), cost=cost)
+
+
+def _sum(reports: Iterable[Mapping[str, Any]], names: Iterable[str]) -> float | None:
+    values = [report.get(name) for report in reports for name in names]
+    numbers = [one for one in values if isinstance(one, int | float) and type(one) is not bool and 0 <= one <= NUMBER]
+    return math.fsum(numbers) if numbers else None
+
+
+def _whole(value: float | None) -> int | None:
+    return None if value is None else round(value)

@@ -1,0 +1,1 @@
+"""Drills as tasks of Harbor: `tasks` writes them, and `container` runs in them."""
