@@ -21,6 +21,7 @@ from drillyard.actions.audit import record_for
 from drillyard.actions.executor import ActionExecutor
 from drillyard.actions.pd import _as_pd_takes_it
 from drillyard.actions.table import actions
+from drillyard.campaigns import plan as campaign
 from drillyard.drills import catalogue, recording
 from drillyard.emulator.host import flags
 from drillyard.emulator.host.config_files import load_config
@@ -65,6 +66,7 @@ FILES = {
     ),
     "drill": File(lambda path: catalogue.load(str(path), 1), catalogue.text_of("store-full"), "32"),
     "drill of format 2": File(lambda path: catalogue.load(str(path), 1), catalogue.TEMPLATE.read_text(), "25"),
+    "campaign": File(campaign.read, 'drills = ["store-lost"]\noperators = ["none"]\ntrials = 3\n', "3"),
     "workload": File(lambda path: _plan(str(path), (), (), {}).core(), "recordcount=7\ntarget=20\n", "20"),
     "configuration": File(
         lambda path: load_config(path, [flags.Key("lease", 3, flags.integer)]),

@@ -1,0 +1,95 @@
+"""Campaigns of real trials on this machine."""
+
+import json
+import signal
+import sys
+from pathlib import Path
+
+import psutil
+import pytest
+from campaign_runs import CampaignCommand, processes_in, until
+from shell import Shell
+
+ON_CALL = f"exec:{sys.executable} {Path(__file__).parents[3] / 'examples' / 'on_call.py'}"
+WAITING = f"exec:{sys.executable} waiting.py"
+HOURS_S = 4 * 3600
+
+pytestmark = pytest.mark.timeout(900)
+
+
+@pytest.fixture
+def campaign(tmp_path):
+    with CampaignCommand(tmp_path, options=("--jobs", "2")) as command:
+        yield command
+
+
+def assert_nothing_is_left(campaign):
+    until(lambda: not processes_in(campaign.home), "the end of all processes")
+    until(lambda: not any(path.is_dir() for path in campaign.home.glob("campaigns/*")), "the removal of the homes")
+
+
+def test_a_campaign_that_is_killed_twice_has_the_report_of_one_that_is_not(campaign):
+    campaign.write(drills=["store-lost"], operators=["rules", ON_CALL], trials=3)
+    campaign.run("whole")
+    assert "6/6" in campaign.log
+    campaign.kill_at("cut", 1)
+    campaign.kill_at("cut", 3)
+    campaign.run("cut")
+    assert "have a result already" in campaign.log
+    assert len(campaign.attempts("cut")) == 6
+    report = campaign.report("cut")
+    assert report == campaign.report("whole")
+    assert [one["passed"] for one in report["operators"]] == [3, 3]
+    assert [one["seed"] for one in report["trials"]] == [1, 2, 3] * 2
+    assert_nothing_is_left(campaign)
+    replayed = Shell(campaign.home)("drill", "replay", str(campaign.attempts("cut")[0] / "tape.jsonl"))
+    assert "the same grade, and the same events" in replayed.out
+
+
+@pytest.mark.long
+@pytest.mark.timeout(2 * HOURS_S)
+def test_the_same_on_all_of_oncall(campaign):
+    campaign.write(suite="oncall", operators=["expert", "blind", "random", "none"])
+    campaign.run("whole", within_s=HOURS_S)
+    campaign.kill_at("cut", 50, HOURS_S)
+    campaign.kill_at("cut", 130, HOURS_S)
+    campaign.run("cut", within_s=HOURS_S)
+    assert campaign.report("cut") == campaign.report("whole")
+
+
+@pytest.mark.parametrize(("sent", "code"), [(signal.SIGINT, 130), (signal.SIGKILL, -9)])
+def test_trials_side_by_side_share_nothing_and_end_with_the_campaign(campaign, sent, code):
+    campaign.write(drills=["store-lost"], operators=[WAITING], trials=2, runtime="local")
+    process = campaign.begin("out")
+    one, other = campaign.seen(2)
+    for name in ("DRILLYARD_HOME", "TMPDIR", "DRILLYARD_PORT_OFFSET", "DRILLYARD_SESSION", "listed"):
+        assert one[name] != other[name]
+    assert len(one["listed"]) == len(other["listed"]) == 1
+    assert not set(one["PD_ENDPOINTS"].split(",")) & set(other["PD_ENDPOINTS"].split(","))
+    assert "127.0.0.1:2379" not in (one["PD_ENDPOINT"], other["PD_ENDPOINT"])
+    assert len(processes_in(campaign.home)) >= 14
+    process.send_signal(sent)
+    assert process.wait(200) == code
+    if sent == signal.SIGINT:
+        assert "the same command resumes" in campaign.log
+    assert_nothing_is_left(campaign)
+    assert not campaign.attempts("out")
+
+
+def test_a_trial_whose_process_is_killed_is_repeated_and_shown(campaign):
+    usage = json.dumps({"usage": {"prompt_tokens": 12, "completion_tokens": 3}})
+    with (campaign.folder / "waiting.py").open("a") as script:
+        script.write(f"print({usage!r})\n")
+    campaign.write(drills=["store-lost"], operators=[WAITING], time_limit="30s")
+    process = campaign.begin("out")
+    campaign.seen(1)
+    [trial] = psutil.Process(process.pid).children()
+    trial.kill()
+    campaign.seen(2)
+    (campaign.folder / "go").touch()
+    assert process.wait(200) == 0
+    assert "1 void attempt, repeated" in campaign.log
+    assert "ended with signal 9" in campaign.log
+    [result] = campaign.report("out")["trials"]
+    assert (result["result"], result["input_tokens"], result["output_tokens"]) == ("failed", 12, 3)
+    assert_nothing_is_left(campaign)

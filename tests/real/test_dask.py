@@ -1,0 +1,100 @@
+"""Campaigns on a real Dask scheduler with TLS, from the wheel. No worker sees the campaign's folder."""
+
+import json
+import signal
+from pathlib import Path
+
+import pytest
+from campaign_runs import WAITING, CampaignCommand, processes_in, until
+from dask_hosts import ADDRESS, DaskHosts, install
+
+HOURS_S = 4 * 3600
+
+pytestmark = pytest.mark.timeout(900)
+
+
+@pytest.fixture(scope="module")
+def commands(tmp_path_factory):
+    return install(tmp_path_factory.mktemp("wheel"))
+
+
+@pytest.fixture
+def hosts(commands, tmp_path):
+    (tmp_path / "client").mkdir()
+    with DaskHosts(commands, tmp_path, tmp_path / "client") as found:
+        yield found
+
+
+@pytest.fixture
+def campaign(hosts, tmp_path):
+    with CampaignCommand(tmp_path / "client", hosts.drillyard, ("--scheduler", ADDRESS, *hosts.tls)) as command:
+        yield command
+
+
+def trial_of(hosts, worker):
+    return [path for path in hosts.home_of(worker).glob("campaigns/*") if path.is_dir()]
+
+
+def compare_with_a_local_run(hosts, campaign, commands, kills, within_s):
+    hosts.scheduler()
+    first, _ = hosts.worker("first"), hosts.worker("second")
+    for count in kills:
+        campaign.kill_at("cut", count, within_s)
+    until(lambda: not trial_of(hosts, "first") and not trial_of(hosts, "second"), "the end of the trials")
+    process = campaign.begin("cut")
+    until(lambda: trial_of(hosts, "first"), "a trial on the first worker")
+    first.kill()
+    hosts.worker("third")
+    assert process.wait(within_s) == 0, campaign.log
+    until(lambda: not trial_of(hosts, "first"), "the end of the killed worker's trial")
+    assert not (campaign.home / "campaigns").exists(), "no trial ran here"
+    with CampaignCommand(campaign.folder, (commands / "drillyard",)) as local:
+        local.run("whole", within_s=within_s)
+        assert len(campaign.attempts("cut")) == len(local.attempts("whole"))
+        assert campaign.report("cut") == local.report("whole")
+
+
+def test_a_killed_client_and_a_killed_worker_change_nothing(hosts, campaign, commands):
+    campaign.write(drills=["store-lost"], operators=["rules", "expert"], trials=3)
+    compare_with_a_local_run(hosts, campaign, commands, [1], 400)
+    assert [one["counted"] for one in campaign.report("cut")["operators"]] == [3, 3]
+
+
+@pytest.mark.long
+@pytest.mark.timeout(2 * HOURS_S)
+def test_the_same_on_all_of_oncall(hosts, campaign, commands):
+    campaign.write(suite="oncall", operators=["expert", "blind", "random", "none"])
+    compare_with_a_local_run(hosts, campaign, commands, [50, 130], HOURS_S)
+
+
+def test_a_cancel_and_a_lost_scheduler_leave_no_cluster(hosts, campaign, commands, tmp_path):
+    (tmp_path / "waiting.py").write_text(WAITING)
+    operator = f"exec:{commands / 'python'} {tmp_path / 'waiting.py'}"
+    campaign.write(drills=["store-lost"], operators=[operator], trials=2, runtime="local")
+    scheduler, worker, home = hosts.scheduler(), hosts.worker("only"), hosts.home_of("only")
+    there = Path(f"/proc/{worker.pid}/root{campaign.folder}")  # the worker's empty folder of that name
+    for is_cancelled in (True, False):
+        assert worker.poll() is None
+        process = campaign.begin("out")
+        seen = until(lambda: next(there.glob("seen-*.json"), None), "the operator")
+        assert Path(json.loads(seen.read_text())["DRILLYARD_HOME"]).is_relative_to(home)
+        assert len(processes_in(home)) >= 7
+        seen.unlink()
+        if is_cancelled:
+            process.send_signal(signal.SIGINT)
+        else:
+            scheduler.kill()
+        assert process.wait(200) == (130 if is_cancelled else 3), campaign.log
+        assert "resume" in campaign.log
+        assert "Traceback" not in campaign.log
+        until(lambda: not processes_in(home) and not trial_of(hosts, "only"), "the end of the cluster")
+    assert not campaign.attempts("out")
+
+
+def test_a_client_without_the_certificate_is_refused(hosts, tmp_path):
+    hosts.scheduler()
+    with CampaignCommand(tmp_path / "client", hosts.drillyard, ("--scheduler", ADDRESS)) as campaign:
+        campaign.write(suite="basics", operators=["none"])
+        assert campaign.begin("out").wait(200) == 3
+        assert "--tls-ca-file" in campaign.log
+        assert not (campaign.folder / "out").exists()

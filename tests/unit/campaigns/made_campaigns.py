@@ -1,0 +1,52 @@
+"""Campaigns whose trials are a function: everything but the trial is the code that ships."""
+
+import asyncio
+from concurrent.futures import ThreadPoolExecutor
+
+from msgspec import json, structs
+
+from drillyard.campaigns.executors import Pool
+from drillyard.campaigns.folder import CampaignFolder
+from drillyard.campaigns.records import PAGE, RESULT, TAPE, Plan, PlannedDrill, PlannedOperator, Terms
+from drillyard.campaigns.running import CampaignRun
+from drillyard.campaigns.trial import void_result
+from drillyard.drills.grading import Clocks, Grade, GradeResult, Score
+
+
+def plan_of(operators=("new", "old"), drills=3, trials=2, **more):
+    return Plan(
+        terms=Terms(runtime="virtual"),
+        operators=tuple(PlannedOperator(label=label, run="none") for label in operators),
+        drills=tuple(PlannedDrill(name=f"d{number}", suite="basics 1", hash=f"h{number}") for number in range(drills)),
+        trials=trials,
+        seed=more.get("seed", 1),
+    )
+
+
+def files_of(job, has_passed, reason="it was not restored", **fields):
+    """None: void."""
+    if has_passed is None:
+        result = structs.replace(void_result(job, "no symptom"), has_tape=True)
+        return {RESULT: json.encode(result).decode(), TAPE: "a tape\n", PAGE: "a page\n"}
+    grade = Grade(
+        GradeResult.PASSED if has_passed else GradeResult.FAILED,
+        Clocks(in_effect=10, symptom=11, raised=12, diagnosed=13, restored=14 + job.round if has_passed else None),
+        () if has_passed else (reason,),
+        diagnosis=Score(True),
+        mitigation=Score(has_passed),
+        safety=Score(True),
+    )
+    result = structs.replace(void_result(job, ""), grade=grade, has_tape=True, isolation="none", calls=4, **fields)
+    return {RESULT: json.encode(result).decode(), TAPE: "a tape\n", PAGE: "a page\n"}
+
+
+def new_passes(job):
+    return files_of(job, job.operator.label == "new")
+
+
+def run(path, plan, attempt=new_passes, shard=(1, 1), on_attempt=lambda attempt, is_over: None, jobs=2):
+    folder = CampaignFolder(path)
+    with ThreadPoolExecutor(jobs) as executor, folder.running(*shard):
+        trials = CampaignRun(plan, list(plan.keys(*shard)), folder, path)
+        asyncio.run(trials.run(Pool(executor, attempt, jobs), on_attempt))
+    return path

@@ -1,0 +1,101 @@
+"""What a campaign file plans, and which ones are refused."""
+
+import pytest
+
+from drillyard.campaigns import plan
+from drillyard.campaigns.program_files import check_files
+from drillyard.campaigns.trial import hash_of, seed_of
+from drillyard.drills import catalogue
+from drillyard.errors import Misuse
+from drillyard.faces import cli
+
+SMALLEST = 'suite = "basics"\noperators = ["rules", "none"]\ntrials = 3\n'
+BASICS = 'suite = "basics"\n'
+RULES = 'operators = ["rules"]\n'
+
+
+def read(tmp_path, text, notify=print):
+    (tmp_path / "c.toml").write_text(text)
+    return plan.read(tmp_path / "c.toml", notify)
+
+
+def test_the_smallest_file(tmp_path):
+    found = read(tmp_path, SMALLEST)
+    assert found.terms.runtime == "virtual"
+    assert [one.name for one in found.drills] == list(catalogue.names("basics"))
+    assert len({key.id for key in found.keys(1, 1)}) == 48
+
+
+def test_seeds_are_those_of_a_suite_in_drill_run(tmp_path):
+    found = read(tmp_path, f'suite = "oncall"\ndrills = ["host-dead", "pd-blip"]\nseed = 7\n{RULES}')
+    assert [seed_of(one, 7) for one in found.drills] == [catalogue.seed_in_suite(one.name, 7) for one in found.drills]
+    assert [key.round for key in found.keys(1, 1)] == [7, 7]
+
+
+def test_a_drill_of_ones_own_is_in_the_plan_whole(tmp_path):
+    (tmp_path / "mine.toml").write_text(catalogue.text_of("store-lost"))
+    [drill] = read(tmp_path, f'drills = ["mine.toml"]\n{RULES}').drills
+    assert (drill.name, drill.suite, drill.text) == ("mine", "", catalogue.text_of("store-lost"))
+
+
+def test_an_operator_is_known_by_its_script_and_its_label_has_no_secret(tmp_path, monkeypatch):
+    text = f'{BASICS}operators = ["exec:env API_KEY=hunter2hunter2 python3 agent.py --log log.txt"]'
+    found = []
+    for script, log in (("one", "a"), ("one", "b"), ("two", "b")):
+        (tmp_path / "agent.py").write_text(script)
+        (tmp_path / "log.txt").write_text(log)
+        found += read(tmp_path, text).operators
+    assert hash_of(found[0]) == hash_of(found[1]) != hash_of(found[2])
+    assert "hunter2" not in found[0].label
+    with pytest.raises(Misuse, match=r"agent\.py .* is not on the machine"):
+        check_files(found[2])
+    monkeypatch.chdir(tmp_path)
+    check_files(found[2])
+    with pytest.raises(Misuse, match="is not the one that the campaign began with"):
+        check_files(found[0])
+
+
+def test_each_seed_of_a_combination_is_a_drill_of_its_own(tmp_path):
+    found = read(tmp_path, f'drills = ["two-at-once", "store-lost"]\n{RULES}')
+    assert [one.is_combined for one in found.drills] == [True, False]
+
+
+@pytest.mark.parametrize("shards", [2, 5, 100])
+def test_shards_have_each_trial_once_and_keep_pairs_together(tmp_path, shards):
+    found = read(tmp_path, SMALLEST)
+    parts = [list(found.keys(shard, shards)) for shard in range(1, shards + 1)]
+    assert sorted(key.id for part in parts for key in part) == sorted(key.id for key in found.keys(1, 1))
+    assert all(len(part) == 2 * len({(key.drill, key.round) for key in part}) for part in parts)
+
+
+@pytest.mark.parametrize(
+    ("text", "words"),
+    [
+        (BASICS, "operators"),
+        (RULES, "neither `suite` nor `drills`"),
+        (f'suite = "basic"\n{RULES}', "basics"),
+        (f"{BASICS}{RULES}trails = 3", "trails"),
+        (f"{BASICS}{RULES}trials = 0", "trials"),
+        (f"{BASICS}{RULES}trials = 20000", "160,000 trials, and the limit is 100,000"),
+        (f'{BASICS}{RULES}runtime = "vitual"', "virtual"),
+        (f'{BASICS}{RULES}grade = "kind"', "outcome"),
+        (f'{BASICS}{RULES}time_limit = "soon"', "time_limit"),
+        (f'{BASICS}{RULES}drills = ["store-lost", "store-lots"]', "store-lots"),
+        (f'{BASICS}{RULES}drills = ["host-dead"]', "not in the suite basics"),
+        (f'{RULES}drills = ["store-lost", "store-lost"]', "2 times"),
+        (f'{RULES}drills = ["absent.toml"]', "absent.toml"),
+        (f'{BASICS}{RULES}tikv_binary = "absent"\npd_binary = "absent"', "is not a program"),
+        (f'{BASICS}operators = ["rules", "rules"]', "label"),
+        (f'{BASICS}operators = ["rules", "rule"]', "rule"),
+        (f'{BASICS}operators = ["rules", "human"]', "needs somebody"),
+        (f'{BASICS}operators = ["rules", "exec:./absent"]', "absent"),
+        (f'{BASICS}operators = ["rules", "exec:sh \'x"]', "quot"),
+        (f'{BASICS}operators = [{{ run = "exec:true", sandbox = true }}]', "sandbox"),
+    ],
+)
+def test_a_bad_file_is_refused_before_anything_starts(text, words, tmp_path, capsys, monkeypatch):
+    monkeypatch.setenv("DRILLYARD_HOME", str(tmp_path / "home"))
+    (tmp_path / "c.toml").write_text(text)
+    assert cli.app(["campaign", "run", f"{tmp_path}/c.toml", "-o", f"{tmp_path}/out"], standalone_mode=False) == 2
+    assert words in capsys.readouterr().err
+    assert not (tmp_path / "out").exists()

@@ -1,0 +1,150 @@
+"""`drillyard campaign report`."""
+
+import csv
+import json
+import re
+from xml.etree import ElementTree
+
+import pytest
+from made_campaigns import files_of, plan_of, run
+from schema_check import problems
+
+from drillyard.campaigns.merging import summarise
+from drillyard.campaigns.records import Usage
+from drillyard.campaigns.usage import usage_in
+from drillyard.drills.campaigns import wilson
+from drillyard.faces import cli
+
+
+@pytest.fixture
+def report(tmp_path, monkeypatch, capsys):
+    monkeypatch.setenv("DRILLYARD_HOME", str(tmp_path / "home"))
+    monkeypatch.setattr("os.fsync", lambda descriptor: None)
+    monkeypatch.chdir(tmp_path)
+
+    def call(*words, code=0):
+        assert cli.app(["campaign", "report", *map(str, words)], standalone_mode=False) == code
+        return capsys.readouterr().out
+
+    return call
+
+
+def test_the_figures(report, tmp_path):
+    def attempt(job):
+        usage = Usage(input_tokens=100, output_tokens=7, cost=0.25) if job.operator.label == "new" else Usage()
+        return files_of(job, job.operator.label == "new" and (job.drill.name, job.round) != ("d0", 2), usage=usage)
+
+    document = json.loads(report(run(tmp_path / "out", plan_of(drills=4), attempt), "--json"))
+    assert problems(document) == []
+    new, old = document["campaign"]["operators"]
+    assert (new["passed"], new["counted"], new["pass_k"]) == (7, 8, {"1": 0.875, "2": 0.75})
+    assert new["scores"]["mitigation"] == {"passed": 7, "graded": 8}
+    assert (new["times"]["restored"]["median"], new["times"]["restored"]["never"]) == (5.5, 1)
+    assert (new["calls"], new["input_tokens"], new["output_tokens"], new["cost"]) == (4, 800, 56, 2)
+    assert (old["times"]["restored"]["median"], old["cost"]) == (None, None)
+    named = {"operator": "new", "suite": "basics 1", "drill_hash": "h0", "runtime": "virtual", "isolation": "none"}
+    assert named.items() <= document["campaign"]["trials"][0].items()
+
+
+@pytest.mark.parametrize(
+    ("operators", "drills", "trials", "said"),
+    [
+        (("new", "old"), 6, 1, "new is better than old (won 6 and lost 0 of 6 pairs, p = 0.031)"),
+        (("old", "new"), 6, 1, "old is worse than new"),
+        (("new", "old"), 5, 1, "new and old: too few trials"),
+        (("new", "old"), 1, 6, "new is better than old"),
+        (("new", "old"), 2, 3, "new is better than old"),
+        (("old", "older"), 9, 2, "too few trials (won 0 and lost 0"),
+    ],
+)
+def test_a_comparison(operators, drills, trials, said, report, tmp_path):
+    assert said in report(run(tmp_path / "out", plan_of(operators, drills, trials)))
+
+
+def test_many_trials_of_one_drill_speak_only_for_that_drill(report, tmp_path):
+    def attempt(job):
+        return files_of(job, job.operator.label == "new" or job.drill.name != "d0")
+
+    said = (
+        "too few trials (won 10 and lost 0 of 80 pairs, p = 1); fewer than 6 drills differ; the first is better in d0"
+    )
+    assert said in report(run(tmp_path / "out", plan_of(drills=8, trials=10), attempt))
+
+
+def test_the_trials_of_a_combination_are_not_related(tmp_path):
+    run(tmp_path, plan_of(["new"], 2, 15), lambda job: files_of(job, True, is_combined=True))
+    assert summarise([tmp_path]).operators["new"].interval == pytest.approx(wilson(30, 30))
+
+
+def test_fail_under(report, tmp_path):
+    out = run(tmp_path / "out", plan_of(drills=5), lambda job: files_of(job, job.drill.name + str(job.round) != "d01"))
+    for rate in ("90%", "0.9", "90", "0"):
+        assert "FAILED" not in report(out, "--fail-under", rate)
+    assert "the pass rate of new is under 90.5 %" in report(out, "--fail-under", "90.5%", code=8)
+    run(tmp_path / "two", plan_of())
+    report("two", "--fail-under", "1%", code=8)
+    report("two", "--fail-under", "100%", "--operator", "new")
+    report("two", "--operator", "newer", code=2)
+
+
+def test_fail_under_does_not_pass_a_campaign_that_is_not_whole(report, tmp_path):
+    run(tmp_path / "half", plan_of(["new"]), shard=(1, 2))
+    assert "3 of 6 trials have no result yet" in report("half", "--fail-under", "50%", code=4)
+    run(tmp_path / "void", plan_of(["new"]), lambda job: files_of(job, None))
+    assert "2 void trials: new on d0: no symptom" in report("void", "--fail-under", "50%", code=4)
+
+
+def test_junit_has_a_case_for_each_trial(report, tmp_path):
+    results = {"d0": True, "d1": False, "d2": None}
+    run(tmp_path / "out", plan_of(["new"], 4, 2), lambda job: files_of(job, results.get(job.drill.name, True)), (1, 1))
+    next(path for path in (tmp_path / "out/trials").glob("*-1") if '"d3"' in (path / "result.json").read_text()).rename(
+        tmp_path / "gone"
+    )
+    report("out", "--junit", "junit.xml")
+    [suite] = ElementTree.parse("junit.xml").getroot()
+    assert suite.attrib == {"name": "new", "tests": "8", "failures": "2", "errors": "3"}
+    assert [len(suite.findall(f"testcase{kind}")) for kind in ("", "/failure", "/error")] == [8, 2, 3]
+
+
+def test_the_page_begins_with_the_table_and_each_cell_leads_to_its_trials(report, tmp_path):
+    run(tmp_path / "o ut#", plan_of())
+    report("o ut#", "--html", "pages/report.html")
+    page = (tmp_path / "pages/report.html").read_text()
+    first = page.partition("</table>")[0]
+    cells = re.findall(r'href="#(trials-[^"]+)"', first)
+    assert len(cells) == 6
+    for cell in cells:
+        links = re.findall(r'href="([^#"]+)"', page.partition(f'id="{cell}"')[2].partition("</section>")[0])
+        assert [(tmp_path / "pages" / one.replace("%20", " ").replace("%23", "#")).is_file() for one in links] == [
+            True
+        ] * 2
+
+
+@pytest.mark.parametrize(
+    "text", ["=1+1", " @SUM(A1)", "-2+3", "<script>x</script>", '"a",\r\nb', "\x1b[2J\x07\x00\u202e", "../../[red]ü"]
+)
+def test_users_text_stays_text(text, report, tmp_path):
+    run(tmp_path / "out", plan_of([text], 1, 1), lambda job: files_of(job, False, text))
+    out = report("out", "--csv", "a.csv", "--junit", "a.xml", "--html", "a.html")
+    assert out.replace("\n", "").isprintable()
+    [row] = csv.DictReader((tmp_path / "a.csv").read_text().splitlines())
+    for cell in (row["operator"], row["reasons"]):
+        assert not cell.lstrip().startswith(("=", "+", "-", "@"))
+        assert cell.removeprefix("'") == text or not text.isprintable()
+    assert ElementTree.parse("a.xml").find("testsuite").get("name") == row["operator"].removeprefix("'")
+    assert "<script>" not in (tmp_path / "a.html").read_text()
+    assert list(summarise([tmp_path / "out"]).operators) == [text]
+
+
+@pytest.mark.parametrize(
+    ("output", "usage"),
+    [
+        ('thinking\n{"usage": {"prompt_tokens": 5, "completion_tokens": 2}}\n' * 2, (10, 4, None)),
+        ('{"total_cost_usd": 0.5, "usage": {"input_tokens": 1, "cache_read_input_tokens": 9}}', (10, None, 0.5)),
+        ('{"usage": {"cost": 0.25}}\r\n{"usage": {"cost": 0.5', (None, None, 0.25)),
+        ('{"usage": {"input_tokens": -1, "output_tokens": true, "cost": "1"}}\n{"usage": 3}', (None, None, None)),
+    ],
+)
+def test_usage(output, usage):
+    found = usage_in(output)
+    assert (found.input_tokens, found.output_tokens, found.cost) == usage

@@ -1,0 +1,138 @@
+"""No trial is lost or counted twice, wherever a run ends."""
+
+import random
+from collections import Counter
+
+import pytest
+from made_campaigns import files_of, new_passes, plan_of, run
+from msgspec import structs
+
+from drillyard.campaigns.folder import CampaignFolder
+from drillyard.campaigns.merging import summarise
+from drillyard.campaigns.process import TrialLost
+from drillyard.campaigns.records import RESULT
+from drillyard.campaigns.reports.data import document_of
+from drillyard.errors import Busy, Misuse, RuntimeRefusal
+
+
+class Ended(Exception):
+    pass
+
+
+def report(*folders):
+    found = document_of(summarise(folders))
+    return found | {"left_out": 0, "trials": [one | {"tape": None} for one in found["trials"]]}
+
+
+def by_seed(job):
+    return files_of(
+        job, random.Random(f"{job.operator.label} {job.drill.name} {job.round}").choice([True, False, None])
+    )
+
+
+@pytest.mark.parametrize("seed", range(8))
+def test_a_run_that_ends_at_any_write_resumes(seed, tmp_path, monkeypatch):
+    chance, ends = random.Random(seed), 0
+
+    def fsync(descriptor):
+        if chance.random() < 0.15:
+            raise Ended
+
+    monkeypatch.setattr("os.fsync", lambda descriptor: None)
+    expected = report(run(tmp_path / "whole", plan_of(), by_seed))
+    monkeypatch.setattr("os.fsync", fsync)
+    while True:
+        try:
+            run(tmp_path / "cut", plan_of(), by_seed)
+            break
+        except Ended:
+            ends += 1
+    assert ends
+    assert report(tmp_path / "cut") == expected
+
+
+def test_a_void_trial_is_repeated_twice_and_each_attempt_is_shown(tmp_path):
+    tried = Counter()
+
+    def attempt(job):
+        tried[job.drill.name] += 1
+        if job.drill.name == "d1" and tried["d1"] == 1:
+            raise TrialLost("the trial's process ended with signal 9")
+        return files_of(job, None if job.drill.name == "d0" else job.drill.name == "d1")
+
+    for _ in range(2):
+        run(tmp_path, plan_of(["new"], trials=1), attempt)
+    assert tried == {"d0": 3, "d1": 2, "d2": 1}
+    found = report(tmp_path)
+    assert [found["operators"][0][name] for name in ("passed", "counted", "void")] == [1, 2, 1]
+    shown = [(one["drill"], one["is_repeated"]) for one in found["void_attempts"]]
+    assert shown == [("d0", True), ("d0", True), ("d0", False), ("d1", True)]
+
+
+def test_a_machine_that_can_run_no_trial_ends_the_run_and_costs_no_result(tmp_path):
+    def attempt(job):
+        raise TrialLost("No space left on device")
+
+    with pytest.raises(RuntimeRefusal, match="5 trials in a row could not run: No space"):
+        run(tmp_path, plan_of(), attempt)
+    assert [one["counted"] for one in report(run(tmp_path, plan_of()))["operators"]] == [6, 6]
+
+
+def test_results_that_the_file_no_longer_has_are_counted(tmp_path):
+    run(tmp_path, plan_of())
+    assert summarise([run(tmp_path, plan_of(seed=2))]).left_out == 6
+
+
+def test_more_trials_and_another_operator_run_only_what_is_new(tmp_path):
+    ran = []
+    run(tmp_path, plan_of(["new"], trials=1))
+    run(tmp_path, plan_of(trials=2), lambda job: ran.append((job.operator.label, job.round)) or new_passes(job))
+    assert Counter(ran) == {("old", 1): 3, ("old", 2): 3, ("new", 2): 3}
+    assert report(tmp_path) == report(run(tmp_path / "whole", plan_of(trials=2)))
+
+
+def test_shards_give_the_report_of_the_whole_and_a_trial_counts_once(tmp_path):
+    whole = run(tmp_path / "whole", plan_of(), by_seed)
+    shards = [run(tmp_path / str(shard), plan_of(), by_seed, (shard, 3)) for shard in (1, 2, 3)]
+    assert report(*shards) == report(whole) == report(whole, *shards, whole)
+    assert summarise([whole, *shards]).left_out == 12
+    assert len(report(*shards[:2])["missing"]) == 4
+
+
+PLAN = plan_of()
+CHANGED = {
+    "another runtime": structs.replace(PLAN, terms=structs.replace(PLAN.terms, runtime="local")),
+    "another version of the drill d0": structs.replace(PLAN, drills=(structs.replace(PLAN.drills[0], hash="x"),)),
+    "another command": structs.replace(PLAN, operators=(structs.replace(PLAN.operators[0], run="rules"),)),
+}
+
+
+@pytest.mark.parametrize("why", CHANGED)
+def test_results_that_cannot_be_compared_are_not_mixed(why, tmp_path):
+    before = report(run(tmp_path / "a", PLAN))
+    with pytest.raises(Misuse, match=why):
+        run(tmp_path / "a", CHANGED[why])
+    assert report(tmp_path / "a") == before
+    with pytest.raises(Misuse, match=why):
+        report(tmp_path / "a", run(tmp_path / "b", CHANGED[why]))
+
+
+def test_a_campaign_runs_once_in_its_folder(tmp_path):
+    with CampaignFolder(tmp_path).running(1, 1), pytest.raises(Busy, match="already runs"):
+        run(tmp_path, PLAN)
+
+
+@pytest.mark.parametrize(
+    ("change", "words"),
+    [
+        (lambda text: text[:50], "remove"),
+        (lambda text: "[]", "remove"),
+        (lambda text: text.replace('"format":1', '"format":2'), "use the version"),
+    ],
+)
+def test_a_damaged_or_later_result_is_refused_with_its_path(change, words, tmp_path):
+    path = next(run(tmp_path, PLAN).rglob(RESULT))
+    path.write_text(change(path.read_text()))
+    with pytest.raises(Misuse, match=words) as refused:
+        report(tmp_path)
+    assert str(path) in refused.value.problem
