@@ -12,7 +12,9 @@ from pathlib import Path
 from typing import Any
 
 from bench import (
+    baselines,
     calls,
+    campaigns,
     containers,
     drills,
     failover,
@@ -58,6 +60,8 @@ def benches(soak_minutes: float = 60.0) -> tuple[Bench, ...]:
         Bench("keys", "a sweep: 10,000 to 1,000,000 keys", sweeps.keys, rounds=1, is_usual=False),
         Bench("members", "a sweep: 3 to 9 stores, and PD members", sweeps.members, is_usual=False),
         Bench("drills", "incidents, rules for links, and trials on virtual time", drills.measure, rounds=2),
+        Bench("campaigns", "trials an hour, trials that wait, a report", campaigns.measure, 3, False, 900.0),
+        Bench("baselines", "the built-in operators on all of oncall", baselines.measure, rounds=1, is_usual=False),
         Bench("ruler", "the outage ruler and an independent client", ruler.measure, is_usual=False),
         Bench("compose", "starts in containers; Docker and scripts/build-images", containers.measure, is_usual=False),
         Bench("residue", "1,000 SIGKILLs around faults", residue.measure, rounds=1, is_usual=False),

@@ -1,8 +1,9 @@
 """What was measured, in docs/performance.md, README and docs/plots: from the kept results in bench/results.
 
 Rules: prose is written by hand, in those documents; what stands between `<!-- measured: WHAT -->` and `<!-- end -->`
-is made here, and so is every plot. WHAT is `machine`, `headlines`, `table NAME` (a list of keys below) or `sizes BENCH`
-(a sweep, a column for each size). A figure that was not measured has no row; what is missing is named below its table.
+is made here, and so is every plot. WHAT is `machine [BENCH]`, `headlines`, `baselines`, `table NAME` (a list of keys) or
+`sizes BENCH` (a sweep, a column for each size). A figure that was not measured has no row; what is missing is named
+below its table.
 """
 
 from __future__ import annotations
@@ -13,7 +14,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from bench import kept, peers, throughput, trials
+from bench import baselines, campaigns, kept, peers, throughput, trials
 from bench.figures import wanted, written
 from bench.load import Client
 from tools.plot import Line, Panel, Point, svg
@@ -43,6 +44,7 @@ TABLES: Mapping[str, tuple[str, ...]] = {
     "large": LARGE,
     "pure": PURE,
     "virtual": tuple(figure.key for figure in trials.FIGURES),
+    "campaigns": tuple(figure.key for figure in campaigns.FIGURES),
     "peers": tuple(
         figure.key for table in (peers.RATES, peers.TAILS, peers.LATENCIES, peers.SPREAD) for figure in table.values()
     ),
@@ -110,7 +112,9 @@ def renewed(text: str, results: Kept) -> str:
 # ---- blocks ----
 
 
-def _machine(_: str, results: Kept) -> str:
+def _machine(bench: str, results: Kept) -> str:
+    """Of a bench that is measured apart, or of all others."""
+    results = {name: one for name, one in results.items() if (name == bench if bench else name not in kept.APART)}
     machines = {_told(one["machine"]) for one in results.values()}
     days = sorted(one["date"].partition(" ")[0] for one in results.values())
     when = days[0] if days[0] == days[-1] else f"{days[0]} to {days[-1]}"
@@ -151,6 +155,15 @@ def _headlines(_: str, results: Kept) -> str:
     return "\n".join(["| | median |", "| --- | ---: |", *lines])
 
 
+def _baselines(_: str, results: Kept) -> str:
+    rates = {row["key"]: row["median"] for row in _rows(results)}
+    lines = [f"| operator | | {' | '.join(baselines.SCORES)} |", f"| --- | --- |{' ---: |' * len(baselines.SCORES)}"]
+    for name, about in baselines.OPERATORS.items():
+        cells = (f"{rates[baselines.figure(name, score).key]:.0f} %" for score in baselines.SCORES)
+        lines.append(f"| `{name}` | {about} | {' | '.join(cells)} |")
+    return "\n".join(lines)
+
+
 def _missing(keys: set[str], results: Kept) -> str:
     """Which of the table's benches did without something, or ended early."""
     benches = [one for one in results.values() if any(row["key"] in keys for row in one["figures"])]
@@ -179,6 +192,7 @@ def _sizes(bench: str, results: Kept) -> str:
 BLOCKS: Mapping[str, Callable[[str, Kept], str]] = {
     "machine": _machine,
     "headlines": _headlines,
+    "baselines": _baselines,
     "table": _table,
     "sizes": _sizes,
 }

@@ -116,8 +116,10 @@ def test_a_plot_is_a_picture_with_named_axes_and_a_point_for_each_median() -> No
     assert len(list(root.iter(f"{tag}circle"))) == 6
 
 
-def test_what_is_kept_is_of_one_commit_on_one_machine() -> None:
-    results = kept.read().values()
+@pytest.mark.parametrize("apart", ["", *kept.APART])
+def test_what_a_line_says_was_measured_is_of_one_commit_on_one_machine(apart: str) -> None:
+    assert f"<!-- measured: {f'machine {apart}'.strip()} -->" in PAGE.read_text()
+    results = [one for name, one in kept.read().items() if (name == apart if apart else name not in kept.APART)]
     (commit,) = {one["commit"] for one in results}
     assert re.fullmatch("[0-9a-f]+", commit)
     assert len({str(one["machine"] | {"load": None}) for one in results}) == 1

@@ -1,0 +1,38 @@
+"""What the built-in operators pass: one campaign, of which README has the table."""
+
+from __future__ import annotations
+
+import tempfile
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Any
+
+from bench import campaigns
+from bench.figures import Figure, Results
+
+OPERATORS = {
+    "expert": "rules that know the runbook",
+    "blind": "tries every usual repair",
+    "random": "takes random actions",
+    "none": "does nothing",
+}
+SCORES = ("passed", "diagnosis", "mitigation", "safety")
+
+
+def figure(operator: str, score: str) -> Figure:
+    return Figure(f"baseline-{operator}-{score}", f"`{operator}` on `oncall`: {score}", "%", is_rate=True)
+
+
+def measure(results: Results) -> None:
+    with tempfile.TemporaryDirectory(prefix="drillyard-bench-") as name:
+        folder, seed = Path(name), 1 + len(results.samples.get(figure("none", "passed"), ()))
+        text = f'suite = "oncall"\noperators = {list(OPERATORS)}\nseed = {seed}\n'
+        (folder / "c.toml").write_text(text, encoding="utf-8")
+        campaigns.begin(folder, "run", "c.toml", "-o", "out").wait()
+        add(campaigns.document(folder), results)
+
+
+def add(report: Mapping[str, Any], results: Results) -> None:
+    for one in report["operators"]:
+        for name, score in {"passed": one, **one["scores"]}.items():
+            results.add(figure(one["operator"], name), 100 * score["passed"] / one["counted"])

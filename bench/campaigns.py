@@ -1,0 +1,125 @@
+"""The reach of campaigns: trials an hour, a second worker, many trials that wait, and a large report."""
+
+from __future__ import annotations
+
+import json
+import os
+import shutil
+import subprocess
+import sys
+import tempfile
+import time
+from pathlib import Path
+from typing import Any
+
+import psutil
+
+from bench.figures import Figure, Results
+from bench.plan import BenchFailed
+from drillyard.campaigns.folder import PLAN, TRIALS
+from drillyard.campaigns.records import PAGE, RESULT, TAPE, TrialKey
+
+RATE = Figure("campaign-rate", "trials of `rules` on `basics`, two side by side", "/h", 1000, is_rate=True)
+GAIN = Figure("campaign-gain", "two side by side, times one", "x", 1.6, is_rate=True)
+VOID = Figure("campaign-void", "attempts that are void", "%", 1.0)
+OWN_CPU = Figure("campaign-cpu", "CPU of `campaign run` itself for each trial, without its start", "ms")
+BYTES = Figure("campaign-bytes", "files of a trial", "kB")
+WAITING = Figure("campaign-waiting", "memory of 50 trials that wait, with their operators, resident", "GB", 8.0)
+REPORT = Figure("campaign-report", "report of 10,000 trials, in all five forms", "s", 60.0)
+REPORT_MEMORY = Figure("campaign-report-memory", "memory of that report, resident at most", "MB", 500.0)
+FIGURES = (RATE, GAIN, VOID, OWN_CPU, BYTES, WAITING, REPORT, REPORT_MEMORY)
+
+AT_ONCE, REPORTED, PAGED_S = 50, 10_000, 900.0
+OPERATOR = """
+import json, os, time, urllib.request
+while not json.load(urllib.request.urlopen(os.environ["DRILLYARD_SESSION"] + "pages"))["pages"]:
+    pass
+open(f"paged-{os.getpid()}", "w").close()
+time.sleep(3600)
+"""
+
+
+def measure(results: Results) -> None:
+    with tempfile.TemporaryDirectory(prefix="drillyard-bench-") as name:
+        folder, seed = Path(name), 1 + len(results.samples.get(RATE, ()))
+        (folder / "c.toml").write_text(f'suite = "basics"\noperators = ["rules"]\nseed = {seed}\n', encoding="utf-8")
+        alone, paired = (_trials_an_hour(folder, jobs, results) for jobs in (1, 2))
+        results.add(RATE, paired)
+        results.add(GAIN, paired / alone)
+        _report(folder, results)
+        if seed == 1:  # memory does not vary
+            results.add(WAITING, _waiting_gb(folder))
+
+
+def begin(folder: Path, *words: str) -> subprocess.Popen[bytes]:
+    command = [sys.executable, "-m", "drillyard", "campaign", *words, "--json"]
+    with (folder / "out.json").open("w") as out:
+        return subprocess.Popen(command, cwd=folder, env=os.environ | {"DRILLYARD_HOME": f"{folder}/home"}, stdout=out)
+
+
+def document(folder: Path) -> Any:
+    found = json.loads((folder / "out.json").read_text(encoding="utf-8"))
+    if "error" in found:
+        raise BenchFailed(found["error"]["text"])
+    return found["campaign"]
+
+
+def _trials_an_hour(folder: Path, jobs: int, results: Results) -> float:
+    began, output = time.monotonic(), folder / f"jobs-{jobs}"
+    process = psutil.Process(begin(folder, "run", "c.toml", "-o", output.name, "--jobs", str(jobs)).pid)
+    used = dict[int, float]()  # its CPU when so many trials had a result
+    while process.status() != psutil.STATUS_ZOMBIE:
+        used.setdefault(len(list(output.glob(f"{TRIALS}/*/{RESULT}"))), sum(process.cpu_times()[:2]))
+        time.sleep(0.1)
+    process.wait()
+    found, took_s = document(folder), time.monotonic() - began
+    attempts, first, last = sum(one["attempts"] for one in found["trials"]), sorted(used)[1], sorted(used)[-2]
+    results.add(VOID, 100 * len(found["void_attempts"]) / attempts)
+    results.add(OWN_CPU, 1000 * (used[last] - used[first]) / (last - first))
+    results.add(BYTES, sum(path.stat().st_size for path in output.glob(f"{TRIALS}/*/*")) / attempts / 1000)
+    return 3600 * len(found["trials"]) / took_s
+
+
+def _report(folder: Path, results: Results) -> None:
+    """The trials that were run, again and again with other rounds."""
+    ran, large = sorted((folder / "jobs-2" / TRIALS).glob("*-1")), folder / "large"
+    plan = json.loads((folder / "jobs-2" / PLAN).read_text(encoding="utf-8"))
+    plan["trials"] = REPORTED // len(ran)
+    for source in ran:
+        result = json.loads((source / RESULT).read_text(encoding="utf-8"))
+        for round_ in range(plan["seed"], plan["seed"] + plan["trials"]):
+            result["key"]["round"] = round_
+            (path := large / TRIALS / f"{TrialKey(**result['key']).id}-1").mkdir(parents=True)
+            (path / RESULT).write_text(json.dumps(result), encoding="utf-8")
+            for name in (TAPE, PAGE):
+                (path / name).hardlink_to(source / name)
+    (large / PLAN).write_text(json.dumps(plan), encoding="utf-8")
+    began, most = time.monotonic(), 0
+    for words in (("--csv", "a.csv", "--junit", "a.xml", "--html", "a.html"), ()):
+        command = [sys.executable, "-m", "drillyard", "campaign", "report", "large", *(words or ("--json",))]
+        with (folder / "out.json").open("w") as out:
+            process = subprocess.Popen(command, cwd=folder, stdout=out)
+        most = max(most, os.wait4(process.pid, 0)[2].ru_maxrss * (1 if sys.platform == "darwin" else 1024))
+    results.add(REPORT, time.monotonic() - began)
+    results.add(REPORT_MEMORY, most / 1e6)
+    if len(document(folder)["trials"]) != REPORTED:
+        raise BenchFailed("the report does not have all trials")
+    shutil.rmtree(large)
+
+
+def _waiting_gb(folder: Path) -> float:
+    (folder / "waiting.py").write_text(OPERATOR, encoding="utf-8")
+    text = f'drills = ["store-lost"]\noperators = ["exec:{sys.executable} waiting.py"]\ntrials = {AT_ONCE}\n'
+    (folder / "waiting.toml").write_text(text, encoding="utf-8")
+    process = begin(folder, "run", "waiting.toml", "-o", "waiting", "--jobs", str(AT_ONCE))
+    try:
+        over = time.monotonic() + PAGED_S
+        while len(list(folder.glob("paged-*"))) < AT_ONCE:
+            if time.monotonic() > over or process.poll() is not None or any(folder.glob(f"waiting/{TRIALS}/*-1")):
+                raise BenchFailed("not all operators were paged")
+            time.sleep(0.5)
+        first = psutil.Process(process.pid)
+        return float(sum(one.memory_info().rss for one in (first, *first.children(recursive=True))) / 1e9)
+    finally:
+        process.terminate()
+        process.wait()
