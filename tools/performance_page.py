@@ -1,9 +1,9 @@
 """What was measured, in docs/performance.md, README and docs/plots: from the kept results in bench/results.
 
 Rules: prose is written by hand, in those documents; what stands between `<!-- measured: WHAT -->` and `<!-- end -->`
-is made here, and so is every plot. WHAT is `machine [BENCH]`, `headlines`, `baselines`, `table NAME` (a list of keys) or
-`sizes BENCH` (a sweep, a column for each size). A figure that was not measured has no row; what is missing is named
-below its table.
+is made here, and so is every plot. WHAT is `machine [BENCH]`, `headlines`, `baselines`, `table NAME` (a list of
+keys) or `sizes BENCH` (a sweep, a column for each size). A figure that was not measured has no row; what is missing is
+named below its table.
 """
 
 from __future__ import annotations

@@ -125,8 +125,8 @@ def junit_of(summary: Summary) -> str:
         counts["errors"] = total.void + len(missing[label])
         suite = SubElement(root, "testsuite", {key: str(count) for key, count in counts.items()}, name=name)
         properties = SubElement(suite, "properties")
-        for key, value in conditions(Summary({label: figures}, summary.drills)):
-            SubElement(properties, "property", name=printable(key), value=printable(value))
+        for what, value in conditions(Summary({label: figures}, summary.drills)):
+            SubElement(properties, "property", name=printable(what), value=printable(value))
         for trial in figures.trials:
             case = _case(suite, trial.key, trial.result.wall_s)
             if not trial.has_passed:
