@@ -67,6 +67,8 @@ nav:
       - Drills: drills.md
       - Runbook: runbook.md
       - Agents and programs as operators: operators.md
+      - Campaigns: campaigns.md
+      - Inspect and Harbor: harnesses.md
       - Drills on virtual time: virtual.md
       - Drill files: drill-files.md
       - Prometheus and Grafana: monitoring.md
