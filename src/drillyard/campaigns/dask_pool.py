@@ -10,7 +10,7 @@ import asyncio
 import logging
 import re
 from collections.abc import Callable, Iterator
-from concurrent.futures import Executor, Future
+from concurrent.futures import CancelledError, Executor, Future
 from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
@@ -53,7 +53,8 @@ def on_scheduler(address: str, tls: Tls, jobs: int | None, notify: Callable[[str
     """The end of the block cancels the trials that run. Raises RuntimeRefusal."""
     if not re.fullmatch(r"((tcp|tls)://)?[^/\s]+:\d+", address):
         raise Misuse(f"{quoted(address)} is not the address of a scheduler", "write it as tls://HOST:8786")
-    logging.getLogger("distributed").setLevel(logging.CRITICAL)  # its errors come as exceptions, too
+    for name in ("distributed", "distributed.client"):
+        logging.getLogger(name).setLevel(logging.CRITICAL)  # its errors come as exceptions, too
     try:
         client = Client(address, security=tls.security(), timeout=CONNECT_S, set_as_default=False)
     except (OSError, RuntimeError, TypeError, ValueError) as error:
@@ -97,6 +98,8 @@ def _error_of(error: BaseException) -> Exception:
         return error
     if isinstance(error, KilledWorker):
         return TrialLost("each worker that ran the trial was lost")
+    if isinstance(error, CancelledError | asyncio.CancelledError):
+        return RuntimeRefusal("the scheduler is gone, or has cancelled a trial", "run the same command to resume")
     fix = f"see that the scheduler and all workers run with drillyard[dask] {__version__}; the same command resumes"
     return RuntimeRefusal(f"Dask cannot run a trial: {str(error).strip() or type(error).__name__}", fix)
 
