@@ -1,7 +1,7 @@
 """The suites as tasks of Inspect: `inspect eval drillyard/oncall`. Needs the extra `inspect`.
 
 Rules: a sample is a virtual trial in a process of its own. The set-up starts it and gives the model its tools, so any
-solver can be used. The scorer lets it end, and takes our grade; a void trial has no score.
+solver can be used; an agent takes `tools()`. The scorer lets it end, and takes our grade; a void trial has no score.
 """
 
 from __future__ import annotations
@@ -21,6 +21,7 @@ from inspect_ai.model import ChatMessageUser
 from inspect_ai.scorer import CORRECT, INCORRECT, Score, Scorer, Target, accuracy, scorer, stderr
 from inspect_ai.solver import Generate, Solver, TaskState, solver
 from inspect_ai.tool import ToolDef, ToolError, ToolParams
+from inspect_ai.util import store
 
 from drillyard import __version__
 from drillyard.access import Scope
@@ -40,6 +41,7 @@ from drillyard.runtimes.registry import VIRTUAL
 MOST_MESSAGES = 400
 MOST_IDLE = 3  # replies in a row without a call
 ANSWER_S = 1200.0
+SAMPLE = "drillyard:sample"  # the key of its uuid in the store of a sample
 OVER = "the trial is over"
 GO_ON = "Go on with the tools, or give your closing answer."
 
@@ -72,14 +74,20 @@ class _Trial:
             raise ToolError(text)
         return text
 
-    def tool(self, tool: Tool) -> Any:
-        async def execute(**kwargs: Any) -> str:
-            return await self.call(tool.name, kwargs)
-
-        return ToolDef(execute, tool.name, tool.about, ToolParams(**tool.schema), parallel=False).as_tool()
-
 
 _trials: dict[str, _Trial] = {}  # by the uuid of their sample
+
+
+def tools() -> list[Any]:
+    """They reach the trial of the sample that calls them. For an agent: `react(tools=tools(), submit=False)`."""
+    return [_tool_of(one) for one in (*action_tools(), *trial_tools(CAUSES))]
+
+
+def _tool_of(tool: Tool) -> Any:
+    async def execute(**kwargs: Any) -> str:
+        return await _trials[store().get(SAMPLE)].call(tool.name, kwargs)
+
+    return ToolDef(execute, tool.name, tool.about, ToolParams(**tool.schema), parallel=False).as_tool()
 
 
 @task(name="basics")
@@ -136,13 +144,14 @@ def start_trial() -> Solver:
             round=state.metadata["round"],
         )
         trial = _trials[state.uuid] = _Trial()
+        state.store.set(SAMPLE, state.uuid)
         trial.process = await trial.stack.enter_async_context(process.running(job))
         trial.address = await trial.process.address()
         if trial.address is None:
             state.completed = True
             return state
         state.user_prompt.text = await trial.call("task", {})
-        state.tools = [trial.tool(one) for one in (*action_tools(), *trial_tools(CAUSES))]
+        state.tools = tools()
         return state
 
     return solve
@@ -176,7 +185,7 @@ def grade() -> Scorer:
         files = await trial.files()
         result = msgspec.json.decode(files[RESULT], type=TrialResult)
         found, tape = result.grade, await asyncio.to_thread(_keep, result.key.drill, files[TAPE])
-        metadata = {name: score.passed if (score := getattr(found, name)) else None for name in SCORES}
+        metadata = {name: one.passed if (one := getattr(found, name)) else None for name in SCORES}
         metadata |= {name: getattr(result, name) for name in ("seed", "suite", "drill_hash", "isolation", "calls")}
         metadata |= {"runtime": result.terms.runtime, "tape": str(tape)}
         about = {"answer": found.closing, "explanation": "\n".join(found.reasons), "metadata": metadata}
