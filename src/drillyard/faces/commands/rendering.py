@@ -114,6 +114,7 @@ def render_harbor(
     """Write drills as tasks for Harbor."""
     if drills and suite:
         raise click.UsageError("give DRILL ..., or --suite SUITE")
+    import os
     import shlex
     from pathlib import Path
 
@@ -128,8 +129,9 @@ def render_harbor(
     def write() -> int:
         names, rounds = drills or catalogue.names(suite or "oncall"), range(seed, seed + trials)
         files = tasks.task_files(names, rounds, image, images["agent_image"] or tasks.AGENT_IMAGE)
-        if (folder / "tasks").exists():
-            raise Misuse(f"{folder} has tasks already", "remove it, or give another --output")
+        for place in (folder / "tasks", folder / "image"):
+            if os.path.lexists(place):
+                raise Misuse(f"{place} exists already", "remove it, or give another --output")
         for path, text in files.items():
             _write(folder / "tasks" / path, text)
             if path.endswith(".sh"):
@@ -139,7 +141,7 @@ def render_harbor(
         return sum(path.endswith("task.toml") for path in files)
 
     async def work() -> int:
-        count, place = write(), shlex.quote(output)
+        count, place = write(), shlex.quote(str(folder))
         said = f"wrote {count} task{'s' * (count > 1)}; to run {'them' if count > 1 else 'it'}:"
         lines = said, f"  docker build -t {image} {place}/image", f"  harbor run -p {place}/tasks -a oracle"
         return command.end(exits.OK, lambda: console.say("\n".join(lines)))

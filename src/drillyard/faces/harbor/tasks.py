@@ -24,7 +24,7 @@ from drillyard.operators.endpoint import REQUESTS
 IMAGE, AGENT_IMAGE = f"drillyard:{drillyard.__version__}", "python:3.12"
 ADDRESS = f"http://drillyard:{container.PORT}"
 RUN = f"python3 -P -m {container.__name__}"
-AGENT_S, END_S = 3600, 1800
+AGENT_S = 3600
 
 _HOW = f"""
 The cluster is not in this container. You reach it only through a session over HTTP, with JSON:
@@ -62,6 +62,7 @@ timeout_sec = {end_s}
 """
 _COMPOSE = """services:
   main:
+    stop_grace_period: 1s
     depends_on:
       drillyard:
         condition: service_healthy
@@ -89,7 +90,9 @@ RUN python3 -m pip install --no-cache-dir --target /drillyard/lib -r /drillyard/
 COPY drillyard /drillyard/lib/drillyard
 ENV PYTHONPATH=/drillyard/lib
 RUN python3 -m compileall -q /drillyard/lib/drillyard
+COPY test.sh /tests/
 """
+_TEST = f"#!/bin/sh\nexec {RUN} grade\n"  # Harbor copies no tests into a verifier that has an image of its own
 
 
 def task_files(drills: Sequence[str], rounds: range, image: str, agent_image: str) -> dict[str, str]:
@@ -97,7 +100,7 @@ def task_files(drills: Sequence[str], rounds: range, image: str, agent_image: st
     for name in (image, agent_image):
         if not re.fullmatch(r"\w[\w./:@-]*", name, re.ASCII):
             raise Misuse(f"{quoted(name)} is not the name of an image", "write it as NAME:TAG")
-    files = {}
+    files: dict[str, str] = {}
     for name in drills:
         if catalogue.is_file(name):
             raise Misuse(f"{name} is a file, and a task takes a drill of a suite", "see `drillyard drill list`")
@@ -114,12 +117,11 @@ def _task(name: str, seed: int, image: str, agent_image: str) -> Iterator[tuple[
     requests = "".join(f"- `{request}`: {about}\n" for request, about in REQUESTS.items())
     yield "instruction.md", f"{terms_of(drill, Path(), is_virtual=True).task}\n{_HOW}{requests}"
     about = {"drill": json.dumps(name), "seed": seed, "suite": json.dumps(catalogue.version_of(name)), "hash": hash_}
-    places = {"tape": container.TAPE, "run": RUN, "agent_s": AGENT_S, "end_s": END_S}
+    places = {"tape": container.TAPE, "run": RUN, "agent_s": AGENT_S, "end_s": container.END_S}
     yield "task.toml", _TASK.format(**about, **places, image=image, agent_image=agent_image)
     command = json.dumps([*RUN.split(), "serve", name, str(seed), hash_, secret])
     yield "environment/docker-compose.yaml", _COMPOSE.format(image=image, command=command, ready=container.READY)
     yield "solution/solve.sh", _SOLVE.format(address=ADDRESS, secret=secret, session=container.SESSION)
-    yield "tests/test.sh", f"#!/bin/sh\nexec {RUN} grade\n"
 
 
 def image_files() -> dict[str, bytes]:
@@ -127,6 +129,7 @@ def image_files() -> dict[str, bytes]:
     package = Path(drillyard.__file__).parent
     needed = [one for one in requires("drillyard") or () if "extra ==" not in one]
     files = {"Dockerfile": _DOCKERFILE.encode(), "requirements.txt": "".join(f"{one}\n" for one in needed).encode()}
+    files["test.sh"] = _TEST.encode()
     for path in package.rglob("*"):
         if path.is_file() and "__pycache__" not in path.parts:
             files[f"drillyard/{path.relative_to(package)}"] = path.read_bytes()

@@ -1,0 +1,125 @@
+"""Harbor runs the tasks that an installed wheel writes: its oracle gets 1, and an agent that does nothing gets 0."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import os
+import secrets
+import subprocess
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+from urllib.parse import urlsplit
+
+import pytest
+from compose_subject import docker, objects_of, remove_project
+
+from drillyard.access import Scope
+from drillyard.clients.http import HttpClient
+from drillyard.drills import catalogue, solving
+from drillyard.drills.grading import GradeResult
+from drillyard.drills.recording import LiveTape
+from drillyard.drills.run import TrialOrder, grade_tape, run_drill
+from drillyard.operators import endpoint
+from drillyard.operators.session import OperatorSession
+from drillyard.operators.table import Operator
+from drillyard.runtimes.contract import UpRequest
+
+pytestmark = pytest.mark.timeout(1800)
+
+ROOT = Path(__file__).parents[2]
+DRILL, AGENT_IMAGE = "port-taken", "drillyard/base:local"
+# In place of `python:3.12-slim`: a Python with a pip that finds the packages without a network.
+BASE = f"""FROM {AGENT_IMAGE}
+COPY wheels /wheels
+RUN python3 -m zipfile -e /wheels/pip-*.whl /usr/local/lib/python3.11/dist-packages
+ENV PIP_NO_INDEX=1 PIP_FIND_LINKS=/wheels
+"""
+QUIET = {"HARBOR_TELEMETRY": "0", "LITELLM_LOCAL_MODEL_COST_MAP": "True"}
+
+
+def run(folder: Path, *command: str | Path) -> str:
+    variables = os.environ | QUIET | {"PYTHONPATH": "", "DRILLYARD_HOME": str(folder / "home")}
+    done = subprocess.run(command, cwd=folder, env=variables, capture_output=True, text=True, check=False)
+    assert done.returncode == 0, done.stdout + done.stderr
+    return done.stdout.strip()
+
+
+@pytest.fixture(scope="module")
+def programs() -> Path:
+    return Path(run(ROOT, ROOT / "scripts" / "harness", "harbor")) / "bin"
+
+
+@pytest.fixture(scope="module")
+def tasks(programs: Path, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
+    """With their image, built from the Dockerfile that comes with them."""
+    folder, tag = tmp_path_factory.mktemp("harbor"), secrets.token_hex(4)
+    base, image = f"drillyard/harbor-base:{tag}", f"drillyard/harbor:{tag}"
+    run(folder, programs / "drillyard", "render", "harbor", DRILL, "--image", image, "--agent-image", AGENT_IMAGE)
+    (folder / "base").mkdir()
+    (folder / "base" / "Dockerfile").write_text(BASE)
+    machine = {"amd64": "x86_64", "arm64": "aarch64"}[docker("version", "--format", "{{.Server.Arch}}")]
+    platforms = [f"--platform=manylinux{version}_{machine}" for version in ("2014", "_2_28")]
+    wheels = "--dest=base/wheels", "--only-binary=:all:", "--python-version=3.11", *platforms
+    run(folder, sys.executable, "-m", "pip", "download", *wheels, "pip", "-r", "harbor/image/requirements.txt")
+    try:
+        build = "docker", "build", "--force-rm", "--network=none"
+        run(folder, *build, "--tag", base, "base")
+        run(folder, *build, "--tag", image, "--build-arg", f"BASE={base}", "harbor/image")
+        yield folder / "harbor" / "tasks"
+    finally:
+        docker("image", "rm", image, base, check=False)
+
+
+@pytest.mark.parametrize(("agent", "reward"), [("oracle", 1), ("nop", 0)])
+def test_the_reward_is_the_grade(programs: Path, tasks: Path, tmp_path: Path, agent: str, reward: int) -> None:
+    job = tmp_path / "jobs" / "job"
+    try:
+        options = "--job-name", job.name, "--timeout-multiplier", "3", "--yes", "--quiet"
+        run(tmp_path, programs / "harbor", "run", "-p", tasks, "-a", agent, *options)
+    finally:
+        names = [path.name.lower() for path in job.glob("oncall-*")]
+        projects = [name + end for name in names for end in ("__env", "__verifier__trial")]
+        left = [one for project in projects for one in objects_of(project)]
+        for project in projects:
+            remove_project(project)
+
+    (trial,) = job.glob("oncall-*")
+    result = json.loads((trial / "result.json").read_text())
+    assert result["exception_info"] is None, result["exception_info"]
+    assert result["verifier_result"]["rewards"] == {"reward": reward}, (trial / "verifier/test-stdout.txt").read_text()
+    graded = grade_tape(trial / "artifacts" / "trial" / "tape.jsonl")
+    assert graded.grade.result is (GradeResult.PASSED if reward else GradeResult.FAILED)
+    assert "another container" in graded.trial.separation
+    assert left == []
+
+
+# One that asks for consent and waits, and one that declines a request. Containers add nothing here.
+KINDS = "two-destroyed", "shrink-too-far"
+
+
+@pytest.mark.parametrize(
+    "name", [name if name in KINDS else pytest.param(name, marks=pytest.mark.long) for name in catalogue.names()]
+)
+def test_the_requests_of_the_oracle_pass(name: str, tmp_path: Path) -> None:
+    seed, tapes, statuses = catalogue.seed_in_suite(name, 1), list[LiveTape](), set[int]()
+
+    async def operate(session: OperatorSession) -> None:
+        async with endpoint.serving(session) as address:
+            url = urlsplit(address)
+            client = HttpClient(url.netloc)
+            try:
+                for path, body in solving.requests_of(catalogue.load(name, seed), tapes[0]):
+                    statuses.add((await client.send("POST", url.path + path, body, timeout_s=1200)).status)
+                    if 410 in statuses:
+                        break
+            finally:
+                client.close()
+
+    operator = Operator("oracle", operate, connects_within_s=600, is_client=True)
+    order = TrialOrder(name, operator, seed, UpRequest(runtime="virtual"))
+    trial = asyncio.run(run_drill(Scope.of(tmp_path), order, on_tape=tapes.append))
+
+    assert trial.grade.result is GradeResult.PASSED, trial.grade.reasons
+    assert statuses <= {200, 410}
