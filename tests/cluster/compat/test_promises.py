@@ -22,6 +22,7 @@ from ports import free_ports
 RELEASE = Path(__file__).parent / "release_0_1_0"
 SECOND = Path(__file__).parent / "release_ba2a10a"
 FORMAT_2 = Path(__file__).parent / "drills_08eaa28"  # tapes and drill files of format 2, as that commit wrote them
+CAMPAIGN = Path(__file__).parent / "campaign_08e5917c"  # a folder of format 1, and its report
 COMMAND = Path(sys.executable).with_name("drillyard")
 RUN_S = 600.0  # the programs themselves wait up to 180 s for a busy machine
 
@@ -95,6 +96,15 @@ def test_tapes_of_format_2_keep_their_grade(tape: Path) -> None:
 def test_drill_files_of_format_2_are_read() -> None:
     drills = [catalogue.load(str(path), 2) for path in sorted(FORMAT_2.glob("*.toml"))]
     assert [drill.truth.members for drill in drills] == [("tikv0",), (), ("tikv0",)]
+
+
+def test_a_campaign_of_format_1_keeps_its_report() -> None:
+    words = [COMMAND, "campaign", "report", "results", "--json"]
+    now = json.loads(subprocess.run(words, cwd=CAMPAIGN, capture_output=True, text=True, check=True).stdout)["campaign"]
+    then = json.loads((CAMPAIGN / "report.json").read_text())["campaign"]
+    for part in ("operators", "comparisons", "trials"):
+        for old, new in zip(then[part], now[part], strict=True):
+            assert {name: new[name] for name in old} == old
 
 
 def move(plan: Path, roles: tuple[str, ...] = ("pd", "tikv")) -> None:
