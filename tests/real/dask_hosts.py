@@ -59,7 +59,7 @@ class DaskHosts:
         options = "--host", SCHEDULER, "--protocol", "tls", "--no-dashboard", "--dashboard-address", "127.0.0.1:0"
         return self._dask("scheduler", self._inside(self._first), "Scheduler at", "scheduler", *options)
 
-    def worker(self, name):
+    def worker(self, name, threads=1):
         host = self._host()
         address = f"192.0.2.{self._hosts}"
         self._ip(
@@ -67,7 +67,7 @@ class DaskHosts:
         )
         self._ip(host, f"addr add {address}/24 dev eth0", "link set eth0 up")
         hiding = "unshare", "--mount", "sh", "-c", 'mount -t tmpfs none "$0" && exec "$@"', self._hidden
-        options = "--host", address, "--nthreads", "1", "--no-nanny", "--no-dashboard", "--memory-limit", "0"
+        options = "--host", address, "--nthreads", str(threads), "--no-nanny", "--no-dashboard", "--memory-limit", "0"
         return self._dask(name, (*self._inside(host), *hiding), "Registered to", "worker", ADDRESS, *options)
 
     def home_of(self, name):

@@ -37,7 +37,7 @@ def trial_of(hosts, worker):
 
 def compare_with_a_local_run(hosts, campaign, commands, kills, within_s):
     hosts.scheduler()
-    first, _ = hosts.worker("first"), hosts.worker("second")
+    first, _ = hosts.worker("first"), hosts.worker("second", threads=2)
     for count in kills:
         campaign.kill_at("cut", count, within_s)
     until(lambda: not trial_of(hosts, "first") and not trial_of(hosts, "second"), "the end of the trials")

@@ -23,11 +23,12 @@ from drillyard.inputs.files import read_text
 from drillyard.inputs.limits import TABLES, BadInput, quoted
 from drillyard.inputs.quantities import timeout
 from drillyard.inputs.records import convert
-from drillyard.operators.table import check_name
+from drillyard.operators.table import NAMES, PROGRAM
 from drillyard.runtimes.registry import DEFAULT, VIRTUAL, entry_named
 
 MOST_OPERATORS, MOST_LABEL = 20, 200
 ATTENDED = ("human", "mcp")
+FOR_A_FILE = "use --runtime local", 'set runtime = "local"'
 FIX = "see docs/campaigns.md"
 
 Texts = Annotated[tuple[str, ...], Meta(max_length=TABLES)]
@@ -72,7 +73,7 @@ def read(path: Path, notify: Callable[[str], None] = lambda text: None) -> Plan:
             problem = f"it has {plan.size:,} trials, and the limit is {MOST_TRIALS:,}"
             raise BadInput(problem, "split it by `seed`, with a folder for each part")
     except Misuse as error:
-        raise BadInput(f"{source}: {error.problem}", error.fix) from error
+        raise BadInput(f"{source}: {error.problem}", error.fix.replace(*FOR_A_FILE)) from error
     return plan
 
 
@@ -85,8 +86,11 @@ def check_here(plan: Plan, directory: Path, home: Path, output: Path) -> None:
         if any(output.resolve().is_relative_to((directory / one).resolve()) for one in planned.sandbox_paths):
             problem = f"the sandbox of {quoted(planned.label)} would show {output}, whose tapes have the truth"
             raise Misuse(problem, "give another --output")
-        with chdir(directory):
-            operator_for(planned, plan.seed, home)
+        try:
+            with chdir(directory):
+                operator_for(planned, plan.seed, home)
+        except Misuse as error:
+            raise Misuse(f"the operator {quoted(planned.label)}, in {directory}: {error.problem}", error.fix) from error
 
 
 def _terms(file: CampaignFile, directory: Path) -> Terms:
@@ -112,7 +116,9 @@ def _operator(given: str | OperatorTable, directory: Path) -> PlannedOperator:
         raise BadInput(f"the operator {table.run} needs somebody at each trial", "use exec:COMMAND, or `drill run`")
     if "\0" in "".join((table.run, *table.sandbox_paths, *table.sandbox_env)):
         raise BadInput(f"the operator {quoted(table.run)} has a null character", "remove it")
-    check_name(table.run)
+    if table.run not in NAMES and not table.run.startswith(PROGRAM):
+        usable = ", ".join(name for name in NAMES if name not in ATTENDED)
+        raise BadInput(f"there is no operator {quoted(table.run)}", f"use one of: {usable}")
     planned = PlannedOperator(
         label=table.label or redact(table.run).text[:MOST_LABEL],
         run=table.run,

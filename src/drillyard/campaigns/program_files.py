@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from hashlib import file_digest
 from pathlib import Path
 
@@ -12,12 +13,16 @@ from drillyard.operators.program import words_of
 from drillyard.operators.table import PROGRAM
 
 SCRIPTS = (".py", ".sh", ".js", ".mjs", ".ts", ".rb", ".pl", ".jar")
+INTERPRETER = re.compile(r"python[\d.]*|(ba|z)?sh|node|ruby|perl")
 
 
 def files_of(run: str, directory: Path) -> tuple[tuple[str, str], ...]:
     """The scripts that are words of the command, or else its program if that is given by a path. Other words can name
     files that it writes. Raises Misuse."""
     words = words_of(run.removeprefix(PROGRAM)) if run.startswith(PROGRAM) else []
+    is_script = len(words) > 1 and INTERPRETER.fullmatch(Path(words[0]).name) and words[1].endswith(SCRIPTS)
+    if is_script and not _hash(directory / words[1]):
+        raise Misuse(f"there is no script {directory / words[1]}", "give its path from the folder of the campaign file")
     scripts = [word for word in words if word.endswith(SCRIPTS)]
     found = ((word, _hash(directory / word)) for word in scripts or [one for one in words[:1] if "/" in one])
     return tuple((word, hash_) for word, hash_ in found if hash_)

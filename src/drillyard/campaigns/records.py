@@ -120,4 +120,5 @@ class TrialResult(Record, frozen=True):
     wall_s: float = 0.0
     has_tape: bool = True
     is_combined: bool = False
+    error: str = ""  # with which the operator ended
     format: int = FORMAT

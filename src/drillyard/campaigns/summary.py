@@ -112,6 +112,7 @@ class Comparison:
     losses: int
     p: float
     has_few_drills: bool  # that differ, so that the test cannot decide
+    is_by_pairs: bool  # the verdict holds only for these drills
     better_in: tuple[str, ...]  # drills that differ by themselves
     worse_in: tuple[str, ...]
 
@@ -179,6 +180,7 @@ def compare(operator: str, own: Figures, other: str, others: Figures) -> Compari
         pairs.count(-1),
         statistics.sign_flip_p(pairs if len(by_group) < LEAST_DRILLS else list(by_group.values())),
         len(by_group) >= LEAST_DRILLS and sum(map(bool, by_group.values())) < LEAST_DRILLS,
+        len(by_group) < LEAST_DRILLS,
         tuple(one for one in clear if sums[one] > 0),
         tuple(one for one in clear if sums[one] < 0),
     )

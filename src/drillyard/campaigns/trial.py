@@ -42,7 +42,7 @@ from drillyard.drills.page import page_of
 from drillyard.drills.terms import TrialOptions
 from drillyard.errors import Busy, Misuse
 from drillyard.flows import inspect, operate
-from drillyard.model.tape import ActionEvent, all_of
+from drillyard.model.tape import ActionEvent, CrashEvent, all_of, first_of
 from drillyard.operators.table import Operator, OperatorOptions, operator_of
 from drillyard.runtimes.contract import UpRequest
 from drillyard.system import locks, ports
@@ -142,6 +142,7 @@ def _files_of(job: Job, trial: run.GradedTrial, wall_s: float) -> dict[str, str]
         usage=usage_in(output),
         wall_s=round(wall_s, 1),
         has_tape=True,
+        error=crash.error if (crash := first_of(trial.events, CrashEvent)) else "",
     )
     files = {RESULT: json.encode(result).decode(), TAPE: trial.tape.read_text("utf-8"), PAGE: page_of([trial.events])}
     return files | ({OUTPUT: output} if output else {})

@@ -20,7 +20,7 @@ def progress(done: int, total: int, *, is_quiet: bool) -> Iterator[Callable[[Att
         yield lambda attempt, is_over: None
         return
     before, began = done, time.monotonic()
-    console.complain(f"{total} trials" + (f"; {done} have a result already" if done else ""))
+    console.complain(f"{total} trials" + (f"; with a result already: {done}" if done else ""))
     with _bar(done, total) if sys.stderr.isatty() else _lines(total) as show:
 
         def on_attempt(attempt: Attempt, is_over: bool) -> None:

@@ -102,7 +102,6 @@ def operator_of(
     """For one trial. `notify` is for what the user has to know, such as where to connect. Raises RuntimeRefusal when
     something is missing that the operator needs."""
     options.check(name)
-    check_name(name)
     if name.startswith(PROGRAM):
         return _program(name, home, notify, options)
     match name:
@@ -121,15 +120,9 @@ def operator_of(
             return Operator(
                 name, operate, "none: a person who can use any tool", is_told=True, needs_sockets="a person"
             )
-    return _mcp_operator(_with_own_server(options.port or 0, notify), options)
-
-
-def check_name(name: str) -> None:
-    """Raises Misuse."""
-    if name.startswith(PROGRAM):
-        program.words_of(name.removeprefix(PROGRAM))
-    elif name not in NAMES:
-        raise Misuse(f"there is no operator {name!r}", f"use one of: {', '.join(NAMES)}")
+        case "mcp":
+            return _mcp_operator(_with_own_server(options.port or 0, notify), options)
+    raise Misuse(f"there is no operator {name!r}", f"use one of: {', '.join(NAMES)}")
 
 
 async def _nobody(session: OperatorSession) -> None:

@@ -35,7 +35,7 @@ def test_a_campaign_that_is_killed_twice_has_the_report_of_one_that_is_not(campa
     campaign.kill_at("cut", 1)
     campaign.kill_at("cut", 3)
     campaign.run("cut")
-    assert "have a result already" in campaign.log
+    assert "with a result already" in campaign.log
     assert len(campaign.attempts("cut")) == 6
     report = campaign.report("cut")
     assert report == campaign.report("whole")
@@ -79,7 +79,7 @@ def test_trials_side_by_side_share_nothing_and_end_with_the_campaign(campaign, s
 def test_a_trial_whose_process_is_killed_is_repeated_and_shown(campaign):
     usage = json.dumps({"usage": {"prompt_tokens": 12, "completion_tokens": 3}})
     with (campaign.folder / "waiting.py").open("a") as script:
-        script.write(f"print({usage!r})\n")
+        script.write(f"print({usage!r})\nsys.exit(3)\n")
     campaign.write(drills=["store-lost"], operators=[WAITING], time_limit="30s")
     process = campaign.begin("out")
     campaign.seen(1)
@@ -89,6 +89,7 @@ def test_a_trial_whose_process_is_killed_is_repeated_and_shown(campaign):
     (campaign.folder / "go").touch()
     assert process.wait(200) == 0
     assert "1 void attempt, repeated" in campaign.log
+    assert "ended with an error in 1 of 1 trials" in campaign.log
     assert "ended with signal 9" in campaign.log
     [result] = campaign.report("out")["trials"]
     assert (result["result"], result["input_tokens"], result["output_tokens"]) == ("failed", 12, 3)

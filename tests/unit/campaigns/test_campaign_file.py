@@ -90,7 +90,8 @@ def test_shards_have_each_trial_once_and_keep_pairs_together(tmp_path, shards):
         (f'{BASICS}operators = ["rules", "human"]', "needs somebody"),
         (f'{BASICS}operators = ["rules", "exec:./absent"]', "absent"),
         (f'{BASICS}operators = ["rules", "exec:sh \'x"]', "quot"),
-        (f'{BASICS}operators = [{{ run = "exec:true", sandbox = true }}]', "sandbox"),
+        (f'{BASICS}operators = [{{ run = "exec:true", sandbox = true }}]', 'set runtime = "local"'),
+        (f'{BASICS}operators = ["exec:python3 agnet.py"]', "there is no script"),
     ],
 )
 def test_a_bad_file_is_refused_before_anything_starts(text, words, tmp_path, capsys, monkeypatch):

@@ -53,7 +53,7 @@ def test_the_figures(report, tmp_path):
         (("old", "new"), 6, 1, "old is worse than new"),
         (("new", "old"), 5, 1, "new and old: too few trials"),
         (("new", "old"), 1, 6, "new is better than old"),
-        (("new", "old"), 2, 3, "new is better than old"),
+        (("new", "old"), 2, 3, "new is better than old, in these few drills"),
         (("old", "older"), 9, 2, "too few trials (won 0 and lost 0"),
     ],
 )
@@ -65,15 +65,21 @@ def test_many_trials_of_one_drill_speak_only_for_that_drill(report, tmp_path):
     def attempt(job):
         return files_of(job, job.operator.label == "new" or job.drill.name != "d0")
 
-    said = (
-        "too few trials (won 10 and lost 0 of 80 pairs, p = 1); fewer than 6 drills differ; the first is better in d0"
-    )
-    assert said in report(run(tmp_path / "out", plan_of(drills=8, trials=10), attempt))
+    said = "too few trials (won 10 and lost 0 of 80 pairs, p = 1); a verdict needs 6 drills that differ"
+    assert f"{said}; the first is better in d0" in report(run(tmp_path / "out", plan_of(drills=8, trials=10), attempt))
 
 
 def test_the_trials_of_a_combination_are_not_related(tmp_path):
     run(tmp_path, plan_of(["new"], 2, 15), lambda job: files_of(job, True, is_combined=True))
     assert summarise([tmp_path]).operators["new"].interval == pytest.approx(wilson(30, 30))
+
+
+def test_an_operator_that_crashes_is_not_just_a_bad_one(report, tmp_path):
+    run(tmp_path / "out", plan_of(["new"], 1, 2), lambda job: files_of(job, False, error="python3: exit code 1"))
+    out = report("out", "--junit", "a.xml", "--html", "a.html")
+    assert "new ended with an error in 2 of 2 trials, first: python3: exit code 1; see out/trials/" in out
+    assert "exit code 1" in ElementTree.parse("a.xml").find(".//failure").get("message")
+    assert (tmp_path / "a.html").read_text().count("exit code 1") == 3
 
 
 def test_fail_under(report, tmp_path):

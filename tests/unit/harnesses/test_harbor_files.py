@@ -29,7 +29,7 @@ def test_there_is_a_task_for_each_drill_and_seed(capsys):
     assert sorted((one["drill"], one["seed"]) for one in found) == sorted(wanted)
     assert [os.access(path, os.X_OK) for path in Path("my tasks/tasks").glob("*/solution/solve.sh")] == [True] * 16
     assert Path("my tasks/image/drillyard/drills/suites/basics/store-lost.toml").is_file()
-    assert "harbor run -p 'my tasks'/tasks" in capsys.readouterr().out
+    assert "HARBOR_TELEMETRY=0 harbor run -p 'my tasks'/tasks" in capsys.readouterr().out
 
 
 @pytest.mark.parametrize("name", ["store-lost", "port-taken", "two-at-once"])

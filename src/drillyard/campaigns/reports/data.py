@@ -12,7 +12,7 @@ from xml.etree.ElementTree import Element, SubElement, indent, tostring
 from msgspec import structs, to_builtins
 
 from drillyard.campaigns.records import TAPE, TrialKey, Usage
-from drillyard.campaigns.reports.words import conditions, printable, real_servers
+from drillyard.campaigns.reports.words import conditions, first_reason, printable, real_servers
 from drillyard.campaigns.summary import SCORES, Figures, Summary, Trial
 from drillyard.drills.campaigns import CLOCKS, Times
 
@@ -20,8 +20,8 @@ MOST_K = 10
 USED = Usage.__struct_fields__
 COLUMNS = (
     *("operator", "drill", "round", "seed", "result", *SCORES, "closing", *(f"{name}_s" for name in CLOCKS)),
-    *("bad_request_s", "calls", *USED, "suite", "drill_hash", "runtime", "real_servers", "grade", "isolation"),
-    *("version", "reasons", "attempts", "wall_s", "tape"),
+    *("bad_request_s", "calls", *USED, "suite", "drill_hash", "runtime", "real_servers", "grade"),
+    *("time_limit_s", "most_calls", "isolation", "version", "reasons", "attempts", "wall_s", "tape"),
 )
 _FORMULA = ("=", "+", "-", "@")
 
@@ -84,6 +84,8 @@ def row_of(trial: Trial) -> dict[str, Any]:
         "runtime": result.terms.runtime,
         "real_servers": real_servers(result.terms),
         "grade": result.terms.grade,
+        "time_limit_s": result.terms.time_limit_s,
+        "most_calls": result.terms.calls,
         "isolation": result.isolation,
         "version": result.version,
         "reasons": list(grade.reasons),
@@ -132,7 +134,7 @@ def junit_of(summary: Summary) -> str:
             if not trial.has_passed:
                 reasons = [printable(one) for one in trial.result.grade.reasons]
                 kind = "failure" if trial.is_counted else "error"
-                SubElement(case, kind, message="".join(reasons[:1])).text = "\n".join(reasons)
+                SubElement(case, kind, message=printable(first_reason(trial.result))).text = "\n".join(reasons)
         for absent in missing[label]:
             SubElement(_case(suite, absent, 0.0), "error", message="the trial has no result yet")
     indent(root)

@@ -44,6 +44,7 @@ def page_of(summary: Summary, href: Href) -> str:
         el("h1", title, id="top"),
         el("p", missing, class_="warn") if (missing := words.missing_words(summary)) else "",
         _matrix(summary),
+        *(el("p", one, class_="warn") for one in words.error_lines(summary)),
         el("p", legend, class_="soft"),
         section("Comparisons", "comparisons", el("ul", *comparisons)) if comparisons else "",
         section(
@@ -107,4 +108,4 @@ def _lists(summary: Summary, href: Href) -> Iterator[Html]:
 def _row(result: TrialResult, folder: str, href: Href) -> tuple[object, ...]:
     grade = result.grade
     seed = link(href(f"{folder}/{PAGE}"), result.seed) if result.has_tape else result.seed
-    return seed, mark(grade.result.value, TONES[grade.result]), result.calls, "".join(grade.reasons[:1])
+    return seed, mark(grade.result.value, TONES[grade.result]), result.calls, words.first_reason(result)

@@ -7,12 +7,12 @@ from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
 from hashlib import sha256
 
-from drillyard.campaigns.records import Terms
+from drillyard.campaigns.records import Terms, TrialResult
 from drillyard.campaigns.summary import BETTER, LEAST_DRILLS, SCORES, TOO_FEW, WORSE, Comparison, Figures, Summary
 from drillyard.drills.summary import SURE, count_words, median_words
 
 MOST_LABEL = 40  # characters, on a terminal
-NOTE = "Trials of one drill count as related. Times are medians; what never happened counts as longer than any other."
+NOTE = "Trials of one drill count as related. Times are medians since the fault; never counts as longer than any."
 
 
 def percent(rate: float | None) -> str:
@@ -58,11 +58,13 @@ def _column(figures: Figures, k: int) -> dict[str, str]:
 
 def comparison_words(one: Comparison) -> str:
     said = f"{one.operator} is {one.verdict} than {one.other}"
+    if one.is_by_pairs:
+        said += ", in these few drills"
     if one.verdict == TOO_FEW:
         said = f"{one.operator} and {one.other}: {TOO_FEW}"
     said += f" (won {one.wins} and lost {one.losses} of {one.pairs} pairs, p = {one.p:.2g})"
     if one.has_few_drills and one.wins + one.losses:
-        said += f"; fewer than {LEAST_DRILLS} drills differ"
+        said += f"; a verdict needs {LEAST_DRILLS} drills that differ"
     for verdict, drills in ((BETTER, one.better_in), (WORSE, one.worse_in)):
         if drills and verdict != one.verdict:
             said += f"; the first is {verdict} in {', '.join(drills)}"
@@ -78,6 +80,18 @@ def void_lines(summary: Summary) -> Iterator[str]:
     for (operator, drill, reason, is_repeated), count in kinds.items():
         what = f"void attempt{'s' * (count > 1)}, repeated" if is_repeated else f"void trial{'s' * (count > 1)}"
         yield f"{count} {what}: {operator} on {drill}: {reason}"
+
+
+def error_lines(summary: Summary) -> Iterator[str]:
+    """One for each operator that has ended with an error."""
+    for label, figures in summary.operators.items():
+        if found := [one for one in figures.trials if one.result.error]:
+            where = f"{found[0].result.error}; see {found[0].folder}"
+            yield f"{label} ended with an error in {len(found)} of {len(figures.trials)} trials, first: {where}"
+
+
+def first_reason(result: TrialResult) -> str:
+    return f"the operator ended with an error: {result.error}" if result.error else "".join(result.grade.reasons[:1])
 
 
 def missing_words(summary: Summary) -> str:
@@ -97,6 +111,8 @@ def conditions(summary: Summary) -> list[tuple[str, str]]:
         ("runtime", _distinct(one.terms.runtime for one in results)),
         ("real servers", _distinct(real_servers(one.terms) for one in results)),
         ("grade", _distinct(one.terms.grade for one in results)),
+        ("time limit", _distinct(f"{limit:g} s" for one in results if (limit := one.terms.time_limit_s))),
+        ("limit of calls", _distinct(str(one.terms.calls) for one in results if one.terms.calls)),
         ("drillyard", _distinct(one.version for one in results)),
     ]
     found += [
@@ -130,7 +146,8 @@ def text_lines(summary: Summary) -> Iterator[str]:
     ]
     yield from _aligned([["drill", *labels], *cells, [""], *figure_rows(summary)])
     yield ""
-    sentences = (*map(comparison_words, summary.comparisons), *void_lines(summary), missing_words(summary), NOTE)
+    troubles = *error_lines(summary), *void_lines(summary), missing_words(summary)
+    sentences = *map(comparison_words, summary.comparisons), *troubles, NOTE
     yield from map(printable, filter(None, sentences))
     yield from (printable(f"{name}: {value}") for name, value in conditions(summary))
 

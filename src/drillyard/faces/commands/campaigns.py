@@ -42,7 +42,9 @@ def _rate(context: click.Context, param: click.Parameter, given: str | None) -> 
 @campaign.command()
 @click.argument("file", metavar="FILE")
 @option("--output", "-o", help="The folder of the results.", metavar="DIR", required=True)
-@option("--jobs", "-j", help="Trials side by side; one for each core.", metavar="N", type=click.IntRange(1, 1000))
+@option(
+    "--jobs", "-j", help="Trials at a time; one for each core, 1000 on Dask.", metavar="N", type=click.IntRange(1, 1000)
+)
 @option("--shard", help="Run only this part of the trials.", metavar="I/N", default="1/1", callback=_shard)
 @option("--scheduler", help="Run them on the workers of this Dask scheduler.", metavar="ADDRESS")
 @option("--tls-ca-file", help="Dask's authority.", metavar="FILE")
@@ -79,7 +81,8 @@ def run(file: str, output: str, shard: tuple[int, int], as_json: bool, **where: 
         plan = planning.read(Path(file), console.complain)
         if not where["scheduler"]:
             planning.check_here(plan, directory, yard.home, folder.path)
-        keys = list(plan.keys(*shard))
+        if not (keys := list(plan.keys(*shard))):
+            console.complain("this shard has no trials")
         with _pool(**where) as pool, folder.running(*shard):
             trials = CampaignRun(plan, keys, folder, directory)
             try:
@@ -174,6 +177,8 @@ def _write(path: Path, text: str) -> None:
     from drillyard.campaigns.folder import PLAN
     from drillyard.errors import Misuse
 
+    if str(path) == "-":
+        raise Misuse("stdout has the report as text", "name a file")
     if path.name == PLAN:
         raise Misuse(f"{path} would replace the plan of a campaign", "name another file")
     try:

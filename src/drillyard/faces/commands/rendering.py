@@ -104,7 +104,7 @@ def render_grafana(output: str, prometheus: str, interval: int) -> int:
 @click.argument("drills", metavar="[DRILL ...]", nargs=-1)
 @option("--suite", help="The drills of this suite; oncall if none is named.", metavar="SUITE")
 @option("--output", "-o", default="harbor", metavar="DIR", help="Write into this new folder.")
-@option("--seed", help="That of the first trial.", metavar="N", type=click.IntRange(0, 10**15), default=1)
+@option("--seed", help="Each seed is made from this.", metavar="N", type=click.IntRange(0, 10**15), default=1)
 @option("--trials", help="Tasks for each drill.", metavar="N", type=click.IntRange(1, 100), default=1)
 @option("--image", help="Drillyard's image (drillyard:VERSION).", metavar="IMAGE")
 @option("--agent-image", help="The agent's image, with curl (python:3.12).", metavar="IMAGE")
@@ -143,7 +143,8 @@ def render_harbor(
     async def work() -> int:
         count, place = write(), shlex.quote(str(folder))
         said = f"wrote {count} task{'s' * (count > 1)}; to run {'them' if count > 1 else 'it'}:"
-        lines = said, f"  docker build -t {image} {place}/image", f"  harbor run -p {place}/tasks -a oracle"
+        run = f"  HARBOR_TELEMETRY=0 harbor run -p {place}/tasks -a oracle"
+        lines = said, f"  docker build -t {image} {place}/image", run
         return command.end(exits.OK, lambda: console.say("\n".join(lines)))
 
     return finish(command, work)
