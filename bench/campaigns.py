@@ -42,8 +42,7 @@ time.sleep(3600)
 def measure(results: Results) -> None:
     with tempfile.TemporaryDirectory(prefix="drillyard-bench-") as name:
         folder, seed = Path(name), 1 + len(results.samples.get(RATE, ()))
-        (folder / "c.toml").write_text(f'suite = "basics"\noperators = ["rules"]\nseed = {seed}\n', encoding="utf-8")
-        alone, paired = (_trials_an_hour(folder, jobs, results) for jobs in (1, 2))
+        alone, paired = (_trials_an_hour(folder, seed, jobs, results) for jobs in (1, 2))
         results.add(RATE, paired)
         results.add(GAIN, paired / alone)
         _report(folder, results)
@@ -64,13 +63,16 @@ def document(folder: Path) -> Any:
     return found["campaign"]
 
 
-def _trials_an_hour(folder: Path, jobs: int, results: Results) -> float:
+def _trials_an_hour(folder: Path, seed: int, jobs: int, results: Results) -> float:
+    """Each job gets eight trials."""
+    text = f'suite = "basics"\noperators = ["rules"]\nseed = {seed}\ntrials = {jobs}\n'
+    (folder / "c.toml").write_text(text, encoding="utf-8")
     began, output = time.monotonic(), folder / f"jobs-{jobs}"
     process = psutil.Process(begin(folder, "run", "c.toml", "-o", output.name, "--jobs", str(jobs)).pid)
     used = dict[int, float]()  # its CPU when so many trials had a result
     while process.status() != psutil.STATUS_ZOMBIE:
         used.setdefault(len(list(output.glob(f"{TRIALS}/*/{RESULT}"))), sum(process.cpu_times()[:2]))
-        time.sleep(0.1)
+        time.sleep(0.25)
     process.wait()
     found, took_s = document(folder), time.monotonic() - began
     attempts, first, last = sum(one["attempts"] for one in found["trials"]), sorted(used)[1], sorted(used)[-2]
@@ -82,8 +84,8 @@ def _trials_an_hour(folder: Path, jobs: int, results: Results) -> float:
 
 def _report(folder: Path, results: Results) -> None:
     """The trials that were run, again and again with other rounds."""
-    ran, large = sorted((folder / "jobs-2" / TRIALS).glob("*-1")), folder / "large"
-    plan = json.loads((folder / "jobs-2" / PLAN).read_text(encoding="utf-8"))
+    ran, large = [one.parent for one in folder.glob(f"jobs-1/{TRIALS}/*-1/{RESULT}")], folder / "large"
+    plan = json.loads((folder / "jobs-1" / PLAN).read_text(encoding="utf-8"))
     plan["trials"] = REPORTED // len(ran)
     for source in ran:
         result = json.loads((source / RESULT).read_text(encoding="utf-8"))
@@ -115,7 +117,7 @@ def _waiting_gb(folder: Path) -> float:
     try:
         over = time.monotonic() + PAGED_S
         while len(list(folder.glob("paged-*"))) < AT_ONCE:
-            if time.monotonic() > over or process.poll() is not None or any(folder.glob(f"waiting/{TRIALS}/*-1")):
+            if time.monotonic() > over or process.poll() is not None or any(folder.glob(f"waiting/*/*/{RESULT}")):
                 raise BenchFailed("not all operators were paged")
             time.sleep(0.5)
         first = psutil.Process(process.pid)
