@@ -24,7 +24,7 @@ GAIN = Figure("campaign-gain", "two side by side, times one", "x", 1.6, is_rate=
 VOID = Figure("campaign-void", "attempts that are void", "%", 1.0)
 OWN_CPU = Figure("campaign-cpu", "CPU of `campaign run` itself for each trial, without its start", "ms")
 BYTES = Figure("campaign-bytes", "files of a trial", "kB")
-WAITING = Figure("campaign-waiting", "memory of 50 trials that wait, with their operators, resident", "GB", 8.0)
+WAITING = Figure("campaign-waiting", "memory of 50 trials that wait, with their operators, proportional", "GB", 8.0)
 REPORT = Figure("campaign-report", "report of 10,000 trials, in all five forms", "s", 60.0)
 REPORT_MEMORY = Figure("campaign-report-memory", "memory of that report, resident at most", "MB", 500.0)
 FIGURES = (RATE, GAIN, VOID, OWN_CPU, BYTES, WAITING, REPORT, REPORT_MEMORY)
@@ -121,7 +121,7 @@ def _waiting_gb(folder: Path) -> float:
                 raise BenchFailed("not all operators were paged")
             time.sleep(0.5)
         first = psutil.Process(process.pid)
-        return float(sum(one.memory_info().rss for one in (first, *first.children(recursive=True))) / 1e9)
+        return float(sum(one.memory_full_info().pss for one in (first, *first.children(recursive=True))) / 1e9)
     finally:
         process.terminate()
         process.wait()

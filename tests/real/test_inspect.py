@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import os
 import subprocess
+import time
 from pathlib import Path
 from typing import Any
 
@@ -91,6 +92,13 @@ class User:
         return log
 
     def leftovers(self) -> list[object]:
+        """The fork server ends a moment after the command."""
+        over = time.monotonic() + 60
+        while (found := self._left()) and time.monotonic() < over:
+            time.sleep(0.2)
+        return found
+
+    def _left(self) -> list[object]:
         processes = psutil.process_iter(["environ", "cmdline"])
         ours = [one.info["cmdline"] for one in processes if str(self.home) in str(one.info["environ"])]
         return [*ours, *(path for path in (self.home / "campaigns").iterdir() if path.is_dir())]

@@ -7,7 +7,6 @@ line on stdout is an object: the `address` of a served session, then the `files`
 from __future__ import annotations
 
 import asyncio
-import os
 import signal
 import sys
 import threading
@@ -23,9 +22,11 @@ from drillyard.campaigns.trial import attempt
 from drillyard.errors import DrillyardError, Misuse
 from drillyard.operators.served import served_operator
 
+END_S = 120  # for a cancelled trial to take its cluster down
+
 
 def _send(**message: Any) -> None:
-    with suppress(BrokenPipeError):
+    with suppress(ConnectionError):
         sys.stdout.buffer.write(json.encode(message) + b"\n")
         sys.stdout.buffer.flush()
 
@@ -38,8 +39,10 @@ async def _run(job: Job) -> None:
 
     def follow_stdin() -> None:
         with suppress(RuntimeError):  # the loop is closed
-            for _ in sys.stdin.buffer:
-                loop.call_soon_threadsafe(has_left.set)
+            with suppress(ConnectionError):
+                for _ in sys.stdin.buffer:
+                    loop.call_soon_threadsafe(has_left.set)
+            signal.alarm(END_S)
             loop.call_soon_threadsafe(task.cancel)
 
     threading.Thread(target=follow_stdin, daemon=True).start()
@@ -52,7 +55,8 @@ async def _run(job: Job) -> None:
         print("it was cancelled", file=sys.stderr)
 
 
-def main() -> None:
+def main() -> int:
+    """Call `os._exit` afterwards: the interpreter would wait for the lock of stdin."""
     code = 0
     try:
         if line := sys.stdin.buffer.readline():
@@ -61,8 +65,4 @@ def main() -> None:
         traceback.print_exc()
         code = 1
     sys.stderr.flush()
-    os._exit(code)  # the interpreter would wait for the lock of stdin
-
-
-if __name__ == "__main__":
-    main()
+    return code

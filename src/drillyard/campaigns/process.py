@@ -3,13 +3,18 @@
 from __future__ import annotations
 
 import asyncio
+import os
+import socket
+import subprocess
 import sys
 import tempfile
+import threading
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager, suppress
+from pathlib import Path
 from typing import IO, Any
 
-from msgspec import json
+from msgspec import DecodeError, json
 
 from drillyard.campaigns.records import Job
 from drillyard.errors import Misuse
@@ -17,7 +22,6 @@ from drillyard.inputs.limits import RECORDING_BYTES
 from drillyard.system.waiting import to_its_end
 
 SERVED = "served"  # in place of an operator: whoever is given the address of the session
-END_S = 120.0  # for a cancelled trial to take its cluster down
 WANTED_S = 0.25
 
 
@@ -25,9 +29,44 @@ class TrialLost(Exception):
     """It could not start, or its process or worker has ended without a result. Another attempt may get one."""
 
 
+class _ForkServer:
+    """One for all threads. It is started anew when it has ended, or the variables or the directory have changed."""
+
+    def __init__(self) -> None:
+        self._lock = threading.Lock()
+        self._process: subprocess.Popen[bytes] | None = None
+        self._requests: socket.socket
+        self._made_for: object = None
+
+    def fork(self, connection: int, errors: int) -> None:
+        with self._lock:
+            wanted = dict(os.environ), Path().stat().st_ino
+            if self._process is None or self._process.poll() is not None or wanted != self._made_for:
+                self._start()
+                self._made_for = wanted
+            with suppress(ConnectionError):  # then the connection ends, too
+                socket.send_fds(self._requests, [b"."], [connection, errors])
+
+    def _start(self) -> None:
+        if self._process is not None:
+            self._requests.close()
+        self._requests, theirs = socket.socketpair()
+        with theirs:
+            self._process = subprocess.Popen(
+                (sys.executable, "-P", "-m", "drillyard.campaigns.fork_server"),
+                stdin=theirs.fileno(),
+                stdout=subprocess.DEVNULL,
+                start_new_session=True,  # Ctrl-C is for the caller
+            )
+
+
+_server = _ForkServer()
+
+
 class TrialProcess:
-    def __init__(self, process: asyncio.subprocess.Process, errors: IO[bytes]) -> None:
-        self._process = process
+    def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, errors: IO[bytes]) -> None:
+        self._reader = reader
+        self._writer = writer
         self._errors = errors
         self._message: dict[str, Any] = {}
 
@@ -38,8 +77,7 @@ class TrialProcess:
 
     def leave(self) -> None:
         """The operator of a served session has finished."""
-        assert self._process.stdin is not None
-        self._process.stdin.write(b"\n")
+        self._writer.write(b"\n")
 
     async def files(self) -> dict[str, str]:
         """Raises TrialLost and Misuse."""
@@ -47,16 +85,29 @@ class TrialProcess:
             await self._receive()
         return dict(self._message["files"])
 
+    async def end(self) -> None:
+        """Cancels the trial if it runs, and waits until it is gone."""
+        with suppress(OSError):
+            self._writer.write_eof()
+        while "exit" not in self._message:
+            await self._read()
+        self._writer.close()
+
+    async def _read(self) -> None:
+        with suppress(ConnectionError):
+            while line := await self._reader.readline():
+                with suppress(DecodeError):
+                    self._message = json.decode(line, type=dict)
+                    return
+        self._message = {"exit": None}
+
     async def _receive(self) -> None:
-        assert self._process.stdout is not None
-        line = await self._process.stdout.readline()
-        if not line.endswith(b"\n"):
-            code = await self._process.wait()
+        await self._read()
+        if "exit" in self._message:
             self._errors.seek(0)
-            last = self._errors.read().decode(errors="replace").strip().splitlines()[-1:]
-            how = f"signal {-code}" if code < 0 else f"exit code {code}"
+            code, last = self._message["exit"], self._errors.read().decode(errors="replace").strip().splitlines()[-1:]
+            how = "no result" if code is None else f"signal {-code}" if code < 0 else f"exit code {code}"
             raise TrialLost(": ".join((f"the trial's process ended with {how}", *last))[:500])
-        self._message = json.decode(line)
         if "refused" in self._message:
             problem, fix = self._message["refused"]
             raise Misuse(problem, fix) if self._message["is_misuse"] else TrialLost(f"{problem}; {fix}")
@@ -66,31 +117,16 @@ class TrialProcess:
 async def running(job: Job) -> AsyncIterator[TrialProcess]:
     """Nothing of the trial is left after the block."""
     with tempfile.TemporaryFile() as errors:
-        process = await asyncio.create_subprocess_exec(
-            *(sys.executable, "-P", "-m", "drillyard.campaigns.child"),
-            stdin=asyncio.subprocess.PIPE,
-            stdout=asyncio.subprocess.PIPE,
-            stderr=errors,
-            limit=4 * RECORDING_BYTES,
-            start_new_session=True,  # Ctrl-C is for the caller
-        )
-        assert process.stdin is not None
+        ours, theirs = socket.socketpair()
+        with theirs:
+            reader, writer = await asyncio.open_unix_connection(sock=ours, limit=4 * RECORDING_BYTES)
+            _server.fork(theirs.fileno(), errors.fileno())
+        process = TrialProcess(reader, writer, errors)
         try:
-            process.stdin.write(json.encode(job) + b"\n")
-            yield TrialProcess(process, errors)
+            writer.write(json.encode(job) + b"\n")
+            yield process
         finally:
-            process.stdin.close()
-            await to_its_end(_end(process))
-
-
-async def _end(process: asyncio.subprocess.Process) -> None:
-    assert process.stdout is not None
-    with suppress(TimeoutError):
-        await asyncio.wait_for(process.stdout.read(), END_S)
-        await asyncio.wait_for(process.wait(), END_S)
-        return
-    process.kill()
-    await process.wait()
+            await to_its_end(process.end())
 
 
 def attempt_while(job: Job, is_wanted: Callable[[], bool]) -> dict[str, str]:

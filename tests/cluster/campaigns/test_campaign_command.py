@@ -83,7 +83,9 @@ def test_a_trial_whose_process_is_killed_is_repeated_and_shown(campaign):
     campaign.write(drills=["store-lost"], operators=[WAITING], time_limit="30s")
     process = campaign.begin("out")
     campaign.seen(1)
-    [trial] = psutil.Process(process.pid).children()
+    trial = psutil.Process(process.pid)
+    for _ in ("the fork server", "its fork", "the trial"):
+        [trial] = trial.children()
     trial.kill()
     campaign.seen(2)
     (campaign.folder / "go").touch()
