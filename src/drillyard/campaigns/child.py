@@ -17,7 +17,7 @@ from typing import Any
 from msgspec import json
 
 from drillyard.campaigns.process import SERVED
-from drillyard.campaigns.records import Job
+from drillyard.campaigns.records import TrialJob
 from drillyard.campaigns.trial import attempt
 from drillyard.errors import DrillyardError, Misuse
 from drillyard.operators.served import served_operator
@@ -31,7 +31,7 @@ def _send(**message: Any) -> None:
         sys.stdout.buffer.flush()
 
 
-async def _run(job: Job) -> None:
+async def _run(job: TrialJob) -> None:
     loop, has_left, operator = asyncio.get_running_loop(), asyncio.Event(), None
     if job.operator.run == SERVED:
         operator = served_operator(job.operator.label, lambda address: _send(address=address), has_left)
@@ -60,7 +60,7 @@ def main() -> int:
     code = 0
     try:
         if line := sys.stdin.buffer.readline():
-            asyncio.run(_run(json.decode(line, type=Job)))
+            asyncio.run(_run(json.decode(line, type=TrialJob)))
     except Exception:
         traceback.print_exc()
         code = 1

@@ -21,7 +21,7 @@ from distributed import Client, KilledWorker, Reschedule, Security, get_worker
 from drillyard import __version__
 from drillyard.campaigns.executors import Pool
 from drillyard.campaigns.process import TrialLost, attempt_while
-from drillyard.campaigns.records import Job
+from drillyard.campaigns.records import TrialJob
 from drillyard.errors import Misuse, RuntimeRefusal
 from drillyard.inputs.limits import quoted
 
@@ -104,7 +104,7 @@ def _error_of(error: BaseException) -> Exception:
     return RuntimeRefusal(f"Dask cannot run a trial: {str(error).strip() or type(error).__name__}", fix)
 
 
-def _attempt(job: Job) -> dict[str, str]:
+def _attempt(job: TrialJob) -> dict[str, str]:
     worker = get_worker()
     task = worker.state.tasks[worker.get_current_task()]
     if not (

@@ -13,7 +13,7 @@ from functools import partial
 from pathlib import Path
 
 from drillyard.campaigns.process import attempt_while
-from drillyard.campaigns.records import Job
+from drillyard.campaigns.records import TrialJob
 
 QUOTA = Path("/sys/fs/cgroup/cpu.max")
 
@@ -23,7 +23,7 @@ class Pool:
     """`jobs` calls of `attempt` are given to the executor at a time."""
 
     executor: Executor
-    attempt: Callable[[Job], dict[str, str]]
+    attempt: Callable[[TrialJob], dict[str, str]]
     jobs: int
 
 

@@ -19,7 +19,7 @@ from typing import TypeVar
 
 from msgspec import json
 
-from drillyard.campaigns.records import FILES, FORMAT, MOST_TRIALS, RESULT, Plan, TrialKey, TrialResult
+from drillyard.campaigns.records import FILES, FORMAT, MOST_TRIALS, RESULT, CampaignPlan, TrialKey, TrialResult
 from drillyard.errors import Busy, Misuse
 from drillyard.inputs.documents import parse_json
 from drillyard.inputs.files import read_text
@@ -34,7 +34,7 @@ _ATTEMPT = re.compile(r"([0-9a-f]{20})-([1-9])")
 
 
 @dataclass(frozen=True, slots=True)
-class Attempt:
+class TrialAttempt:
     result: TrialResult
     path: Path
 
@@ -44,22 +44,22 @@ class CampaignFolder:
         self.path = path
         self._aside = path
 
-    def plan(self) -> Plan:
+    def plan(self) -> CampaignPlan:
         """Raises Misuse."""
         if not (self.path / PLAN).is_file():
             raise Misuse(f"{self.path} is not the folder of a campaign", "give the --output of `campaign run`")
         fix = "run the campaign again with the same --output"
-        if (plan := _read(self.path / PLAN, Plan, fix)).size > MOST_TRIALS:
+        if (plan := _read(self.path / PLAN, CampaignPlan, fix)).size > MOST_TRIALS:
             raise BadInput(f"{self.path / PLAN} has more than {MOST_TRIALS:,} trials", fix)
         return plan
 
-    def attempts(self) -> dict[str, list[Attempt]]:
+    def attempts(self) -> dict[str, list[TrialAttempt]]:
         """By the id of their trial, in their order. Raises Misuse."""
-        found: dict[str, list[Attempt]] = {}
+        found: dict[str, list[TrialAttempt]] = {}
         for path in sorted((self.path / TRIALS).glob("*")):
             if named := _ATTEMPT.fullmatch(path.name):
                 result = _read(path / RESULT, TrialResult, f"remove {path}, and run the campaign again")
-                found.setdefault(named[1], []).append(Attempt(result, path))
+                found.setdefault(named[1], []).append(TrialAttempt(result, path))
         return found
 
     @contextmanager
@@ -82,11 +82,11 @@ class CampaignFolder:
             stack.callback(shutil.rmtree, self._aside, ignore_errors=True)
             yield
 
-    def write_plan(self, plan: Plan) -> None:
+    def write_plan(self, plan: CampaignPlan) -> None:
         write_private(self._aside / PLAN, json.format(json.encode(plan)).decode() + "\n")
         (self._aside / PLAN).replace(self.path / PLAN)
 
-    def add(self, key: TrialKey, earlier: Sequence[Attempt], files: Mapping[str, str]) -> Attempt:
+    def add(self, key: TrialKey, earlier: Sequence[TrialAttempt], files: Mapping[str, str]) -> TrialAttempt:
         """The attempt that follows the earlier ones afterwards. Another shard may have been first."""
         number = int(earlier[-1].path.name.rpartition("-")[2]) + 1 if earlier else 1
         aside, path = Path(tempfile.mkdtemp(dir=self._aside)), self.path / TRIALS / f"{key.id}-{number}"
@@ -101,7 +101,7 @@ class CampaignFolder:
         except OSError as error:
             if error.errno not in (errno.EEXIST, errno.ENOTEMPTY):
                 raise
-        return Attempt(_read(path / RESULT, TrialResult, f"remove {path}, and run the campaign again"), path)
+        return TrialAttempt(_read(path / RESULT, TrialResult, f"remove {path}, and run the campaign again"), path)
 
 
 def _read(path: Path, kind: type[T], fix: str) -> T:

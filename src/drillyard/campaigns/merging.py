@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from pathlib import Path
 
-from drillyard.campaigns.folder import Attempt, CampaignFolder
+from drillyard.campaigns.folder import CampaignFolder, TrialAttempt
 from drillyard.campaigns.records import TrialKey, TrialResult
 from drillyard.campaigns.running import difference, is_over
 from drillyard.campaigns.summary import Summary, Trial, summary_of
@@ -16,7 +16,7 @@ from drillyard.inputs.limits import quoted
 
 def summarise(paths: Sequence[Path], labels: Sequence[str] = (), shard: tuple[int, int] = (1, 1)) -> Summary:
     """Of the operators with these labels, or of all. A trial that several folders have counts once. Raises Misuse."""
-    planned: dict[TrialKey, list[Attempt]] = {}
+    planned: dict[TrialKey, list[TrialAttempt]] = {}
     operators, drills, seen = dict[str, None](), dict[str, None](), dict[object, TrialResult]()
     left_out = 0
     for folder in map(CampaignFolder, dict.fromkeys(paths)):
@@ -41,7 +41,7 @@ def summarise(paths: Sequence[Path], labels: Sequence[str] = (), shard: tuple[in
     return summary_of(trials, list(dict.fromkeys(labels) or operators), list(drills), missing, left_out)
 
 
-def _check(attempt: Attempt, key: TrialKey, seen: dict[object, TrialResult]) -> None:
+def _check(attempt: TrialAttempt, key: TrialKey, seen: dict[object, TrialResult]) -> None:
     if attempt.result.key != key:
         raise Misuse(f"{attempt.path} has the result of another trial", "remove it, and run the campaign again")
     for kind in (None, ("drill", key.drill), ("operator", key.operator)):
@@ -50,11 +50,11 @@ def _check(attempt: Attempt, key: TrialKey, seen: dict[object, TrialResult]) -> 
             raise Misuse(f"{attempt.path.parents[1]} has results with {why}", fix)
 
 
-def _rank(attempts: Sequence[Attempt]) -> tuple[bool, bool, bool]:
+def _rank(attempts: Sequence[TrialAttempt]) -> tuple[bool, bool, bool]:
     is_counted = any(one.result.grade.result is not GradeResult.VOID for one in attempts)
     return is_counted, is_over(attempts), bool(attempts)
 
 
-def _trial(attempts: Sequence[Attempt]) -> Trial:
+def _trial(attempts: Sequence[TrialAttempt]) -> Trial:
     *earlier, last = attempts
     return Trial(last.result, str(last.path), tuple((one.result, str(one.path)) for one in earlier))

@@ -12,7 +12,7 @@ from typing import Annotated
 from msgspec import Meta, Struct
 
 from drillyard.campaigns.program_files import files_of
-from drillyard.campaigns.records import MOST_TRIALS, Plan, PlannedDrill, PlannedOperator, Terms
+from drillyard.campaigns.records import MOST_TRIALS, CampaignPlan, PlannedDrill, PlannedOperator, Terms
 from drillyard.campaigns.trial import operator_for, operator_options, options_of, request_of
 from drillyard.drills import catalogue, virtual
 from drillyard.drills.run import request_for
@@ -57,7 +57,7 @@ class CampaignFile(Struct, frozen=True, forbid_unknown_fields=True):
     tikv_binary: str | None = None
 
 
-def read(path: Path, notify: Callable[[str], None] = lambda text: None) -> Plan:
+def read(path: Path, notify: Callable[[str], None] = lambda text: None) -> CampaignPlan:
     """Paths in the file are relative to its folder. `notify` names the drills of the suite that are left out. Raises
     Misuse."""
     source = f"campaign {path}"
@@ -68,7 +68,7 @@ def read(path: Path, notify: Callable[[str], None] = lambda text: None) -> Plan:
         _check_unique("label", (one.label for one in operators), "give each operator a `label` of its own")
         drills = tuple(_drills(file, terms, path.parent, notify))
         _check_unique("drill", (one.name for one in drills), "name each drill once")
-        plan = Plan(terms=terms, operators=operators, drills=drills, seed=file.seed, trials=file.trials)
+        plan = CampaignPlan(terms=terms, operators=operators, drills=drills, seed=file.seed, trials=file.trials)
         if plan.size > MOST_TRIALS:
             problem = f"it has {plan.size:,} trials, and the limit is {MOST_TRIALS:,}"
             raise BadInput(problem, "split it by `seed`, with a folder for each part")
@@ -77,7 +77,7 @@ def read(path: Path, notify: Callable[[str], None] = lambda text: None) -> Plan:
     return plan
 
 
-def check_here(plan: Plan, directory: Path, home: Path, output: Path) -> None:
+def check_here(plan: CampaignPlan, directory: Path, home: Path, output: Path) -> None:
     """That this machine has the programs. Raises Misuse."""
     for binary in (plan.terms.pd_binary, plan.terms.tikv_binary):
         if binary and not (Path(binary).is_file() and os.access(binary, os.X_OK)):

@@ -16,7 +16,7 @@ from typing import IO, Any
 
 from msgspec import DecodeError, json
 
-from drillyard.campaigns.records import Job
+from drillyard.campaigns.records import TrialJob
 from drillyard.errors import Misuse
 from drillyard.inputs.limits import RECORDING_BYTES
 from drillyard.system.waiting import to_its_end
@@ -114,7 +114,7 @@ class TrialProcess:
 
 
 @asynccontextmanager
-async def running(job: Job) -> AsyncIterator[TrialProcess]:
+async def running(job: TrialJob) -> AsyncIterator[TrialProcess]:
     """Nothing of the trial is left after the block."""
     with tempfile.TemporaryFile() as errors:
         ours, theirs = socket.socketpair()
@@ -129,7 +129,7 @@ async def running(job: Job) -> AsyncIterator[TrialProcess]:
             await to_its_end(process.end())
 
 
-def attempt_while(job: Job, is_wanted: Callable[[], bool]) -> dict[str, str]:
+def attempt_while(job: TrialJob, is_wanted: Callable[[], bool]) -> dict[str, str]:
     """The files of one attempt; none if it is no longer wanted. It blocks a thread of an executor, which has no way to
     interrupt it. Raises TrialLost and Misuse."""
 

@@ -63,7 +63,7 @@ class TrialKey(Record, frozen=True):
         return sha256(repr((self.operator, self.drill, self.round)).encode()).hexdigest()[:20]
 
 
-class Plan(Record, frozen=True):
+class CampaignPlan(Record, frozen=True):
     terms: Terms
     operators: Annotated[tuple[PlannedOperator, ...], Meta(min_length=1)]
     drills: Annotated[tuple[PlannedDrill, ...], Meta(min_length=1)]
@@ -84,7 +84,7 @@ class Plan(Record, frozen=True):
             yield from (TrialKey(operator=one.label, drill=drill, round=round_) for one in self.operators)
 
 
-class Job(Record, frozen=True):
+class TrialJob(Record, frozen=True):
     """One trial, for a process on any machine."""
 
     version: str

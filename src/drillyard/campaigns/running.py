@@ -12,9 +12,9 @@ from msgspec import json
 
 from drillyard import __version__
 from drillyard.campaigns.executors import Pool
-from drillyard.campaigns.folder import Attempt, CampaignFolder
+from drillyard.campaigns.folder import CampaignFolder, TrialAttempt
 from drillyard.campaigns.process import TrialLost
-from drillyard.campaigns.records import ATTEMPTS, RESULT, Job, Plan, TrialKey, TrialResult
+from drillyard.campaigns.records import ATTEMPTS, RESULT, CampaignPlan, TrialJob, TrialKey, TrialResult
 from drillyard.campaigns.trial import void_result
 from drillyard.drills.grading import GradeResult
 from drillyard.errors import Misuse, RuntimeRefusal
@@ -23,7 +23,7 @@ from drillyard.inputs.limits import quoted
 MOST_LOST = 5  # attempts in a row without a tape: then the machine is at fault, and the trials keep their attempts
 
 
-def is_over(attempts: Sequence[Attempt]) -> bool:
+def is_over(attempts: Sequence[TrialAttempt]) -> bool:
     return len(attempts) >= ATTEMPTS or any(one.result.grade.result is not GradeResult.VOID for one in attempts)
 
 
@@ -43,7 +43,7 @@ def difference(one: TrialResult, other: TrialResult) -> str:
 class CampaignRun:
     """Make it while `folder.running`. Raises Misuse if the folder has results that the plan would change."""
 
-    def __init__(self, plan: Plan, keys: Sequence[TrialKey], folder: CampaignFolder, directory: Path) -> None:
+    def __init__(self, plan: CampaignPlan, keys: Sequence[TrialKey], folder: CampaignFolder, directory: Path) -> None:
         self._plan = plan
         self._folder = folder
         self._directory = directory
@@ -65,8 +65,8 @@ class CampaignRun:
                     "give another --output, or a new `label` to a changed operator",
                 )
 
-    def _job(self, key: TrialKey) -> Job:
-        return Job(
+    def _job(self, key: TrialKey) -> TrialJob:
+        return TrialJob(
             version=__version__,
             terms=self._plan.terms,
             operator=self._operators[key.operator],
@@ -75,7 +75,7 @@ class CampaignRun:
             directory=str(self._directory),
         )
 
-    async def run(self, pool: Pool, on_attempt: Callable[[Attempt, bool], None]) -> None:
+    async def run(self, pool: Pool, on_attempt: Callable[[TrialAttempt, bool], None]) -> None:
         """`on_attempt` is also told whether the trial is over. Raises RuntimeRefusal when no trial can run."""
         self._folder.write_plan(self._plan)
         loop, done = asyncio.get_running_loop(), asyncio.Queue[Future[dict[str, str]]]()

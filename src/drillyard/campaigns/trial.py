@@ -27,10 +27,10 @@ from drillyard.campaigns.records import (
     PAGE,
     RESULT,
     TAPE,
-    Job,
     PlannedDrill,
     PlannedOperator,
     Terms,
+    TrialJob,
     TrialKey,
     TrialResult,
 )
@@ -85,7 +85,7 @@ def seed_of(drill: PlannedDrill, round_: int) -> int:
     return catalogue.seed_in_suite(drill.name, round_) if drill.suite else round_
 
 
-def void_result(job: Job, reason: str) -> TrialResult:
+def void_result(job: TrialJob, reason: str) -> TrialResult:
     """Of an attempt that has left no tape."""
     return TrialResult(
         key=TrialKey(operator=job.operator.label, drill=job.drill.name, round=job.round),
@@ -102,7 +102,7 @@ def void_result(job: Job, reason: str) -> TrialResult:
     )
 
 
-async def attempt(job: Job, operator: Operator | None = None) -> dict[str, str]:
+async def attempt(job: TrialJob, operator: Operator | None = None) -> dict[str, str]:
     """The files by their names. It changes the directory and the variables of this process. Raises DrillyardError."""
     if job.version != __version__ or (job.drill.suite and catalogue.hash_of(job.drill.name) != job.drill.hash):
         problem = f"the trial would run on another release of drillyard ({__version__}) than planned it ({job.version})"
@@ -130,7 +130,7 @@ def _name_in(home: Path, drill: PlannedDrill) -> str:
     return str(path)
 
 
-def _files_of(job: Job, trial: run.GradedTrial, wall_s: float) -> dict[str, str]:
+def _files_of(job: TrialJob, trial: run.GradedTrial, wall_s: float) -> dict[str, str]:
     output = ""
     with suppress(FileNotFoundError):
         output = trial.tape.with_suffix(run.OUTPUT).read_text("utf-8", "replace")

@@ -26,7 +26,7 @@ from inspect_ai.util import store
 from drillyard import __version__
 from drillyard.access import Scope
 from drillyard.campaigns import process
-from drillyard.campaigns.records import RESULT, TAPE, Job, PlannedDrill, PlannedOperator, Terms, TrialResult
+from drillyard.campaigns.records import RESULT, TAPE, PlannedDrill, PlannedOperator, Terms, TrialJob, TrialResult
 from drillyard.campaigns.summary import SCORES
 from drillyard.clients.calls import CallFailed
 from drillyard.clients.http import HttpClient
@@ -136,7 +136,7 @@ def start_trial() -> Solver:
 
     async def solve(state: TaskState, generate: Generate) -> TaskState:
         name = state.metadata["drill"]
-        job = Job(
+        job = TrialJob(
             version=__version__,
             terms=Terms(runtime=VIRTUAL.name),
             operator=PlannedOperator(label=str(state.model), run=process.SERVED),

@@ -7,14 +7,14 @@ import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 
-from drillyard.campaigns.folder import Attempt
+from drillyard.campaigns.folder import TrialAttempt
 from drillyard.campaigns.reports.words import printable
 from drillyard.drills.grading import GradeResult
 from drillyard.faces import console
 
 
 @contextmanager
-def progress(done: int, total: int, *, is_quiet: bool) -> Iterator[Callable[[Attempt, bool], None]]:
+def progress(done: int, total: int, *, is_quiet: bool) -> Iterator[Callable[[TrialAttempt, bool], None]]:
     """Gives what to call with each attempt, and whether its trial is over. `done` trials were over before."""
     if is_quiet or done == total:
         yield lambda attempt, is_over: None
@@ -23,7 +23,7 @@ def progress(done: int, total: int, *, is_quiet: bool) -> Iterator[Callable[[Att
     console.complain(f"{total} trials" + (f"; with a result already: {done}" if done else ""))
     with _bar(done, total) if sys.stderr.isatty() else _lines(total) as show:
 
-        def on_attempt(attempt: Attempt, is_over: bool) -> None:
+        def on_attempt(attempt: TrialAttempt, is_over: bool) -> None:
             nonlocal done
             done += is_over
             key, grade = attempt.result.key, attempt.result.grade

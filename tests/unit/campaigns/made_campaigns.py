@@ -7,14 +7,14 @@ from msgspec import json, structs
 
 from drillyard.campaigns.executors import Pool
 from drillyard.campaigns.folder import CampaignFolder
-from drillyard.campaigns.records import PAGE, RESULT, TAPE, Plan, PlannedDrill, PlannedOperator, Terms
+from drillyard.campaigns.records import PAGE, RESULT, TAPE, CampaignPlan, PlannedDrill, PlannedOperator, Terms
 from drillyard.campaigns.running import CampaignRun
 from drillyard.campaigns.trial import void_result
 from drillyard.drills.grading import Clocks, Grade, GradeResult, Score
 
 
 def plan_of(operators=("new", "old"), drills=3, trials=2, **more):
-    return Plan(
+    return CampaignPlan(
         terms=Terms(runtime="virtual"),
         operators=tuple(PlannedOperator(label=label, run="none") for label in operators),
         drills=tuple(PlannedDrill(name=f"d{number}", suite="basics 1", hash=f"h{number}") for number in range(drills)),

@@ -127,7 +127,7 @@ def _task(name: str, seed: int, image: str, agent_image: str) -> Iterator[tuple[
 def image_files() -> dict[str, bytes]:
     """The context of `docker build`, with the package as it is installed here."""
     package = Path(drillyard.__file__).parent
-    needed = [one for one in requires("drillyard") or () if "extra ==" not in one]
+    needed = requires("drillyard") or ()  # pip leaves out those of extras, by their markers
     files = {"Dockerfile": _DOCKERFILE.encode(), "requirements.txt": "".join(f"{one}\n" for one in needed).encode()}
     files["test.sh"] = _TEST.encode()
     for path in package.rglob("*"):
