@@ -92,12 +92,16 @@ class _Scaling:
     async def _begin(self) -> Report:
         """The proof that the cluster is whole, after what an interrupted change has left behind is settled."""
         report = await self._verify(None)
-        if not report.is_ready:
+        for _ in range(2):  # a real PD has shown a store as leaving after it was taken back
+            if report.is_ready:
+                break
             try:
                 is_resumed = await self._take_up()
             except RuntimeRefusal as refused:
                 raise self._not_ready(report) from refused
             report = await self._verify(self.timeout_s if is_resumed else READY_S)
+            if not is_resumed:
+                break
         if not report.is_ready:
             raise self._not_ready(report)
         return report
