@@ -92,16 +92,12 @@ class _Scaling:
     async def _begin(self) -> Report:
         """The proof that the cluster is whole, after what an interrupted change has left behind is settled."""
         report = await self._verify(None)
-        for _ in range(2):  # a real PD has shown a store as leaving after it was taken back
-            if report.is_ready:
-                break
+        if not report.is_ready:
             try:
                 is_resumed = await self._take_up()
             except RuntimeRefusal as refused:
                 raise self._not_ready(report) from refused
             report = await self._verify(self.timeout_s if is_resumed else READY_S)
-            if not is_resumed:
-                break
         if not report.is_ready:
             raise self._not_ready(report)
         return report
@@ -228,8 +224,7 @@ class _Scaling:
                 self._log(f"{member.name} is no longer in the cluster and is removed", member.name)
                 await self.resizing.remove(member.name)
             elif member.role is Role.TIKV and store is not None and store.is_leaving:
-                self._log(f"{member.name} was leaving and is taken back", member.name)
-                await self.pd.keep_store(store.store_id)
+                await self._take_back(member.name, store.store_id)
             else:
                 continue
             is_resumed = True
@@ -238,6 +233,18 @@ class _Scaling:
             await self.resizing.add(role, 0)
             is_resumed = True
         return is_resumed
+
+    async def _take_back(self, name: str, store_id: int) -> None:
+        """PD removes an empty store at any moment, also after it was listed as leaving."""
+        try:
+            await self.pd.keep_store(store_id)
+        except RuntimeRefusal:
+            if not any(one.store_id == store_id and one.is_tombstone for one in await self._stores()):
+                raise
+            self._log(f"{name} is no longer in the cluster and is removed", name)
+            await self.resizing.remove(name)
+        else:
+            self._log(f"{name} was leaving and is taken back", name)
 
     async def _is_removed(self, pd: Member) -> bool:
         """Whether PD's group is without it. One that runs may be about to join, so it is stopped before that counts."""

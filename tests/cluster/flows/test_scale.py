@@ -11,6 +11,8 @@ import pytest
 
 import drillyard
 from drillyard import load
+from drillyard.access import Scope
+from drillyard.clients.pd_api import PdApi
 from drillyard.errors import WrongState
 from drillyard.faces.api import Wanted, Yard
 from drillyard.judge.report import Entry, Silence
@@ -110,5 +112,32 @@ def test_more_replicas_than_stores_are_refused(tmp_path: Path) -> None:
             with pytest.raises(WrongState, match="3 TiKV cannot hold 4 replicas"):
                 await cluster.scale(tikv=3)
             assert len(await names(cluster)) == 5
+
+    asyncio.run(run())
+
+
+def test_a_store_that_pd_removes_while_it_is_taken_back_is_dropped(tmp_path, monkeypatch):
+    keep_store, late = PdApi.keep_store, []
+
+    async def too_late(pd, store_id):
+        await pd.change_setting("schedule.replica-schedule-limit", 64)
+        async with asyncio.timeout(PATIENCE_S):
+            while not await pd.is_retired(store_id):  # noqa: ASYNC110
+                await asyncio.sleep(0.2)
+        late.append(store_id)
+        await keep_store(pd, store_id)
+
+    async def run():
+        async with (
+            drillyard.cluster("sized", home=tmp_path, pd=1, tikv=2, timeout_s=PATIENCE_S) as cluster,
+            Scope.of(tmp_path).access("sized") as access,
+        ):
+            for kind in ("replica", "region"):
+                await access.pd.change_setting(f"schedule.{kind}-schedule-limit", 0)
+            store = max(await access.pd.stores(), key=lambda one: one.region_count)
+            await access.pd.remove_store(store.store_id)
+            monkeypatch.setattr(PdApi, "keep_store", too_late)
+            await scaled(cluster, tikv=1)
+            assert (late, len(await names(cluster))) == ([store.store_id], 2)
 
     asyncio.run(run())
