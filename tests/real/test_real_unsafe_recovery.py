@@ -13,7 +13,8 @@ from real_pd import executable
 
 import drillyard
 from drillyard.access import ClusterAccess, Scope
-from drillyard.model.topology import Role, Topology
+from drillyard.inputs.topology_file import parse_topology
+from drillyard.model.topology import Role
 
 pytestmark = pytest.mark.timeout(600)
 
@@ -49,8 +50,9 @@ async def lose_three_stores(cluster: ClusterAccess) -> None:
 def test_every_key_is_served_again(pd: str, tmp_path: Path) -> None:
     async def scenario() -> None:
         binary = str(executable("pd-server-81")) if pd == "real" else None
+        topology = parse_topology("pd = 1\ntikv = 6\npd-config.lease = 30")  # a stall must not end PD's leadership
         async with (
-            drillyard.cluster(home=tmp_path, topology=Topology.of(pd=1, tikv=6), pd_binary=binary) as made,
+            drillyard.cluster(home=tmp_path, topology=topology, pd_binary=binary) as made,
             Scope.of(tmp_path).access(made.name) as cluster,
         ):
             await cluster.refresh()

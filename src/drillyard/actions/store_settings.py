@@ -14,12 +14,13 @@ if TYPE_CHECKING:
     from drillyard.access import ClusterAccess
 
 MOST_SETTINGS = 200
+ANSWER_S = 10.0  # a store under load is slow to answer, and no request here is repeated
 
 
 async def _settings(cluster: ClusterAccess, member: str) -> dict[str, Any]:
     from drillyard.inputs.documents import dotted
 
-    return dict(dotted((await cluster.ask(cluster.member(member), "GET", "/config")).success()))
+    return dict(dotted((await cluster.ask(cluster.member(member), "GET", "/config", timeout_s=ANSWER_S)).success()))
 
 
 @action(changes=False, states=("running",))
@@ -53,7 +54,7 @@ async def set_store_config(
 ) -> dict[str, Any]:
     """Change a setting of a store that runs, until its next start. `edit-config` makes it last."""
     before = await _value(cluster, member, setting, value)
-    answer = await cluster.ask(cluster.member(member), "POST", "/config?persist=false", {setting: value})
+    answer = await cluster.ask(cluster.member(member), "POST", "/config?persist=false", {setting: value}, ANSWER_S)
     if answer.status != 200:
         raise RuntimeRefusal(f"{member} refuses it: {answer.body.decode(errors='replace'):.300}")
     return {"before": before}

@@ -146,7 +146,10 @@ class Tour:
         assert EVICTION not in (await self.state())[1]
 
     async def store_id(self, member):
-        return next(one["store_id"] for one in (await self.read("members"))["members"] if one["name"] == member)
+        async def read():
+            return next(one["store_id"] for one in (await self.read("members"))["members"] if one["name"] == member)
+
+        return await eventually(read, f"PD names the store of {member}")
 
     async def leaders(self):
         off = await self.do("set", setting=LIMIT, value=0)
