@@ -48,8 +48,7 @@ PACE_S = 0.005  # a client rests so long between two writes, or longer where the
 MOST_WRITES_S = 400
 WARM_WRITES = 5  # in a row, and it counts as served
 WARM_S = 30.0
-LAST_READ_S = 1.0
-CLEAN_S = 3.0
+FINISH_S = 10.0  # for the last read, and for the deletion of a key, where the region was served
 MOST_NAMES = 5
 DONE = {Operation.STOP: "stopped", Operation.RESTART: "restarted", Operation.KILL: "killed", Operation.PAUSE: "paused"}
 
@@ -267,11 +266,12 @@ class _Measurement:
             self._raise_faults()
             self._report_changes()
             elapsed_s = self._tools.cluster.clock.monotonic() - began
-            if not all(outage.is_steady(client.history, self._done_at) for client in self._outage_clients.all):
+            if not all(self._is_steady(client) for client in self._outage_clients.all):
                 return elapsed_s >= self._order.timeout_s or None
             return elapsed_s >= self._order.watch_s or self._is_noticed() or None
 
         await until(check, Deadline.after(self._tools.cluster.clock, longest_s))
+        self._until = self._tools.now()
 
     async def finish(self) -> None:
         """End the clients, each with a last read where it is served, delete their keys, and check the member."""
@@ -279,6 +279,7 @@ class _Measurement:
 
         if self._row is not None:
             return
+        served = {client for client in self._outage_clients.all if self._is_steady(client)}
         for client in self._outage_clients.all:
             client.end()
         if self._clients:
@@ -288,21 +289,21 @@ class _Measurement:
         for task in tasks:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
-        served = [client for client in self._outage_clients.all if client.is_served]
-        await asyncio.gather(*(client.read_last(LAST_READ_S) for client in served))
+        served |= {client for client in self._outage_clients.all if client.is_served}
+        await asyncio.gather(*(client.read_last(FINISH_S) for client in self._outage_clients.all if client in served))
         written = [client for client in self._outage_clients.regions if client.history]
-        left = await asyncio.gather(*(self._delete(client, key) for client in written for key in client.keys))
+        deletions = (self._delete(key, FINISH_S if one in served else 0.0) for one in written for key in one.keys)
+        left = await asyncio.gather(*deletions)
         self._keys_left = tuple(key for key in left if key is not None)
         deployment = await self._tools.cluster.refresh()
         self._row = next(row for row in member_rows(deployment) if row.name == self._order.member)
 
-    async def _delete(self, client: RegionWriter, key: bytes) -> bytes | None:
+    async def _delete(self, key: bytes, patience_s: float) -> bytes | None:
         """The key, if it could not be deleted. Where nobody serves, one attempt says so."""
 
         async def check() -> bool | None:
             return (await self._tools.cleaner.delete(key)).is_ok or None
 
-        patience_s = CLEAN_S if client.is_served else 0.0
         clock = self._tools.cluster.clock
         is_deleted = await until(check, Deadline.after(clock, patience_s)) if patience_s else await check()
         return None if is_deleted else key
@@ -352,6 +353,9 @@ class _Measurement:
     def _names(self, clients: Iterable[RegionWriter | TimestampReader]) -> list[str]:
         ids = {id(region): f"region {region.region_id}" for region in self._outage_clients.regions}
         return [ids.get(id(client), "timestamps") for client in clients]
+
+    def _is_steady(self, client: RegionWriter | TimestampReader) -> bool:
+        return outage.is_steady(client.history, self._done_at)
 
     def _is_noticed(self) -> bool:
         assert self._asked_at is not None

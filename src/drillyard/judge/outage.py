@@ -110,7 +110,9 @@ def judge_timestamps(history: Sequence[Attempt], watch: WatchedChanges) -> Outag
 
 def _judge(region_id: int, history: Sequence[Attempt], watch: WatchedChanges, lost: int | None) -> Outage:
     """All but what was lost, which the reads after the watch show too, and PD's word on where the leader went."""
-    watched = [attempt for attempt in history if attempt.began <= watch.until]
+    watched = [attempt for attempt in history if attempt.ended <= watch.until]
+    if not is_steady(watched, watch.strike.done_at):  # else the watch ended for that, whatever was still in flight
+        watched = [attempt for attempt in history if attempt.began <= watch.until]
     gaps = _gaps(watched, watch.strike.asked_at, watch.until)
     outage, further = _outage(gaps)
     return Outage(

@@ -16,7 +16,7 @@ from drillyard.flows.measure import Order, OutageReport, lines_of
 from drillyard.judge.report import Ending
 from drillyard.model.deployment import Operation
 from drillyard.model.observation import PdChangeKind
-from drillyard.probes.outage_clients import keys_in
+from drillyard.probes.outage_clients import OutageClient, keys_in
 from drillyard.system.waiting import Clock, Deadline, until
 from drillyard.wire import errorpb
 from drillyard.wire.keys import PROBE_PREFIX
@@ -90,6 +90,22 @@ def test_a_member_that_nobody_misses(tmp_path: Path) -> None:
     (one,) = report.regions
     assert (one.gap, one.noticed, one.moved, one.lost, report.ending) == (None, None, None, 0, Ending.OK)
     assert "region 2: no outage seen: longest gap " in lines_of(report)[1]
+
+
+def test_a_stall_after_the_watch_changes_no_result(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    end = OutageClient.end
+
+    def stall_at_the_end(stub: StubCluster) -> None:
+        def stall(client: OutageClient[int]) -> None:
+            stub.world.hanging.update(("tikv0", "tikv1", "tikv2"))
+            asyncio.get_running_loop().call_later(0.05, end, client)
+            asyncio.get_running_loop().call_later(3.0, stub.world.hanging.clear)
+
+        monkeypatch.setattr(OutageClient, "end", stall)
+
+    report, stub = measured(tmp_path, stall_at_the_end, order("tikv2"))
+    assert [(one.is_served, one.lost) for one in report.regions] == [(True, 0)]
+    assert (report.ending, report.keys_left, stub.world.keys) == (Ending.OK, (), {})
 
 
 def test_not_served_again_is_a_result(tmp_path: Path) -> None:

@@ -189,6 +189,13 @@ def test_steady(history: History, is_steady: bool) -> None:
     assert outage.is_steady(history.attempts, DONE) is is_steady
 
 
+def test_a_write_in_flight_at_the_end_of_the_watch_changes_no_steady_service() -> None:
+    history = lost_leader().until(102.5)
+    watch = WatchedChanges(STRIKE, (), history.at + STEP)
+    one = outage.judge_region(2, history.writes(1, AttemptResult.UNKNOWN, took_s=1.0).attempts, watch)
+    assert (one.is_served, one.further) == (True, ())
+
+
 def test_served_for_a_moment_is_not_served_again() -> None:
     one = lost_leader().writes(4).judged()
     assert one.gap is not None
