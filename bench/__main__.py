@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import Any
 
 from bench import (
+    attached,
     baselines,
     calls,
     campaigns,
@@ -62,6 +63,7 @@ def benches(soak_minutes: float = 60.0) -> tuple[Bench, ...]:
         Bench("drills", "incidents, rules for links, and trials on virtual time", drills.measure, rounds=2),
         Bench("campaigns", "trials an hour, trials that wait, a report", campaigns.measure, 3, False, 900.0),
         Bench("baselines", "the built-in operators on all of oncall", baselines.measure, rounds=1, is_usual=False),
+        Bench("attached", "verify of 200,000 regions; scripts/build-real-pd", attached.measure, 1, is_usual=False),
         Bench("ruler", "the outage ruler and an independent client", ruler.measure, is_usual=False),
         Bench("compose", "starts in containers; Docker and scripts/build-images", containers.measure, is_usual=False),
         Bench("residue", "1,000 SIGKILLs around faults", residue.measure, rounds=1, is_usual=False),

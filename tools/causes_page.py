@@ -52,7 +52,8 @@ cannot tell.
 
 ## Causes in drills
 
-In a [drill](drills.md), each cause above can be the diagnosis. So can these, which need not close a gate:
+In a [drill](drills.md), each cause above can be the diagnosis, but `pd-down` and `tiflash-down`. So can these,
+which need not close a gate:
 """
 
 BEHIND = "\n`verify` reports these two as `duplicate-store-address`:\n"
@@ -115,6 +116,7 @@ SYMPTOMS: tuple[tuple[str, tuple[str, ...]], ...] = (
             "bad-certificate",
         ),
     ),
+    ("a member of an [attached](attach.md) cluster is gone", ("pd-down", "store-down", "tiflash-down")),
     ("writes are refused, reads work", ("disk-full", "low-space")),
     ("everything is slow", ("cpu-starved", "slow-disk", "open-files", "paused")),
     (
@@ -153,6 +155,8 @@ EXAMPLES = {
     "not-serving": "a write at tikv1 got no answer",
     "open-files": "too many open files",
     "other-release": "another release of drillyard started this cluster",
+    "pd-down": "pd0 is down (nothing listens at 10.0.1.1:2379)",
+    "tiflash-down": "tiflash-7 at 10.0.1.7:3930: last heartbeat 95 s ago",
     "pd-data-lost": "member count is unequal",
     "pd-leader-unreachable": "pd0",
     "pd-quota-full": "database space exceeded",
@@ -175,7 +179,9 @@ BY = {
     EndedBy.NOT_STARTED: "the system or Docker could not start it",
 }
 MEMBER = "tikv1"
+STORE_DOWN = "tikv-4 is down (nothing listens at 10.0.1.4:20160; PD lists it as Disconnected)"
 OF_PD = {
+    "tiflash-down": "tiflash-7",
     "pd-no-leader": "pd0, pd1 and pd2",
     "pd-leader-unreachable": "pd1",
     "pd-data-lost": "pd1",
@@ -254,9 +260,13 @@ def _filled(name: str, text: str, data: str, fix: str) -> Cause:
     who = OF_PD.get(name, "pd0" if name.startswith("pd-") else MEMBER)
     first = who.replace(" and ", ",").partition(",")[0]
     words = search.ONE if first == who else search.SEVERAL
-    words = words | {"member": who, "who": who, "first": first, "option": "", "found": EXAMPLES.get(name, "")}
+    words = words | {"member": who, "who": who, "option": "", "found": EXAMPLES.get(name, "")}
+    words |= search.commands(first, "")
     words["number"] = "1"
     words["revive"] = f"`drillyard {'resume' if name == 'paused' else 'start'} {first}`"
+    if name in ("pd-down", "store-down") and text == "{found}":
+        first = "pd0" if name == "pd-down" else "tikv-4"
+        words |= search.on_hosts(first, first) | {"found": EXAMPLES[name] if name == "pd-down" else STORE_DOWN}
     return Cause(name, text.format(**words), data.format(**words), fix.format(**words))
 
 

@@ -14,7 +14,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from bench import baselines, campaigns, kept, peers, throughput, trials
+from bench import attached, baselines, campaigns, kept, peers, throughput, trials
 from bench.figures import wanted, written
 from bench.load import Client
 from tools.plot import Line, Panel, Point, svg
@@ -45,6 +45,7 @@ TABLES: Mapping[str, tuple[str, ...]] = {
     "pure": PURE,
     "virtual": tuple(figure.key for figure in trials.FIGURES),
     "campaigns": tuple(figure.key for figure in campaigns.FIGURES),
+    "attached": tuple(figure.key for figure in attached.FIGURES),
     "peers": tuple(
         figure.key for table in (peers.RATES, peers.TAILS, peers.LATENCIES, peers.SPREAD) for figure in table.values()
     ),

@@ -23,6 +23,7 @@ _HOMES = {  # the public names, by the module that has them
         "KeeperFailed",
         "NoSuchDeployment",
         "NoSuchMember",
+        "NotAllowed",
         "NotSupported",
         "OtherRelease",
         "PlanDiffers",
@@ -75,6 +76,7 @@ _HOMES = {  # the public names, by the module that has them
     "load.control": ("LoadEnd", "Running"),
     "load.plan": ("LoadPlan",),
     "load.properties": ("Core",),
+    "model.deployment": ("TiFlashStore",),
     "model.tape": (
         "ActionEvent",
         "ClaimEvent",

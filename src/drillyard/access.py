@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any
 
 from drillyard.clients import calls
 from drillyard.clients.calls import CallFailed
-from drillyard.errors import WrongState
+from drillyard.errors import NotAllowed, WrongState
 from drillyard.judge.report import Entry, Listener, Silence
 from drillyard.model.deployment import Deployment, name_option
 from drillyard.model.member import DeployedMember
@@ -124,6 +124,22 @@ class ClusterAccess:
         """As the last `refresh` found it. Raises NoSuchMember."""
         return self.deployment.member(name)
 
+    def check_writes(self) -> None:
+        """Before a key is written, by the last `refresh`. Raises NotAllowed."""
+        self._check(self.deployment.may_write, "no key is written", "--allow-writes")
+
+    def check_actions(self) -> None:
+        """Before anything else is changed, by the last `refresh`. Raises NotAllowed."""
+        self._check(self.deployment.may_act, "no action is taken", "--allow-actions")
+
+    def _check(self, is_allowed: bool, refusal: str, option: str) -> None:
+        if self.deployment.is_foreign:
+            fix = f"see `drillyard verify{name_option(self.name)}`"
+            raise NotAllowed(f"{refusal}: another cluster answers at an address of {self.name!r}", fix)
+        if not is_allowed:
+            fix = f"to allow it: `drillyard attach {self.name} {option}`"
+            raise NotAllowed(f"{refusal} on the attached cluster {self.name!r}", fix)
+
     @property
     def runs(self) -> Runs:
         return self.runtime.runs(self.name)
@@ -194,7 +210,7 @@ class ClusterAccess:
             joined = sum(not one.is_held_back for one in pds)
             return RunningPds(addresses, self.dial, can_elect=2 * len(addresses) > joined)
 
-        return PdApi(ToLeader(running, self.clock), self.clock)
+        return PdApi(ToLeader(running, self.clock, check_change=self.check_actions), self.clock)
 
     async def etcd(self, method: str, body: object, member: str | None = None) -> dict[str, Any]:
         """A request to the etcd in this PD, or in the first that runs. It needs no leader of PD. Raises CallFailed."""

@@ -65,6 +65,10 @@ class NotSupported(Misuse):
     """The deployment's runtime cannot do this."""
 
 
+class NotAllowed(Misuse):
+    """The cluster was attached without the permission for this."""
+
+
 class PlanUnreadable(Misuse):
     """The remembered plan of a deployment is damaged or from another version."""
 

@@ -157,6 +157,8 @@ class ActionExecutor:
     async def _cost_of(self, action: Action, arguments: Mapping[str, Any]) -> Cost:
         """Raises DrillyardError when it cannot be done now."""
         deployment = await self.cluster.refresh()
+        if action.changes:
+            self.cluster.check_actions()
         for parameter in action.parameters:
             if parameter.role is not None and (member := arguments.get(parameter.name)) is not None:
                 parameter.check_member(member, deployment)

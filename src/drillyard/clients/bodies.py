@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
+import json
 import re
+from contextlib import suppress
 from typing import Any
 
 from drillyard.clients import calls
 from drillyard.clients.calls import CallFailed
 from drillyard.model.observation import PdHealthSeen, PeerRole, PeerSeen, RegionSeen, StoreSeen
+
+_LIST_HEAD = re.compile(r'\s*\{\s*"count":\s*(\d{1,18}),\s*"regions":\s*\[')
 
 
 def health(body: Any) -> PdHealthSeen:
@@ -28,7 +32,26 @@ def store(entry: Any) -> StoreSeen:
         git_hash=str(meta.get("git_hash", "")),
         capacity=size(status.get("capacity")),
         available=size(status.get("available")),
+        is_tiflash=any(_is_tiflash(label) for label in items(meta.get("labels"))),
     )
+
+
+def _is_tiflash(label: Any) -> bool:
+    """Its compute nodes have the engine `tiflash_compute`."""
+    return optional(label, "key") == "engine" and str(optional(label, "value")).startswith("tiflash")
+
+
+def list_head(text: str) -> dict[str, Any]:
+    """A list of regions that was cut off: its count, and the regions that are whole."""
+    begun = _LIST_HEAD.match(text)
+    if begun is None:
+        raise CallFailed(calls.MALFORMED, "the answer is no list of regions")
+    regions, at, decoder = [], begun.end(), json.JSONDecoder()
+    with suppress(ValueError, RecursionError):
+        while (at := text.find("{", at)) > 0:
+            entry, at = decoder.raw_decode(text, at)
+            regions.append(entry)
+    return {"count": int(begun[1]), "regions": regions}
 
 
 def region(entry: Any) -> RegionSeen:

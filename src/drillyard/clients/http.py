@@ -32,6 +32,7 @@ Headers = tuple[tuple[str, str], ...]
 class HttpAnswer:
     status: int
     body: bytes
+    is_cut: bool = False  # only its head was asked for, and there is more
 
     def json(self) -> Any:
         try:
@@ -60,14 +61,22 @@ class HttpClient:
         self._idle: list[_Connection] = []
         self._is_closed = False
 
-    async def get(self, path: str, *, timeout_s: float, headers: Headers = ()) -> HttpAnswer:
-        return await self._bounded(self._get(_Request("GET", path, headers=headers)), timeout_s)
+    async def get(self, path: str, *, timeout_s: float, headers: Headers = (), head_bytes: int = 0) -> HttpAnswer:
+        """With `head_bytes` the connection is closed after so many bytes of the body."""
+        return await self._bounded(self._get(_Request("GET", path, b"", headers, head_bytes)), timeout_s)
 
     async def send(
-        self, method: str, path: str, body: object = None, *, timeout_s: float, headers: Headers = ()
+        self,
+        method: str,
+        path: str,
+        body: object = None,
+        *,
+        timeout_s: float,
+        headers: Headers = (),
+        head_bytes: int = 0,
     ) -> HttpAnswer:
         """A request on a new connection, with a body of JSON. It is sent once, whatever happens."""
-        request = _Request(method, path, b"" if body is None else json.dumps(body).encode(), headers)
+        request = _Request(method, path, b"" if body is None else json.dumps(body).encode(), headers, head_bytes)
         try:
             return await self._bounded(self._open(request), timeout_s)
         except CallFailed as failed:
@@ -134,6 +143,7 @@ class _Request:
     path: str
     body: bytes = b""
     headers: Headers = ()
+    head_bytes: int = 0
     is_sent: bool = False  # at least a part of it
 
 
@@ -174,6 +184,8 @@ class _Connection:
             elif isinstance(event, h11.Data):
                 parts.append(bytes(event.data))
                 size += len(event.data)
+                if 0 < request.head_bytes < size:
+                    return HttpAnswer(status, b"".join(parts)[: request.head_bytes], is_cut=True)
                 if size > MOST_BYTES:
                     text = f"the answer to {request.path} is larger than {MOST_BYTES >> 20} MiB"
                     raise CallFailed(calls.MALFORMED, text)

@@ -24,6 +24,7 @@ OF_STORES = (EVICTION, GRANT)  # schedulers that work on single stores
 SLOW_EVICTION = "evict-slow-store-scheduler"
 LONGEST_LOADING_S = 330.0
 QUICK_S = 2.5
+CHECK_BYTES = 64 << 10
 REMOVALS = 3  # tries to remove a scheduler: a leader may change between the check and the removal
 
 
@@ -171,7 +172,8 @@ class PdApi:
         return bodies.number(await self._get("/regions/count", "count"))
 
     async def region_check(self, kind: str, most_named: int) -> CountSeen:
-        body = await self._get(f"/regions/check/{kind}")
+        """PD takes no limit for these lists, and each can have all regions."""
+        body = await self._requests.send(PdRequest("GET", f"/regions/check/{kind}", head_bytes=CHECK_BYTES))
         named = bodies.items(bodies.optional(body, "regions"))[:most_named]
         return CountSeen(
             bodies.number(bodies.field(body, "count")),

@@ -18,7 +18,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Any, Protocol
 
-from drillyard.clients import calls
+from drillyard.clients import bodies, calls
 from drillyard.clients.calls import CallFailed, Dial
 from drillyard.clients.http import Headers, HttpAnswer, HttpClient
 from drillyard.system.waiting import Clock, Deadline
@@ -59,6 +59,7 @@ class PdRequest:
     headers: Headers = ()
     timeout_s: float | None = None  # for one answer, instead of the usual time
     is_to_all: bool = False
+    head_bytes: int = 0  # of a list of regions only so much is read
 
 
 class PdRequests(Protocol):
@@ -78,7 +79,9 @@ class ToMember:
     async def send(self, request: PdRequest) -> Any:
         assert request.method == "GET", "probes change nothing"
         timeout_s = request.timeout_s or self._timeout_s
-        answer = await self._http.get(API + request.path, timeout_s=timeout_s, headers=request.headers)
+        answer = await self._http.get(
+            API + request.path, timeout_s=timeout_s, headers=request.headers, head_bytes=request.head_bytes
+        )
         return _json_of(self._http.address, answer)
 
     def close(self) -> None:
@@ -103,11 +106,14 @@ class ToLeader:
     clock: Clock
     patience_s: float = PATIENCE_S
     failed: list[str] = field(default_factory=list)  # these are asked last, the latest at the end
+    check_change: Callable[[], None] = lambda: None  # raises when nothing but GET may be sent
 
     async def send(self, request: PdRequest) -> Any:
         deadline = Deadline.after(self.clock, self.patience_s)
         while True:
             pds = await self.running()
+            if request.method != "GET":
+                self.check_change()
             failure = CallFailed(calls.NOT_RUNNING, "no PD member runs")
             ranked = sorted(pds.addresses, key=self._rank)
             for address in ranked[:1] if request.is_to_all else ranked:
@@ -135,10 +141,9 @@ async def _send(address: str, dial: Dial, request: PdRequest) -> Any:
     client = HttpClient(address, dial)
     try:
         timeout_s = request.timeout_s or ANSWER_S
-        return _json_of(
-            address,
-            await client.send(request.method, API + request.path, request.body, timeout_s=timeout_s, headers=_NAMED),
-        )
+        sent = request.method, API + request.path, request.body
+        answer = await client.send(*sent, timeout_s=timeout_s, headers=_NAMED, head_bytes=request.head_bytes)
+        return _json_of(address, answer)
     finally:
         client.close()
 
@@ -161,7 +166,7 @@ async def _send_to_all(pds: RunningPds, request: PdRequest) -> Any:
 def _json_of(address: str, answer: HttpAnswer) -> Any:
     if answer.status != 200:
         raise PdRefusal(address, answer)
-    return answer.json()
+    return bodies.list_head(answer.body.decode(errors="replace")) if answer.is_cut else answer.json()
 
 
 def _may_repeat(request: PdRequest, failed: CallFailed) -> bool:

@@ -203,11 +203,13 @@ async def _view(client: Any, path: str) -> PdAnswer:
     from drillyard.clients.calls import CallFailed
 
     try:
-        answer = await client.get(path, timeout_s=VIEW_PATIENCE_S)
+        answer = await client.get(path, timeout_s=VIEW_PATIENCE_S, head_bytes=VIEW_BYTES)
     except CallFailed as failed:
         return PdAnswer(path, failure=failed.text)
-    body, over = answer.body[:VIEW_BYTES].decode("utf-8", "replace"), len(answer.body) - VIEW_BYTES
-    return PdAnswer(path, answer.status, f"{body}\n[drillyard: {over} bytes are left out here]" if over > 0 else body)
+    body = answer.body.decode("utf-8", "replace")
+    return PdAnswer(
+        path, answer.status, f"{body}\n[drillyard: more bytes are left out here]" if answer.is_cut else body
+    )
 
 
 def _versions(texts: Mapping[str, str]) -> dict[str, str]:

@@ -34,7 +34,7 @@ from drillyard.judge.report import (
     member_rows,
 )
 from drillyard.judge.survivability import Survivability
-from drillyard.model.deployment import name_option
+from drillyard.model.deployment import TiFlashStore, name_option
 
 if TYPE_CHECKING:
     from rich.live import Live
@@ -198,7 +198,8 @@ def show_ready(report: Report) -> None:
         where += (
             f" in the network {report.network.name} (`{program()} connect{name_option(report.deployment)}` shows how)"
         )
-    say(f"{report.deployment} is ready{after}: {gates}, proven from outside on {report.proven}; connect to {where}")
+    verdict = f"{report.deployment} {report.ready_words}{after}"
+    say(f"{verdict}: {gates}, proven from outside on {report.proven}; connect to {where}")
 
 
 def show_report(report: Report) -> None:
@@ -206,7 +207,7 @@ def show_report(report: Report) -> None:
     for gate in report.gates:
         say(f"{gate.gate:<11} {MARKS[gate.status]:<8} {as_called(_waits_for(gate))}".rstrip())
     show_survivability(report.survivability)
-    show_members(report.members)
+    show_members(report.members, report.tiflash)
 
 
 def show_survivability(seen: Survivability | None) -> None:
@@ -237,9 +238,11 @@ def show_connection(connection: Connection, *, only_hosts: bool) -> None:
         say(f"# {inside} is published at {here}")
 
 
-def show_members(rows: Iterable[MemberRow]) -> None:
+def show_members(rows: Iterable[MemberRow], tiflash: Iterable[TiFlashStore] = ()) -> None:
     for line in member_lines(rows):
         say(line)
+    for store in tiflash:
+        say(f"{store.name:<11} {f'TiFlash {store.version}':<20} {f'{store.state} in PD':<23} {store.address}")
 
 
 def member_lines(rows: Iterable[MemberRow]) -> list[str]:
@@ -302,7 +305,9 @@ def show_down(report: DownReport) -> None:
     what = "1 member stopped" if count == 1 else f"{count} members stopped"
     if report.killed:
         what += f" ({', '.join(report.killed)} by force)"
-    if report.is_clean:
+    if report.is_detached:
+        say(f"{report.deployment} is forgotten; the cluster itself was not touched")
+    elif report.is_clean:
         counts = ((report.checked_pids, "processes"), (report.checked_containers, "containers"))
         checked = [f"{count} {things}" for count, things in counts if count]
         proof = f"nothing left of {' and '.join([*checked, f'{report.checked_ports} ports'])}"

@@ -8,6 +8,7 @@ many readers. Times are seconds since the epoch.
 from __future__ import annotations
 
 from collections.abc import Sequence
+from dataclasses import asdict
 from typing import TYPE_CHECKING, Any
 
 from drillyard.judge.causes.cause import Cause
@@ -24,6 +25,7 @@ from drillyard.judge.report import (
     cause_record,
 )
 from drillyard.judge.survivability import Margin, Quorums, Survivability
+from drillyard.model.deployment import TiFlashStore
 from drillyard.model.observation import PdChange
 
 if TYPE_CHECKING:
@@ -46,6 +48,7 @@ def of_report(report: Report) -> dict[str, Any]:
         "runtime": report.runtime,
         "ending": report.ending.value,
         "is_ready": report.is_ready,
+        "were_writes_tried": report.were_writes_tried,
         "proven": report.proven,
         "elapsed_s": round(report.elapsed_s, 3),
         "cluster_id": str(report.cluster_id) if report.cluster_id else "",
@@ -55,7 +58,12 @@ def of_report(report: Report) -> dict[str, Any]:
         "members": [of_member(row) for row in report.members],
         "timeline": [of_entry(entry) for entry in report.timeline],
         "survivability": of_survivability(report.survivability),
+        **of_tiflash(report.tiflash),
     }
+
+
+def of_tiflash(stores: Sequence[TiFlashStore]) -> dict[str, Any]:
+    return {"tiflash": [asdict(store) for store in stores]} if stores else {}
 
 
 def of_concerns(concerns: Sequence[Cause]) -> dict[str, Any]:
@@ -176,6 +184,7 @@ def of_down(report: DownReport) -> dict[str, Any]:
         "is_data_deleted": report.is_data_deleted,
         "kept": list(report.kept),
         "evidence": report.evidence,
+        **({"is_detached": True} if report.is_detached else {}),
     }
 
 
@@ -234,6 +243,7 @@ def of_standing(standing: Standing) -> dict[str, Any]:
         "pd_endpoints": list(standing.pd_endpoints),
         "members": [of_member(row) for row in standing.members],
         "survivability": of_survivability(standing.survivability),
+        **of_tiflash(standing.tiflash),
     }
 
 

@@ -40,7 +40,7 @@ async def explain(cluster: ClusterAccess, picture: Picture, pace: WaitTiming, en
     words = last_words[culprit.name].last if culprit is not None else LogTail("", ())
     lacks = tuple(lack.text for lack in verdict.lacks)
     # Report how a member ended, also when it was the last one.
-    is_down = ending is Ending.NOT_READY and not any(member.running for member in deployment.members)
+    is_down = ending is Ending.NOT_READY and not any(one.running or one.is_attached for one in deployment.members)
     waited = f" after {picture.elapsed_s:.1f} s" if pace.waited_s and ending is Ending.NOT_READY else ""
     why = cause.text if cause is not None and cause.name != UNKNOWN else lacks[0]
     why += " (no cause is named during a trial)" if is_secret else ""
@@ -64,9 +64,9 @@ async def explain(cluster: ClusterAccess, picture: Picture, pace: WaitTiming, en
 def has_fallen(picture: Picture, member: DeployedMember, since: float) -> bool:
     """Whether the member's end is a reason to wait no longer. Asked or not, one that ends during the wait and stays
     away is; so is one that ended unexpectedly before. Of those that run again, only an unexpected exit in this wait
-    counts."""
+    counts. An attached member is waited for: somebody else starts it."""
     seen = picture.observation.answer(Probe.PROCESS, member.name, DeployedMember)
-    if seen is None or seen.exit is None or not seen.ended_at:
+    if seen is None or seen.exit is None or not seen.ended_at or seen.is_attached:
         return False
     is_new, is_asked = seen.ended_at >= since, seen.exit.asked
     if seen.running:
@@ -192,7 +192,7 @@ def _reading_words(reading: Reading) -> str:
 
 def _next_command(deployment: Deployment, culprit: DeployedMember | None) -> str:
     option = name_option(deployment.name)
-    if culprit is None:
+    if culprit is None or culprit.is_attached:
         return f"drillyard verify --wait{option}"
     if culprit.running and culprit.paused:
         return f"drillyard resume {culprit.name}{option}"

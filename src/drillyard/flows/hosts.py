@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 from drillyard.access import ClusterAccess
-from drillyard.errors import WrongState
+from drillyard.errors import NotSupported, WrongState
+
+ON_HOSTS = "use what runs it: tiup, systemd, kubectl"
 
 
 def hosts_down(cluster: ClusterAccess) -> tuple[str, ...]:
@@ -17,7 +19,9 @@ def hosts_down(cluster: ClusterAccess) -> tuple[str, ...]:
 
 
 def check_host(cluster: ClusterAccess, member: str) -> None:
-    """Before anything is done or read on a member's host. Raises WrongState."""
+    """Before anything is done or read on a member's host. Raises WrongState, NotSupported."""
+    if cluster.deployment.is_attached:
+        raise NotSupported(f"{cluster.name} is attached, so nothing is done or read on its hosts", ON_HOSTS)
     if member in hosts_down(cluster):
         raise WrongState(f"the host of {member} does not answer: no route to host")
 

@@ -16,10 +16,11 @@ from pathlib import Path
 
 from drillyard.access import ClusterAccess, Scope
 from drillyard.errors import PlanUnreadable, RuntimeRefusal
+from drillyard.flows.hosts import check_host
 from drillyard.judge.log_lines import logged_at
 from drillyard.judge.report import MemberRow, member_rows
 from drillyard.judge.survivability import Survivability, survivability_of
-from drillyard.model.deployment import Deployment, Network
+from drillyard.model.deployment import Deployment, Network, TiFlashStore
 from drillyard.model.member import DeployedMember
 from drillyard.monitoring.scraping import ScrapeTls, Targets, server_name
 
@@ -39,6 +40,7 @@ class Standing:
     pd_endpoints: tuple[str, ...]
     network: Network | None = None  # None: the members listen on this machine itself
     survivability: Survivability | None = None  # None: no member was asked
+    tiflash: tuple[TiFlashStore, ...] = ()
 
     @property
     def running(self) -> int:
@@ -126,6 +128,8 @@ async def logs(
     deployment = await cluster.refresh()
     found: list[LogLine] = []
     for one in _chosen(deployment, member):
+        if one.is_attached:
+            check_host(cluster, one.name)
         for tail in await cluster.runtime.tails(cluster.name, one.name, lines if since is None else MOST_LINES):
             recent = tail.lines if since is None else _written_since(tail.lines, since)
             found.extend(
@@ -166,4 +170,5 @@ def _standing(deployment: Deployment) -> Standing:
         members=member_rows(deployment),
         pd_endpoints=deployment.pd_endpoints,
         network=deployment.network,
+        tiflash=deployment.tiflash,
     )

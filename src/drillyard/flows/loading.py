@@ -29,6 +29,7 @@ async def loading(cluster: ClusterAccess, plan: LoadPlan) -> AsyncIterator[Runni
     the ports of members that are down, so only its own cluster is asked."""
     plan.core()
     name, deployment = cluster.name, await cluster.refresh()
+    cluster.check_writes()
     if not deployment.is_up:
         raise WrongState(f"deployment {name!r} is not running", f"start it with `drillyard up{name_option(name)}`")
     with _files(cluster, plan.history) as (history, copy):

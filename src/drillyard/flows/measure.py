@@ -24,6 +24,7 @@ from typing import TYPE_CHECKING
 
 from drillyard.access import ClusterAccess
 from drillyard.errors import Misuse, RuntimeRefusal, WrongState
+from drillyard.flows.hosts import check_host
 from drillyard.flows.operate import operate
 from drillyard.judge import outage
 from drillyard.judge.outage import Outage, Strike, WatchedChanges
@@ -119,7 +120,7 @@ async def measure(cluster: ClusterAccess, order: Order) -> OutageReport:
     """Do it, and report what it cost. Refuses when the cluster is not served before."""
     order.check()
     deployment = await cluster.refresh()
-    deployment.member(order.member)
+    check_host(cluster, deployment.member(order.member).name)
     if not deployment.is_up:
         raise WrongState(f"{order.deployment} is down", f"`drillyard up{name_option(order.deployment)}`")
     if order.operation is Operation.RESTART:

@@ -20,6 +20,7 @@ from drillyard.flows.hosts import check_host
 from drillyard.flows.inspect import Standing, standing
 from drillyard.judge.report import DownReport, Ending, MemberRow, Trouble, member_row
 from drillyard.model.deployment import Deployment, Operation, name_option
+from drillyard.runtimes.contract import AttachRequest
 from drillyard.runtimes.trials import is_in_trial
 from drillyard.system.waiting import to_its_end
 
@@ -28,10 +29,10 @@ async def operate(cluster: ClusterAccess, operation: Operation, member: str) -> 
     """Do it, to its end also when interrupted (half a restart is a stop), and report its state afterwards. Raises
     NotSupported before anything is done, when the deployment's runtime cannot do it."""
     deployment = await cluster.refresh()
+    check_host(cluster, member)
     if operation not in deployment.abilities:
         able = ", ".join(one.value for one in Operation if one in deployment.abilities)
         raise NotSupported(f"the {deployment.runtime} runtime cannot {operation} a member", f"it can: {able}")
-    check_host(cluster, member)
     try:
         done = await to_its_end(cluster.runtime.act(cluster.name, member, operation))
     except WrongState as refused:
@@ -57,6 +58,9 @@ def _fix(deployment: Deployment, operation: Operation, name: str) -> str:
 async def down(cluster: ClusterAccess, *, delete_data: bool = False) -> DownReport:
     """Stop everything and prove that nothing of it is left. Its faults are healed first, while that can be done."""
     name = cluster.name
+    if cluster.runtime.is_attached(name):  # it is not even asked
+        kept = (await cluster.runtime.stop(name, delete_data=delete_data)).kept
+        return DownReport(name, is_clean=True, kept=tuple(map(str, kept)), is_detached=True)
     await heal_faults(cluster)
     try:
         saved = await _save_unseen_end(cluster)
@@ -120,6 +124,12 @@ async def down_orphans(scope: Scope) -> tuple[DownReport, ...]:
 async def adopt(cluster: ClusterAccess, project: str) -> Standing:
     """Take a Compose project that somebody else started as a deployment, and report its state."""
     await cluster.runtime.adopt(project, cluster.name)
+    return await standing(cluster)
+
+
+async def attach(cluster: ClusterAccess, request: AttachRequest) -> Standing:
+    """Remember a cluster that runs elsewhere, and report its state."""
+    await cluster.runtime.attach(request)
     return await standing(cluster)
 
 

@@ -20,7 +20,7 @@ from dataclasses import replace
 from typing import TYPE_CHECKING
 
 from drillyard.access import ClusterAccess
-from drillyard.errors import RuntimeRefusal, WrongState
+from drillyard.errors import NotSupported, RuntimeRefusal, WrongState
 from drillyard.evidence import save as evidence
 from drillyard.flows import up
 from drillyard.flows.healing import heal_faults
@@ -43,6 +43,8 @@ POLL_S = 0.01  # from a deletion to the scan that proves it
 async def reset(cluster: ClusterAccess, timeout_s: float = TIMEOUT_S) -> ResetReport:
     """Reset the deployment. If it does not come back in time, the report says so and names the evidence."""
     deadline = Deadline.after(cluster.clock, timeout_s)
+    if cluster.runtime.is_attached(cluster.name):
+        raise NotSupported(f"{cluster.name} is attached, and its keys are never deleted", "reset a cluster of your own")
     deployment = await cluster.refresh()
     check_no_trial(deployment.directory)
     if deployment.is_up:

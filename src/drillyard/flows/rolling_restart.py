@@ -15,6 +15,7 @@ from drillyard.access import ClusterAccess
 from drillyard.clients.calls import CallFailed
 from drillyard.clients.pd_api import EVICTION
 from drillyard.errors import RuntimeRefusal, WrongState
+from drillyard.flows.hosts import check_host
 from drillyard.flows.operate import operate
 from drillyard.flows.up import verify
 from drillyard.judge.report import Report
@@ -32,6 +33,8 @@ async def restart_all(cluster: ClusterAccess) -> Report:
     """The report on the cluster afterwards; with a trouble, if a member did not come back. Raises WrongState before
     anything is done, when the cluster cannot lose a member now."""
     deployment = await cluster.refresh()
+    if deployment.is_attached:
+        check_host(cluster, deployment.members[0].name)
     check_start(deployment, *(one.name for one in deployment.members))
     with command_lock(deployment.directory, "restart --rolling", "scale.lock"):
         return await _restart_each(cluster)

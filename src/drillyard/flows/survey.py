@@ -21,6 +21,7 @@ from drillyard.model.member import DeployedMember
 from drillyard.model.observation import store_at
 from drillyard.model.topology import Role
 from drillyard.runtimes.trials import is_in_trial
+from drillyard.watch.metric_history import MOST_SCRAPED
 
 WITHIN_S = 2.0
 CHECKS = ("miss-peer", "down-peer", "empty-region")
@@ -42,7 +43,7 @@ async def concerns(cluster: ClusterAccess) -> tuple[Cause, ...]:
         "written": pd.read_quickly(f"/regions/writeflow?limit={BUSIEST}"),
         "schedulers": pd.schedulers(),
         **{check: pd.region_check(check, 0) for check in CHECKS},
-        **{one.name: _metrics(cluster, one) for one in stores if one.running and not one.paused},
+        **{one.name: _metrics(cluster, one) for one in stores[:MOST_SCRAPED] if one.running and not one.paused},
     }
     found = dict(zip(asked, await asyncio.gather(*map(_answer, asked.values())), strict=True))
     with suppress(DrillyardError, LookupError, TypeError, ValueError, AttributeError):  # no PD answers like that

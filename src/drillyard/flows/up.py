@@ -237,7 +237,7 @@ def _is_cut_short(picture: Picture, since: float) -> bool:
     """Nobody who waits for a start wants to wait on when a member is down, however it came to that."""
     members = picture.deployment.members
     seen = [picture.observation.answer(Probe.PROCESS, member.name, DeployedMember) for member in members]
-    is_down = any(one is not None and not one.running and one.ended_at for one in seen)
+    is_down = any(one is not None and not one.running and one.ended_at and not one.is_attached for one in seen)
     return is_down or _fell(picture, since)
 
 

@@ -36,6 +36,8 @@ def how_ended(end: Exit) -> str:
         return f"{how}, and killed because it did not end in time" if end.is_forced else how
     if end.by is EndedBy.NOT_STARTED:
         return f"could not be started: {end.error}"
+    if end.by is EndedBy.UNREACHED:
+        return f"is down ({end.error})"
     if end.signal in CRASHES:
         return f"crashed ({end.signal_name})"
     if end.signal is not None:

@@ -64,9 +64,15 @@ class Facts:
         return not self.runs(name) and not self.process(name).is_waiting
 
     @property
+    def is_attached(self) -> bool:
+        return any(member.is_attached for member in self.observation.started.members)
+
+    @property
     def is_down(self) -> bool:
-        """Whether nothing runs."""
-        return not any(self.process(member.name).running for member in self.observation.started.members)
+        """Whether nothing runs, so that `up` is the fix."""
+        return not self.is_attached and not any(
+            self.process(member.name).running for member in self.observation.started.members
+        )
 
     @property
     def unasked(self) -> list[EndedMember]:

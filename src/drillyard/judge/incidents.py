@@ -217,9 +217,10 @@ def _of_regions(observation: Observation) -> Iterable[Finding]:
 
 def _of_writes(observation: Observation) -> Iterable[Finding]:
     writes = observation.each(Probe.DATA_PATH, Probe.LEADER_WRITE)
+    request = "write" if observation.started.may_write else "read"
     if failed_writes(observation):
-        yield Finding(Symptom.WRITES_FAIL, "a write of the watcher failed")
+        yield Finding(Symptom.WRITES_FAIL, f"a {request} of the watcher failed")
     elif full_in_effect(observation):
         yield Finding(Symptom.WRITES_FAIL, "a store refuses transactions")
     elif any(write.answered_at - write.asked_at > SLOW_S for write in writes):
-        yield Finding(Symptom.SLOW_REQUESTS, "writes of the watcher are slow")
+        yield Finding(Symptom.SLOW_REQUESTS, f"{request}s of the watcher are slow")

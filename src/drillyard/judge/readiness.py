@@ -127,6 +127,7 @@ def judge_gate(gate: Gate, observation: Observation) -> Verdict:
     return Verdict(gate, status, lacks)
 
 
+NOT_WRITTEN = "writes not tried"
 DISCONNECTED_S = 20.0  # after so long without a heartbeat PD calls a store Disconnected
 CLOCK_SKEW_S = 5.0  # clocks that are further apart are not kept right
 PD_PROBES = (Probe.PD_MEMBERS, Probe.PD_SELF, Probe.PD_HEALTH)
@@ -266,6 +267,9 @@ def _stores_up(observation: Observation) -> Iterable[Lack]:
         if own is not None and not own.healthy:
             text = f"{member.name} says that it is not healthy{_because(own.text)}"
             yield Lack(text, (member.name,), reading=observation.reading(Probe.STORE_SELF, member.name))
+    for store in seen.tiflash if seen is not None else ():
+        if store.state != "Up":
+            yield Lack(f"{store.name} is {store.state}, not Up", (store.name,), reading=reading)
     if not members:
         yield Lack("no TiKV was started")
 
@@ -410,7 +414,9 @@ _FOUND: dict[Gate, Callable[[Observation], str]] = {
     Gate.TIMESTAMPS: lambda seen: "PD grants increasing timestamps",
     Gate.STORES_UP: lambda seen: f"{_all(seen.started.of_role(Role.TIKV))} stores Up",
     Gate.REPLICATED: lambda seen: f"every region has {_replicas(seen)} and a leader",
-    Gate.DATA_PATH: lambda seen: "a key was written, read back and deleted",
+    Gate.DATA_PATH: lambda seen: (
+        "a key was written, read back and deleted" if seen.started.may_write else f"a key was read; {NOT_WRITTEN}"
+    ),
 }
 
 _CHECK_WORDS = {
@@ -426,6 +432,8 @@ _CHECK_WORDS = {
 
 def exit_words(seen: DeployedMember) -> str:
     """Of a member that does not run, as the rest of a sentence about it."""
+    if seen.exit is not None and seen.is_attached:
+        return how_ended(seen.exit)
     return f"is not running: it {how_ended(seen.exit)}" if seen.exit is not None else "is not running"
 
 

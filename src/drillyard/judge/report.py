@@ -14,9 +14,9 @@ from pathlib import Path
 from typing import Any, Protocol
 
 from drillyard.judge.causes.cause import Cause
-from drillyard.judge.readiness import Gate, Readiness, Status, exit_words
+from drillyard.judge.readiness import NOT_WRITTEN, Gate, Readiness, Status, exit_words
 from drillyard.judge.survivability import Survivability, survivability_of
-from drillyard.model.deployment import Deployment, Network
+from drillyard.model.deployment import Deployment, Network, TiFlashStore
 from drillyard.model.deployment import name_option as name_option
 from drillyard.model.member import DeployedMember, Exit
 from drillyard.model.observation import (
@@ -111,8 +111,8 @@ class Silence:
 
 @dataclass(frozen=True, slots=True)
 class MemberRow:
-    """One member as its runtime sees it. `kind` is emulated or real; `state` is running, paused,
-    stopped (requested), exited (unexpected) or not started; `exit_…` describe its last end; `addresses` are host:port
+    """One member as its runtime sees it. `kind` is emulated or real; `state` is running, paused, stopped (requested),
+    exited (unexpected), not started, or down (attached); `exit_…` describe its last end; `addresses` are host:port
     by purpose (client, peer, status)."""
 
     name: str
@@ -212,6 +212,13 @@ class Report:
     timeline: tuple[Entry, ...] = ()
     trouble: Trouble | None = None
     survivability: Survivability | None = None  # None: a wait that ended before all gates were open did not ask
+    were_writes_tried: bool = True  # False: `is_ready` is proven for reads alone
+    tiflash: tuple[TiFlashStore, ...] = ()
+
+    @property
+    def ready_words(self) -> str:
+        """What `is_ready` means, as the rest of a sentence about the deployment."""
+        return "is ready" if self.were_writes_tried else f"serves reads, {NOT_WRITTEN}"
 
     @property
     def may_be_removed(self) -> bool:
@@ -248,6 +255,7 @@ class DownReport:
     is_data_deleted: bool = False
     kept: tuple[str, ...] = ()
     evidence: str = ""
+    is_detached: bool = False  # it was only forgotten, and runs on
 
 
 @dataclass(frozen=True, slots=True)
@@ -299,6 +307,8 @@ def report_of(picture: Picture, timeline: Iterable[Entry], opened: dict[Gate, fl
         elapsed_s=picture.elapsed_s,
         timeline=tuple(sorted(timeline, key=lambda entry: entry.at)),
         survivability=survivability_of(observation) if observation.once(Probe.REGIONS) is not None else None,
+        were_writes_tried=observation.started.may_write,
+        tiflash=deployment.tiflash,
     )
 
 
@@ -319,7 +329,7 @@ def member_rows(deployment: Deployment, observation: Observation | None = None) 
 
 def member_row(member: DeployedMember, version: tuple[str, str] = ("", "")) -> MemberRow:
     reported_kind, reported_version = version
-    end = None if member.running else member.exit
+    end = None if member.running or member.is_attached else member.exit
     return MemberRow(
         name=member.name,
         role=member.role.value,
@@ -360,6 +370,8 @@ def pid_words(pid: int | None) -> str:
 def state_of(member: DeployedMember) -> str:
     if member.running:
         return "paused" if member.paused else "running"
+    if member.is_attached:
+        return "down"
     if member.exit is None:
         return "not started"
     return "stopped" if member.exit.asked else "exited"
@@ -444,7 +456,7 @@ def _replica_words(answer: DataPathSeen | LinksSeen | ProgressSeen | SpaceSeen) 
     if isinstance(answer, SpaceSeen):
         return answer.text
     if not answer.reason:
-        return f"region {answer.region_id} took the write"
+        return f"region {answer.region_id} served it"
     return f"{answer.step} in region {answer.region_id}: {answer.reason}"
 
 

@@ -111,6 +111,7 @@ class Survivability:
     tikv: Margin
     regions: int = 0
     is_complete: bool = True
+    has_all_links: bool = True
 
     def of(self, role: Role) -> Margin:
         return self.pd if role is Role.PD else self.tikv
@@ -134,7 +135,9 @@ class Survivability:
 def survivability_of(observation: Observation) -> Survivability:
     """Judge one observation, which needs readings of PROCESS, PD_MEMBERS, PD_SELF, STORES and REGIONS."""
     seen = observation.answer_once(Probe.REGIONS, RegionsSeen) or RegionsSeen(())
-    return Survivability(_margin_of_pd(observation), _margin_of_tikv(observation), len(seen.regions), seen.is_complete)
+    has_all_links = all(links.is_complete for links in observation.answers(Probe.LINKS, LinksSeen).values())
+    margins = _margin_of_pd(observation), _margin_of_tikv(observation)
+    return Survivability(*margins, len(seen.regions), seen.is_complete, has_all_links)
 
 
 # --- quorums ---------------------------------------------------------------------------------------------------------
@@ -488,6 +491,8 @@ def _lines(seen: Survivability) -> Iterable[Line]:
         yield from _lines_of(tikv)
     if not seen.is_complete:
         yield "", f"only the first {seen.regions} regions were checked"
+    if not seen.has_all_links:
+        yield "", "only three links of each store were checked"
 
 
 def _failures(margin: Margin) -> str:

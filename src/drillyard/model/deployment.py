@@ -77,6 +77,16 @@ class LogTail:
 
 
 @dataclass(frozen=True, slots=True)
+class TiFlashStore:
+    """A store with columnar copies of regions. They are learners, so it is in no quorum. Only PD is asked about it."""
+
+    name: str
+    address: str
+    state: str  # in PD's words
+    version: str = ""
+
+
+@dataclass(frozen=True, slots=True)
 class Deployment:
     name: str
     runtime: str
@@ -91,6 +101,15 @@ class Deployment:
     release: str | None = None  # of its keeper; empty when that does not say, None without a keeper
     is_adopted: bool = False  # another program started it
     can_start_members: bool = True  # False: only a start of the whole deployment starts a member
+    may_write: bool = True  # keys, also those of probes
+    may_act: bool = True  # change anything else
+    is_foreign: bool = False  # another cluster answers at an address of its PD, so neither is allowed
+    poll_s: float = 0.0  # the least time between two observations that are repeated
+    tiflash: tuple[TiFlashStore, ...] = ()
+
+    @property
+    def is_attached(self) -> bool:
+        return any(member.is_attached for member in self.members)
 
     @property
     def is_up(self) -> bool:

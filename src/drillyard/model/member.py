@@ -45,6 +45,7 @@ class EndedBy(StrEnum):
     KEEPER_LOST = "keeper lost"
     REMOVED = "removed"  # its container
     NOT_STARTED = "not started"  # it could not be
+    UNREACHED = "unreached"  # an attached member takes no connection; `Exit.error` says how that shows
     UNKNOWN = ""  # itself, or somebody whom the runtime does not see
 
     @classmethod
@@ -132,6 +133,7 @@ class DeployedMember:
     is_waiting: bool = False  # not started yet, on purpose: PD does not grant timestamps
     is_exit_ignored: bool = False  # a known race at the start: its latest exit counts no more
     abilities: frozenset[Ability] = frozenset()
+    is_attached: bool = False  # only its addresses are known: not its process, its files or its log
 
     @property
     def address(self) -> str:

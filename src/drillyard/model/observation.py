@@ -60,6 +60,7 @@ class Started:
     heartbeat_fresh_s: float = 20.0
     since: float | None = None
     election_s: float = 1.0  # the stores' election timeout
+    may_write: bool = True  # False: the data path is only read
 
     def name_at(self, address: str) -> str:
         """The member at a client address; the address itself for one that somebody else started."""
@@ -125,6 +126,12 @@ class StoreSeen:
     git_hash: str = ""
     capacity: int = 0  # bytes, 0 when PD does not know
     available: int = 0
+    is_tiflash: bool = False
+
+    @property
+    def name(self) -> str:
+        """Where nobody gave it one."""
+        return f"{'tiflash' if self.is_tiflash else 'tikv'}-{self.store_id}"
 
     @property
     def is_leaving(self) -> bool:
@@ -144,7 +151,8 @@ class StoreSeen:
 
 @dataclass(frozen=True, slots=True)
 class StoresSeen:
-    stores: tuple[StoreSeen, ...]
+    stores: tuple[StoreSeen, ...]  # those of TiKV
+    tiflash: tuple[StoreSeen, ...] = ()
 
 
 def store_at(stores: Iterable[StoreSeen], address: str) -> StoreSeen | None:
@@ -165,7 +173,7 @@ class CountSeen:
 
 @dataclass(frozen=True, slots=True)
 class DataPathSeen:
-    """A probe write and its reads. `step` and `reason` say where it was refused, empty when all went well."""
+    """A probe write and its reads, or a read alone. `step` and `reason` say where it was refused."""
 
     region_id: int
     store: str
@@ -190,6 +198,7 @@ class LinksSeen:
 
     cut: tuple[str, ...] = ()
     slow: tuple[str, ...] = ()
+    is_complete: bool = True  # False: only some of its links were tried
 
 
 @dataclass(frozen=True, slots=True)

@@ -24,6 +24,7 @@ from drillyard.probes.readings import answering, check_running, read, step_resul
 from drillyard.wire import keys, metapb
 
 MOST_REGIONS = 1024  # of one question: PD answers from memory, in some 0.4 MB
+MOST_PAGES = 4  # in search of a region for each store
 MOVED = "moved"  # the kind of a failure: the region is not where PD said
 MOVED_PAUSES_S = (0.05, 0.2, 0.5)  # before PD is asked again
 FIRST_PAUSE_S = 0.005  # between two questions about progress; it doubles
@@ -72,16 +73,17 @@ class LeaderProbe:
         leading = {store.store_id for store in stores if store.leader_count}
         chosen: dict[int, Route] = {}
         writable: set[int] = set()
-        while True:
+        for pages_left in reversed(range(MOST_PAGES)):
             for entry in page:
                 store_id = bodies.leader_store(entry)
                 if store_id in addresses and store_id not in writable:
                     chosen[store_id] = _route(entry, addresses[store_id])
                     if self._write_for(chosen[store_id]) is not None:
                         writable.add(store_id)
-            if len(page) <= MOST_REGIONS or leading <= chosen.keys():
-                return list(chosen.values())
+            if not pages_left or len(page) <= MOST_REGIONS or leading <= chosen.keys():
+                break
             page = await region_page(pd, _key(page[-1], "start_key"))
+        return list(chosen.values())
 
     def _write_for(self, route: Route) -> Write | None:
         return empty_write(route.start, route.end, self._nonce, is_version_2=self._is_version_2)

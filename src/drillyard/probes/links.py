@@ -2,16 +2,19 @@
 
 A store forwards a call to the address in its metadata: clients use that to get around a cut. Another store answers an
 empty batch, and a PD answers that it has no such method. A PD follower makes the health list itself when a header
-allows it, by calling every other PD. Only members that answer us are asked, and only about such members.
+allows it, by calling every other PD. Only members that answer us are asked, and only about such members. Links
+grow with the square of the stores, so in a large cluster each store tries those to the next two stores and to one PD.
 """
 
 from __future__ import annotations
 
 import asyncio
+from bisect import bisect
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Mapping
 from enum import Enum, auto
 from functools import partial
+from typing import TypeVar
 
 from drillyard.clients import calls
 from drillyard.clients.calls import CallFailed, Dial
@@ -24,7 +27,10 @@ from drillyard.probes.readings import answering, read
 from drillyard.wire import kvrpcpb, services, tikvpb
 from drillyard.wire.rpc import Channel, RpcError, Status
 
+T = TypeVar("T")
+
 FORWARD_TO = "tikv-forwarded-host"
+MOST_STORES = 16  # of which all links are tried
 
 
 class _LinkState(Enum):
@@ -53,10 +59,14 @@ class LinkProbe:
         if len(pds) > quorum(len(self._pds)):  # else no PD may fail anyway
             followers = sorted(pds.keys() - {pd_leader})
             asked += [self._read(name, Probe.LINKS, partial(self._of_pd, name, pds)) for name in followers]
-        for name, others in _neighbours(seen).items():
+        is_all = len(stores) <= MOST_STORES
+        for number, (name, others) in enumerate(_neighbours(seen).items()):
             if name in stores:
-                targets = [*(stores[other] for other in sorted(others & stores.keys())), *pds.values()]
-                question = partial(self._of_store, stores[name], targets, seen.started.election_s)
+                near, of_pd = sorted(others & stores.keys()), list(pds.values())
+                if not is_all:
+                    near, of_pd = _from(near, bisect(near, name), 2), _from(of_pd, number, 1)
+                targets = [*(stores[other] for other in near), *of_pd]
+                question = partial(self._of_store, stores[name], targets, seen.started.election_s, is_all=is_all)
                 asked.append(self._read(name, Probe.LINKS, question))
         return await asyncio.gather(*asked)
 
@@ -64,7 +74,9 @@ class LinkProbe:
         healthy = dict((await self._pds[name].health(own_within_s=2 * self._timeout_s)).healthy)
         return LinksSeen(cut=tuple(other for other in pds if other != name and healthy.get(other) is False))
 
-    async def _of_store(self, store: DeployedMember, targets: list[DeployedMember], slow_s: float) -> LinksSeen:
+    async def _of_store(
+        self, store: DeployedMember, targets: list[DeployedMember], slow_s: float, *, is_all: bool
+    ) -> LinksSeen:
         states = await asyncio.gather(*(self._state(store, target, slow_s) for target in targets))
 
         def named(wanted: _LinkState) -> tuple[str, ...]:
@@ -72,7 +84,7 @@ class LinkProbe:
 
         if unknown := named(_LinkState.UNKNOWN):
             raise CallFailed(calls.TIMED_OUT, f"a call through {store.name} to {unknown[0]} was not answered")
-        return LinksSeen(named(_LinkState.CUT), named(_LinkState.SLOW))
+        return LinksSeen(named(_LinkState.CUT), named(_LinkState.SLOW), is_all)
 
     async def _state(self, store: DeployedMember, target: DeployedMember, slow_s: float) -> _LinkState:
         """A link is cut when two calls over it fail while both of its ends answer us."""
@@ -123,6 +135,10 @@ async def echo(
         return now() - began if error.status is Status.UNIMPLEMENTED else None
     except TimeoutError:
         return None if is_whole else took_s
+
+
+def _from(ring: list[T], at: int, count: int) -> list[T]:
+    return [ring[(at + step) % len(ring)] for step in range(min(count, len(ring)))]
 
 
 def _neighbours(seen: Observation) -> dict[str, set[str]]:

@@ -4,7 +4,8 @@ Rules: all members are asked at the same time, each for itself, each with a boun
 becomes a reading with a failure and never an exception. A member that hangs is waited for once per observation.
 Questions that only the PD leader answers go to the member that the PD members themselves name as leader. The data-path
 question writes, reads back and deletes one key of a reserved prefix at the end of the key space, always the same key
-for one prober, so that even a prober that is killed leaves at most one small key behind.
+for one prober, so that even a prober that is killed leaves at most one small key behind. Where nothing may
+be written, it only reads that key.
 
 Not here: when to ask, and what the answers mean.
 """
@@ -34,6 +35,7 @@ from drillyard.model.observation import (
     Observation,
     PdMemberSeen,
     PdMembersSeen,
+    PeerRole,
     Probe,
     Reading,
     RegionsSeen,
@@ -141,6 +143,8 @@ class Prober:
 
     async def replicated(self, seen: Observation) -> tuple[Reading, ...]:
         counts: dict[Probe, AskPd] = {check: partial(self._region_check_by, check) for check in REGION_CHECKS}
+        if (seen.answer_once(Probe.STORES, StoresSeen) or StoresSeen(())).tiflash:
+            counts[Probe.LEARNER_PEER] = partial(self._learners_by, seen)
         asked = {Probe.REGION_COUNT: self._region_count_by, Probe.MAX_REPLICAS: self._max_replicas_by, **counts}
         return await _all(self._by_leader(seen, asked))
 
@@ -148,7 +152,7 @@ class Prober:
         """The probe key's round trip, and `replicas` with a write at each leader."""
         key, replicas = await asyncio.gather(
             self._read("", Probe.DATA_PATH, partial(self._key_round_trip, seen)),
-            self.replicas(seen, self._write_s(seen)),
+            self.replicas(seen, self._write_s(seen) if self._started.may_write else None),
         )
         return key, *replicas
 
@@ -253,7 +257,8 @@ class Prober:
         return TimestampsSeen(first, second)
 
     async def _stores_by(self, pd: str) -> Answer:
-        return StoresSeen(await self._apis[pd].stores())
+        stores = await self._apis[pd].stores()
+        return StoresSeen(*(tuple(one for one in stores if one.is_tiflash is wanted) for wanted in (False, True)))
 
     async def _status_of(self, store: str) -> Answer:
         answer = await self._statuses[store].get("/status", timeout_s=self._timeout_s)
@@ -267,6 +272,16 @@ class Prober:
 
     async def _region_check_by(self, check: Probe, pd: str) -> Answer:
         return await self._apis[pd].region_check(check.value, MOST_REGIONS_NAMED)
+
+    async def _learners_by(self, seen: Observation, pd: str) -> Answer:
+        """Among the first regions. PD's own list has every region with a copy on TiFlash."""
+        names = seen.store_names()
+        found = [
+            region.region_id
+            for region in map(bodies.region, await region_page(self._apis[pd]))
+            if any(peer.role is PeerRole.LEARNER and peer.store_id in names for peer in region.peers)
+        ]
+        return CountSeen(len(found), tuple(found[:MOST_REGIONS_NAMED]))
 
     async def _regions_by(self, pd: str) -> Answer:
         self._page = await region_page(self._apis[pd])
@@ -288,14 +303,9 @@ class Prober:
         ends_at = asyncio.get_running_loop().time() + patience_s
         self._writes += 1
         value = b"%d" % self._writes
-        self._is_key_left, self._is_store_hanging = True, False
+        self._is_key_left, self._is_store_hanging = self._started.may_write, False
         outcome = CallResult(AttemptResult.OK)
-        for step in (
-            _Step("write", lambda: self._raw.put(self._key, value)),
-            _Step("read back", lambda: self._raw.get(self._key), is_read=True, expected=value),
-            _Step("delete", lambda: self._raw.delete(self._key)),
-            _Step("read after the delete", lambda: self._raw.get(self._key), is_read=True),
-        ):
+        for step in self._steps(value):
             try:
                 async with asyncio.timeout_at(ends_at):
                     outcome = await step.take()
@@ -311,6 +321,17 @@ class Prober:
                 return DataPathSeen(outcome.region_id, store, step.name, wrong)
         self._is_key_left = False
         return DataPathSeen(outcome.region_id, self._started.name_at(outcome.store))
+
+    def _steps(self, value: bytes) -> tuple[_Step, ...]:
+        get = partial(self._raw.get, self._key)
+        if not self._started.may_write:
+            return (_Step("read", get, is_read=True),)
+        return (
+            _Step("write", partial(self._raw.put, self._key, value)),
+            _Step("read back", get, is_read=True, expected=value),
+            _Step("delete", partial(self._raw.delete, self._key)),
+            _Step("read after the delete", get, is_read=True),
+        )
 
 
 @dataclass(frozen=True, slots=True)

@@ -19,7 +19,8 @@ def started_of(deployment: Deployment, cluster_id: int | None, since: float | No
     configs = [deployment.topology.config_of(member) for member in deployment.topology.of_role(Role.TIKV)]
     intervals = [_seconds(config.get("raftstore.pd-store-heartbeat-tick-interval", "10s")) for config in configs]
     fresh_s = min(MOST_FRESH_S, FRESH_HEARTBEATS * max(intervals, default=MOST_FRESH_S))
-    return Started(deployment.members, cluster_id, fresh_s, since, min(map(_election_s, configs), default=1.0))
+    election_s = min(map(_election_s, configs), default=1.0)
+    return Started(deployment.members, cluster_id, fresh_s, since, election_s, deployment.may_write)
 
 
 def _election_s(config: Config) -> float:

@@ -17,6 +17,8 @@ from drillyard.model.member import DeployedMember
 from drillyard.runtimes import registry
 from drillyard.runtimes.contract import (
     Adopting,
+    Attaching,
+    AttachRequest,
     Disks,
     MemberClocks,
     MemberLinks,
@@ -80,6 +82,13 @@ class Runtimes:
     async def adopt(self, project: str, name: str) -> Deployment:
         entry = next(entry for entry in registry.RUNTIMES.values() if entry.can_adopt)
         return await cast(Adopting, self._runtime(entry)).adopt(project, name)
+
+    async def attach(self, request: AttachRequest) -> None:
+        await cast(Attaching, self._runtime(registry.ATTACHED)).attach(request)
+
+    def is_attached(self, name: str) -> bool:
+        """Nobody is asked for it."""
+        return registry.entry_in(self.home.directory(name)).is_attached
 
     async def list(self) -> tuple[Deployment, ...]:
         """Every deployment that can be looked at; `names` also tells the others."""

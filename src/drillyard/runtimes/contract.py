@@ -50,6 +50,17 @@ class UpRequest:
     relays: bool = False  # real servers get what they need for `Ability.LINK_RULES`
 
 
+@dataclass(frozen=True, slots=True)
+class AttachRequest:
+    """A request to remember a cluster that runs elsewhere. Without `pd` it changes the permissions of a known one."""
+
+    name: str
+    pd: tuple[str, ...] = ()
+    tls_paths: tuple[str, str, str] | None = None  # CA, certificate, private key
+    may_write: bool = False
+    may_act: bool = False
+
+
 class StoredPlan(Protocol):
     """What a runtime remembers of a deployment, also while that is down."""
 
@@ -148,6 +159,11 @@ class Runtime(Protocol):
 class Adopting(Protocol):
     async def adopt(self, project: str, name: str) -> Deployment:
         """Take a cluster that another program started as a deployment of this name."""
+
+
+class Attaching(Protocol):
+    async def attach(self, request: AttachRequest) -> None:
+        """Raises Misuse, and NotServed when no PD answers."""
 
 
 class VirtualTime(Protocol):

@@ -29,6 +29,7 @@ class RuntimeEntry:
     by_relays: frozenset[Ability] = frozenset()  # what real servers have only with `UpRequest.relays`
     usual_server: str = EMULATED
     is_virtual: bool = False  # only for trials: `create(home, seed)` of its `world.py` gives a `contract.VirtualTime`
+    is_attached: bool = False  # it is a `contract.Attaching`, and starts nothing
 
     def servers_of(self, binary: str | None) -> str:
         """The kind of server that is expected before a start, with this executable or none."""
@@ -59,14 +60,16 @@ COMPOSE = RuntimeEntry(
     usual_server=REAL,
 )
 VIRTUAL = RuntimeEntry("virtual", "virtual.json", Profile.LAPTOP, {EMULATED: frozenset(Ability)}, is_virtual=True)
-RUNTIMES = {entry.name: entry for entry in (LOCAL, COMPOSE, VIRTUAL)}
+ATTACHED = RuntimeEntry("attached", "attached.json", Profile.UPSTREAM, {}, usual_server=REAL, is_attached=True)
+RUNTIMES = {entry.name: entry for entry in (LOCAL, COMPOSE, VIRTUAL, ATTACHED)}
 DEFAULT = LOCAL
 
 
 def entry_named(name: str | None) -> RuntimeEntry:
-    """None is the default runtime. Raises Misuse."""
-    if name is not None and name not in RUNTIMES:
-        raise Misuse(f"{name!r} is not a runtime", f"use one of: {', '.join(RUNTIMES)}")
+    """One that starts clusters; None is the default runtime. Raises Misuse."""
+    starting = [one.name for one in RUNTIMES.values() if not one.is_attached]
+    if name is not None and name not in starting:
+        raise Misuse(f"{name!r} is not a runtime", f"use one of: {', '.join(starting)}")
     return RUNTIMES[name] if name else DEFAULT
 
 

@@ -1,4 +1,4 @@
-"""The recent metrics of all members, kept in the deployment's directory while a trial or `watch` runs.
+"""The recent metrics of the members, kept in the deployment's directory while a trial or `watch` runs.
 
 Each page is a compressed file, named by its time. A member that does not answer has an empty one.
 """
@@ -16,6 +16,7 @@ from drillyard.errors import DrillyardError
 from drillyard.model.member import DeployedMember
 
 EVERY_S = 10.0
+MOST_SCRAPED = 16  # members whose metrics are read unasked: a real store's page has a megabyte
 KEPT = 180  # pages of each member
 
 
@@ -29,7 +30,7 @@ async def record(cluster: ClusterAccess) -> None:
     while True:
         with suppress(DrillyardError):
             members = deployment.members if (deployment := await cluster.refresh()).is_up else ()
-            await asyncio.gather(*(_record(cluster, member) for member in members))
+            await asyncio.gather(*(_record(cluster, member) for member in members[:MOST_SCRAPED]))
         await asyncio.sleep(EVERY_S)
 
 

@@ -38,7 +38,7 @@ from drillyard.probes.processes import process_readings, started_of
 from drillyard.runtimes.cluster_ids import record_cluster_id
 from drillyard.system import environment
 from drillyard.system.cpu_waits import CpuWaits
-from drillyard.system.waiting import Clock, Deadline, Wake, until
+from drillyard.system.waiting import POLL_S, Clock, Deadline, Wake, until
 
 PATIENCE_S = 1.0  # for one answer while waiting: a member that hangs must not hide the others for long
 SINGLE_CHECK_PATIENCE_S = 2.0  # for one answer when there is only one observation
@@ -85,10 +85,13 @@ class Observer:
         return Prober(self.started, now, nonce, timeout_s=self._patience_s, dial=self._cluster.dial)
 
     async def _follow_members(self, deployment: Deployment) -> None:
-        """After some were added or removed."""
-        if [one.name for one in deployment.members] != [one.name for one in self.started.members]:
+        """After some were added, removed or moved, or the permission to write has changed."""
+        now, known = (
+            [(one.name, one.addresses) for one in members] for members in (deployment.members, self.started.members)
+        )
+        if now != known or deployment.may_write != self.started.may_write:
             await self._cluster.connect()
-            self.started = replace(self.started, members=deployment.members)
+            self.started = replace(self.started, members=deployment.members, may_write=deployment.may_write)
             before, self._prober = self._prober, self._new_prober()
             await before.close()
 
@@ -129,7 +132,8 @@ class Observer:
             margins = survivability_of(picture.observation)
             return picture if None not in (margins.pd.may_fail, margins.tikv.may_fail) or not settled.left_s else None
 
-        found = await until(check, Deadline.after(self._cluster.clock, timeout_s), wake=self._wake)
+        poll_s = max(POLL_S, self._deployment.poll_s)
+        found = await until(check, Deadline.after(self._cluster.clock, timeout_s), wake=self._wake, poll_s=poll_s)
         if found is not None:
             return found, True
         last = self.last

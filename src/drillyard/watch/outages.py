@@ -3,7 +3,7 @@ leads.
 
 Rules: the outage clients write slowly enough to be no load. Every few seconds PD is asked where the leaders are: a
 store that leads and has no outage client gets one, and of two at one store one ends. Their keys are deleted at the end.
-Where nothing can be written at all there is no interruption to see, because there was no service before it.
+Where nothing can or may be written there is no interruption to see, because there was no service before it.
 """
 
 from __future__ import annotations
@@ -43,7 +43,7 @@ async def outages_of(cluster: ClusterAccess) -> AsyncIterator[OutageWatch]:
         while True:
             with contextlib.suppress(RuntimeRefusal):  # the observation of the members reports it
                 await cluster.refresh()
-            await watch.settle()
+            await (watch.settle() if cluster.deployment.may_write else watch.end_clients())
             await asyncio.sleep(SETTLE_S)
 
     settling = asyncio.create_task(settle())
@@ -83,7 +83,7 @@ class OutageWatch:
             found, _ = await self._pd.regions(MOST_SCANNED)
             self._place(found)
 
-    async def close(self) -> None:
+    async def end_clients(self) -> None:
         tasks = tuple(self._clients.values())
         for client in self._clients:
             client.end()
@@ -92,6 +92,9 @@ class OutageWatch:
         for task in tasks:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
+
+    async def close(self) -> None:
+        await self.end_clients()
         self._cleaner.close()
         self._stores.close()
         self._pd.close()

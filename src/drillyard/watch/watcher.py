@@ -35,6 +35,7 @@ class Health:
     pd_may_fail: int | None
     tikv_may_fail: int | None
     gates: Mapping[Gate, Status] = field(default_factory=dict)
+    were_writes_tried: bool = True
 
 
 @contextlib.asynccontextmanager
@@ -116,7 +117,9 @@ class Watcher:
             picture = self._observed = await self._observer.observe(to_the_end=True)
             self._changes.put_nowait(_health(picture))
             self._fold(picture.observation)
-            await asyncio.sleep(max(0.0, began + self._every_s - self._cluster.clock.monotonic()))
+            await asyncio.sleep(
+                max(0.0, began + max(self._every_s, picture.deployment.poll_s) - self._cluster.clock.monotonic())
+            )
 
     def _fold(self, observation: Observation) -> None:
         self.open_incidents, events = self.open_incidents.after(observation)
@@ -127,4 +130,5 @@ class Watcher:
 def _health(picture: Picture) -> Health:
     found = survivability_of(picture.observation)
     gates = {verdict.gate: verdict.status for verdict in picture.readiness.verdicts}
-    return Health(picture.observation.at, picture.readiness.is_ready, found.pd.spare, found.tikv.spare, gates)
+    seen = picture.observation
+    return Health(seen.at, picture.readiness.is_ready, found.pd.spare, found.tikv.spare, gates, seen.started.may_write)

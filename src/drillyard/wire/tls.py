@@ -3,8 +3,8 @@
 Rules
 - Whether a member speaks TLS is known by its address. `secure` records it before the first connection, and whatever
   connects (`rpc.Channel`, the HTTP clients) asks `client_context`.
-- Both sides must have a certificate of the cluster's authority. The name in it is not compared with the address, so
-  certificates that were made for a cluster elsewhere work here, too.
+- Both sides must have a certificate of the cluster's authority. The name in it is compared with the address only
+  with `checks_name`, so certificates that were made for a cluster elsewhere work for local members, too.
 - Both sides read the files for each connection, so a renewed certificate or authority counts from the next one on.
   While the files cannot be used, as in the middle of a renewal, the last ones that could stay in effect.
 """
@@ -29,6 +29,7 @@ class TlsFiles(Struct, frozen=True):
     authority: str
     certificate: str
     key: str
+    checks_name: bool = False
 
 
 class _Contexts(Struct, frozen=True):
@@ -98,7 +99,8 @@ def names_in(files: TlsFiles) -> list[str]:
     """
     up, down = ssl.MemoryBIO(), ssl.MemoryBIO()
     try:
-        client, server = _client(files, HTTP).wrap_bio(down, up), _server(files).wrap_bio(up, down, server_side=True)
+        any_name = _client(TlsFiles(files.authority, files.certificate, files.key), HTTP)
+        client, server = any_name.wrap_bio(down, up), _server(files).wrap_bio(up, down, server_side=True)
         for side in (client, server, client, server, client):
             with contextlib.suppress(ssl.SSLWantReadError):
                 side.do_handshake()
@@ -118,7 +120,7 @@ def _reload(files: TlsFiles) -> None:
 
 def _client(files: TlsFiles, protocol: str) -> ssl.SSLContext:
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    context.check_hostname = False
+    context.check_hostname = files.checks_name
     _load(context, files)
     context.set_alpn_protocols([protocol])
     return context

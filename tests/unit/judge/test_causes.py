@@ -578,5 +578,6 @@ def test_names_are_stable_words_in_order_of_precedence() -> None:
 
 
 def test_each_cause_of_verify_can_be_a_diagnosis_and_has_a_meaning():
-    assert {rule.name for rule in (*END_RULES, *STATE_RULES)} | {"out-of-memory"} == set(OF_VERIFY) < set(CAUSES)
+    assert {rule.name for rule in (*END_RULES, *STATE_RULES)} | {"out-of-memory"} == set(OF_VERIFY)
+    assert set(OF_VERIFY) - set(CAUSES) == {"pd-down", "tiflash-down"}, "no drill has an attached cluster"
     assert all(meaning.endswith(".") and "{" not in meaning for meaning in CAUSES.values())

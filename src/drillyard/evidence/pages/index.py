@@ -38,7 +38,7 @@ LINES_OF_ALL = 6000  # on the pages of all members together: of a hundred member
 FEWEST_LINES = 40
 LAST_LINE_CHARS = 600  # in the headline; the member's page has more
 _STATUS = {"holds": ("good", "✓ open"), "violated": ("bad", "✗ closed"), "unknown": ("warn", "? unknown")}
-_STATES = {"running": "good", "exited": "bad"}
+_STATES = {"running": "good", "exited": "bad", "down": "bad"}
 _TONES = {Mark.FATAL: "bad", Mark.KNOWN: "notice", Mark.ERROR: "bad", Mark.WARN: "warn"}
 _REASONS = {
     "unasked-end": "saved because a member had ended unexpectedly and no bundle showed it",
@@ -102,9 +102,8 @@ def _headline(sheet: Sheet) -> Html:
         )
     if report is not None and report.is_ready:
         count = len(report.gates)
-        text = (
-            f"{report.deployment} is ready: {count} of {count} gates are open, proven from outside on {report.proven}"
-        )
+        gates = f"{count} of {count} gates are open"
+        text = f"{report.deployment} {report.ready_words}: {gates}, proven from outside on {report.proven}"
         return el("header", el("h1", text), class_="head good")
     text = f"{sheet.exhibits.deployment.name}: {_run_words(sheet)}"
     return el("header", el("h1", text), el("dl", *_causes(sheet, None), class_="steps"), class_="head warn")

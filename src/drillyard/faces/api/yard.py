@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from drillyard.access import Scope
-from drillyard.errors import RuntimeRefusal
+from drillyard.errors import Misuse, RuntimeRefusal
 from drillyard.faces.api.handle import Cluster
 from drillyard.faces.api.wanted import Wanted, new_name
 from drillyard.flows import inspect, operate
@@ -22,7 +22,8 @@ from drillyard.flows.scale import up_to_size
 from drillyard.inputs.quantities import Duration, timeout
 from drillyard.judge.report import DownReport, Listener, ProofReport, Report
 from drillyard.model.deployment import DEFAULT_NAME
-from drillyard.model.topology import Topology
+from drillyard.model.topology import TLS_KEYS, Role, Topology
+from drillyard.runtimes.contract import AttachRequest
 from drillyard.runtimes.trials import is_in_trial
 
 if TYPE_CHECKING:  # what few programs ask for is imported when they do: every command pays for imports
@@ -72,6 +73,27 @@ class Yard:
         """Take a Compose project that was started without drillyard as the deployment `name`. Raises `Misuse` when
         there is no such project, or a deployment of this name."""
         return await operate.adopt(self._scope.access(name), project)
+
+    async def attach(
+        self,
+        name: str,
+        pd: str | Sequence[str] = (),
+        *,
+        cacert: str | os.PathLike[str] | None = None,
+        cert: str | os.PathLike[str] | None = None,
+        key: str | os.PathLike[str] | None = None,
+        allow_writes: bool = False,
+        allow_actions: bool = False,
+    ) -> Standing:
+        """Take a cluster that runs elsewhere as the deployment `name`. `pd` is HOST:PORT of one PD or more; without
+        it, only the permissions of an attached cluster are set. Raises `Misuse`, and `NotServed` when no PD answers."""
+        paths = [str(Path.cwd() / path) for path in (cacert, cert, key) if path is not None]
+        if 0 < len(paths) < len(TLS_KEYS[Role.PD]):
+            raise Misuse("TLS needs three files", "give --cacert, --cert and --key")
+        addresses = tuple(one.strip() for one in (pd.split(",") if isinstance(pd, str) else pd))
+        tls_paths = (paths[0], paths[1], paths[2]) if paths else None
+        request = AttachRequest(name, addresses, tls_paths, allow_writes, allow_actions)
+        return await operate.attach(self._scope.access(name), request)
 
     @property
     def home(self) -> Path:

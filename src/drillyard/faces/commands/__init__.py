@@ -22,6 +22,7 @@ COMMANDS = {
     "put": "keys",
     "scan": "keys",
     "adopt": "clusters",
+    "attach": "clusters",
     "render": "rendering",
     "down": "clusters",
     "reset": "clusters",

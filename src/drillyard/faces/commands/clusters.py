@@ -149,7 +149,7 @@ def status(name: str, as_json: bool) -> int:
 
         def show() -> None:
             console.show_standings([standing])
-            console.show_members(standing.members)
+            console.show_members(standing.members, standing.tiflash)
             console.show_survivability(standing.survivability)
 
         return command.end(exits.OK, show, deployment=document.of_standing(standing))
@@ -304,6 +304,38 @@ def adopt(project: str, name: str | None, as_json: bool) -> int:
 
 
 @click.command()
+@click.argument("name", metavar="NAME")
+@option("--pd", help="Its PD; one is enough.", metavar="HOST:PORT[,...]")
+@option("--cacert", help="For TLS: the CA's certificate.", metavar="FILE")
+@option("--cert", help="For TLS: the client's certificate.", metavar="FILE")
+@option("--key", help="For TLS: the client's private key.", metavar="FILE")
+@option("--allow-writes", help="Allow probe keys, `put` and `load`.")
+@option("--allow-actions", help="Allow actions that change it.")
+@json_option
+def attach(name: str, pd: str | None, as_json: bool, **options: Any) -> int:
+    """Check and watch a cluster that runs elsewhere.
+
+    Nothing is written or changed there unless it is allowed. Without --pd, only the permissions are set anew.
+    """
+    from drillyard.faces import console, document, exits
+
+    command, yard = begin("attach", as_json)
+
+    async def work() -> int:
+        standing = await yard.attach(name, () if pd is None else pd, **options)
+
+        def show() -> None:
+            console.show_standings([standing])
+            console.show_members(standing.members, standing.tiflash)
+            allowed = {what: options[f"allow_{what}"] for what in ("writes", "actions")}
+            console.say(", ".join(f"{what} are {'allowed' if may else 'refused'}" for what, may in allowed.items()))
+
+        return command.end(exits.OK, show, deployment=document.of_standing(standing))
+
+    return finish(command, work)
+
+
+@click.command()
 @name_option
 @option("--all", "is_all", help="Stop every deployment.")
 @option("--delete-data", help="Delete data and logs, too.")
@@ -313,7 +345,7 @@ def adopt(project: str, name: str | None, as_json: bool) -> int:
 def down(context: click.Context, name: str, is_all: bool, delete_data: bool, if_exists: bool, as_json: bool) -> int:
     """Stop a deployment and check that nothing is left.
 
-    Data and logs stay, unless --delete-data is given.
+    Data and logs stay, unless --delete-data is given. An attached cluster is only forgotten.
     """
     from drillyard.errors import NoSuchDeployment
     from drillyard.faces import console, document, exits

@@ -103,10 +103,14 @@ def watch(
 
 
 def _health(health: Health, as_json: bool) -> str:
+    from drillyard.judge.readiness import NOT_WRITTEN
+
     if as_json:
         fields = {"pd_may_fail": health.pd_may_fail, "tikv_may_fail": health.tikv_may_fail}
+        fields |= {} if health.were_writes_tried else {"were_writes_tried": False}
         return json.dumps({"at": health.at, "event": "health", "is_ready": health.is_ready, **fields})
-    return f"{_time(health.at)}  {'ready' if health.is_ready else 'not ready'}"
+    ready = "ready" if health.were_writes_tried else f"serves reads, {NOT_WRITTEN}"
+    return f"{_time(health.at)}  {ready if health.is_ready else 'not ready'}"
 
 
 def _incident(event: IncidentEvent, as_json: bool) -> str:

@@ -7,7 +7,7 @@ const LISTS = JSON.parse($('lists').textContent)
 const ACTIONS = new Map(LISTS.actions.map(action => [action.name, action]))
 const SPANS = [30, 60, 120, 300, 600, 1800]
 const LANES = { incident: 'incidents', outage: 'no writes', fault: 'faults', action: 'actions', member: 'members', gate: 'gates' }
-const TONES = { running: 'good', exited: 'bad' }
+const TONES = { running: 'good', exited: 'bad', down: 'bad' }
 const state = {}
 const view = { span: 300, end: null } // seconds; without an end it goes on to now
 

@@ -14,7 +14,7 @@ from drillyard.actions.table import actions
 from drillyard.evidence.pages.parts import TONES
 from drillyard.faces import document
 from drillyard.judge.cost import LoadSecond, cost_of
-from drillyard.judge.readiness import Gate, Status
+from drillyard.judge.readiness import NOT_WRITTEN, Gate, Status
 from drillyard.judge.report import Picture, gate_rows, leader_of, member_rows
 from drillyard.judge.survivability import Survivability, survivability_of
 from drillyard.model.observation import Observation, RegionsSeen, StoreSeen, StoresSeen
@@ -109,6 +109,7 @@ def _head(known: PageData, picture: Picture) -> State:
     going_on = [one for one in known.episodes if one.incident.is_open]
     if picture.readiness.is_ready and not going_on:
         title = "The cluster is healthy" if known.trial is None else "All gates are open"  # they miss some faults
+        title = title if picture.observation.started.may_write else f"The cluster serves reads, {NOT_WRITTEN}"
         return {"tone": "good", "title": title, "last": _last(known)}
     trouble = known.trouble
     cause = trouble.cause if trouble is not None else None

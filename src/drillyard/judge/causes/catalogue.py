@@ -51,4 +51,11 @@ OF_VERIFY: Mapping[str, str] = {
     **{rule.name: rule.meaning for rule in END_RULES},
     **{rule.name: rule.meaning for rule in STATE_RULES if rule.name not in {one.name for one in END_RULES}},
 }
-CAUSES: Mapping[str, str] = {**OF_VERIFY, **WIDER, **WITH_OPEN_GATES, **OF_DUPLICATE_ADDRESS, **OF_THE_SETUP}
+ONLY_ATTACHED = ("pd-down", "tiflash-down")  # no drill has such a cluster
+CAUSES: Mapping[str, str] = {
+    **{name: meaning for name, meaning in OF_VERIFY.items() if name not in ONLY_ATTACHED},
+    **WIDER,
+    **WITH_OPEN_GATES,
+    **OF_DUPLICATE_ADDRESS,
+    **OF_THE_SETUP,
+}

@@ -23,6 +23,7 @@ from drillyard.model.observation import (
     DataPathSeen,
     Probe,
     StoreSeen,
+    StoresSeen,
 )
 from drillyard.model.topology import FULL_REPLICAS
 
@@ -91,6 +92,13 @@ def store_is(state: str) -> Callable[[Facts], Found | None]:
         return Found(tuple(name for name, _ in found), ", ".join(since))
 
     return sign
+
+
+def tiflash_down(facts: Facts) -> Found | None:
+    stores = (facts.observation.answer_once(Probe.STORES, StoresSeen) or StoresSeen(())).tiflash
+    down = [store for store in stores if store.state in ("Disconnected", "Down")]
+    since = (f"{store.name} at {store.address}: {_last_heartbeat_text(facts, store)}" for store in down)
+    return Found(tuple(store.name for store in down), ", ".join(since)) if down else None
 
 
 def tombstone(facts: Facts) -> Found | None:

@@ -2,11 +2,16 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
+
 from drillyard.judge.causes import ends
 from drillyard.judge.causes.cause import Found
 from drillyard.judge.exits import how_ended
 from drillyard.judge.facts import Facts
+from drillyard.model.member import EndedBy
 from drillyard.model.topology import Role
+
+MOST_NAMED = 3
 
 
 def paused(facts: Facts) -> Found | None:
@@ -41,3 +46,15 @@ def stopped(facts: Facts) -> Found | None:
     asked = [one for one in facts.ends if one.end.asked and not facts.process(one.name).running]
     how = [f"{one.name} is not running: it {how_ended(one.end)}" for one in asked]
     return Found(tuple(one.name for one in asked), "; ".join(how)) if asked else None
+
+
+def unreached(role: Role) -> Callable[[Facts], Found | None]:
+    """A signature: attached members that are down."""
+
+    def sign(facts: Facts) -> Found | None:
+        down = [one for one in facts.ends if one.member.role is role and one.end.by is EndedBy.UNREACHED]
+        how = [f"{one.name} {how_ended(one.end)}" for one in down[:MOST_NAMED]]
+        more = [f"{len(down) - MOST_NAMED} more are down"] if len(down) > MOST_NAMED else []
+        return Found(tuple(one.name for one in down), "; ".join([*how, *more])) if down else None
+
+    return sign

@@ -12,6 +12,7 @@ from dataclasses import replace
 from drillyard.judge.causes import data_advice, ends, members, progress, quorums
 from drillyard.judge.causes.cause import UNKNOWN, Cause, Found, join
 from drillyard.judge.causes.end_rules import END_RULES
+from drillyard.judge.causes.processes import MOST_NAMED
 from drillyard.judge.causes.state_rules import BY_TIMEOUTS, CERTIFICATE, OF_ENDS, STATE_RULES, StateRule
 from drillyard.judge.facts import Facts
 from drillyard.judge.log_lines import find
@@ -62,7 +63,11 @@ def _filled(rule: StateRule, found: Found, facts: Facts) -> Cause:
     words = ONE if len(found.members) == 1 else SEVERAL
     words = words | {"who": join(found.members), "found": found.found, "option": facts.option}
     words |= {"number": str(found.number)}
-    words |= {"first": found.members[0] if found.members else "", "revive": _revival(facts, found)}
+    first = found.members[0] if found.members else ""
+    if facts.is_attached:
+        words |= on_hosts(first, join(found.members[: found.missing or MOST_NAMED]))
+    else:
+        words |= commands(first, facts.option) | {"revive": _revival(facts, found)}
     text, data, fix = (part.format(**words) for part in (rule.text, rule.data, rule.fix))
     if rule.is_replaced and all(Ability.REPLACE in facts.process(name).abilities for name in found.members):
         fix = join(f"`drillyard replace {name}{facts.option}`" for name in found.members)
@@ -71,6 +76,18 @@ def _filled(rule: StateRule, found: Found, facts: Facts) -> Cause:
 
 ONE = {"is": "is", "was": "was", "does": "does", "runs": "runs", "its": "its", "answers": "answers"}
 SEVERAL = {"is": "are", "was": "were", "does": "do", "runs": "run", "its": "their", "answers": "answer"}
+
+
+def commands(first: str, option: str) -> dict[str, str]:
+    """The words about the first member of a cause."""
+    return {"first": first} | {verb: f"`drillyard {verb} {first}{option}`" for verb in ("logs", "restart")}
+
+
+def on_hosts(first: str, missing: str) -> dict[str, str]:
+    """The same for attached members, which no command of ours starts."""
+    tools = "(tiup, systemd, Kubernetes)"
+    logs, restart = f"the log of {first} on its host", f"restart {first} {tools}"
+    return {"first": first, "logs": logs, "restart": restart, "revive": f"start {missing} {tools}"}
 
 
 def _revival(facts: Facts, found: Found) -> str:

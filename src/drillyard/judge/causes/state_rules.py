@@ -13,12 +13,13 @@ from drillyard.judge.causes import machine, members, processes, progress, quorum
 from drillyard.judge.causes.cause import KEPT, UNKNOWN, Found
 from drillyard.judge.causes.end_rules import MORE_FILES, OPEN_FILES
 from drillyard.judge.facts import Facts
+from drillyard.model.topology import Role
 
 
 @dataclass(frozen=True, slots=True)
 class StateRule:
     """A cause, the sign that finds it, and the report when it fits.
-    {who}, {found}, {number}, {first} (a member), {option}, {revive} (the commands that bring members back) and the
+    {who}, {found}, {number}, {first} (a member), {option}, the commands {revive}, {restart} and {logs}, and the
     words that go with one member or several are filled in."""
 
     name: str
@@ -89,12 +90,28 @@ STATE_RULES: tuple[StateRule, ...] = (
         "bring back enough of them: {revive}",
     ),
     StateRule(
+        "pd-down",
+        "A PD of an attached cluster refuses connections, or answers neither us nor the other PD.",
+        processes.unreached(Role.PD),
+        "{found}",
+        KEPT,
+        "see {logs}, then {revive}",
+    ),
+    StateRule(
+        "store-down",
+        "A store of an attached cluster refuses connections, or answers neither us nor PD.",
+        processes.unreached(Role.TIKV),
+        "{found}",
+        f"{KEPT}; after max-store-down-time PD makes new replicas elsewhere, if there is a store to hold them",
+        "see {logs}, then {revive}",
+    ),
+    StateRule(
         "crashed",
         "A member panicked, or was ended by a signal for a program error (SIGSEGV, SIGABRT, …).",
         processes.crashed,
         "{found}",
         KEPT,
-        "see its last lines (`drillyard logs {first}{option}`), then {revive}",
+        "see its last lines ({logs}), then {revive}",
     ),
     StateRule(
         "killed",
@@ -194,7 +211,7 @@ STATE_RULES: tuple[StateRule, ...] = (
         processes.unexplained,
         "{found}, and nothing known fits",
         KEPT,
-        "see its last lines (`drillyard logs {first}{option}`), then {revive}",
+        "see its last lines ({logs}), then {revive}",
     ),
     StateRule(
         "store-down",
@@ -202,7 +219,7 @@ STATE_RULES: tuple[StateRule, ...] = (
         members.store_is("Down"),
         "PD lists {who} as Down, though {its} process runs: {found}",
         f"{KEPT}; PD makes new replicas elsewhere, if there is a store to hold them",
-        "check its connection to PD (`drillyard logs {first}{option}`): it comes back with its first heartbeat",
+        "check its connection to PD ({logs}): it comes back with its first heartbeat",
     ),
     StateRule(
         "store-disconnected",
@@ -210,7 +227,15 @@ STATE_RULES: tuple[StateRule, ...] = (
         members.store_is("Disconnected"),
         "PD gets no heartbeats from {who}, though {its} process runs: {found}",
         f"{KEPT}; nothing is moved yet",
-        "check its connection to PD (`drillyard logs {first}{option}`): it comes back with its first heartbeat",
+        "check its connection to PD ({logs}): it comes back with its first heartbeat",
+    ),
+    StateRule(
+        "tiflash-down",
+        "PD has had no heartbeat of a TiFlash store for 20 s.",
+        members.tiflash_down,
+        "PD gets no heartbeats from {who}: {found}",
+        f"{KEPT}, and no quorum: TiFlash has only copies. Queries that need them fail or use TiKV",
+        "see its log on its host, then start it there",
     ),
     StateRule(
         "slow-disk",
@@ -226,7 +251,7 @@ STATE_RULES: tuple[StateRule, ...] = (
         quorums.no_leader,
         "PD has no leader now, though {who} {answers}",
         f"{KEPT}; no timestamp is granted and nothing is moved until one leads",
-        "see that the PD members reach each other's peer addresses (`drillyard logs {first}{option}`)",
+        "see that the PD members reach each other's peer addresses ({logs})",
     ),
     StateRule(
         "pd-leader-unreachable",
@@ -252,7 +277,7 @@ STATE_RULES: tuple[StateRule, ...] = (
         progress.not_serving,
         "{who} {is} alive but {does} not serve: {found}",
         KEPT,
-        "see its last lines (`drillyard logs {first}{option}`), then `drillyard restart {first}{option}`",
+        "see its last lines ({logs}), then {restart}",
     ),
     StateRule(
         "replica-behind",
@@ -260,7 +285,7 @@ STATE_RULES: tuple[StateRule, ...] = (
         progress.replica_behind,
         "replication is late or stuck: {found}",
         f"{KEPT}, but new writes are on fewer stores than they should be",
-        f"wait: {WAIT}; if it lasts, see `drillyard logs {{first}}{{option}}`, then {{revive}}",
+        f"wait: {WAIT}; if it lasts, see {{logs}}, then {{revive}}",
     ),
     StateRule(
         "cpu-starved",
@@ -276,7 +301,7 @@ STATE_RULES: tuple[StateRule, ...] = (
         progress.hang,
         "{who} {was} started and {is} stuck: nothing new for {found}",
         "its data was not touched while it does not serve",
-        "see its last lines (`drillyard logs {first}{option}`), then `drillyard restart {first}{option}`",
+        "see its last lines ({logs}), then {restart}",
     ),
     StateRule(
         "slow-start",

@@ -1,0 +1,82 @@
+"""`verify` of a large attached cluster, and of one with a tenth of its regions."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import socket
+import statistics
+import subprocess
+import sys
+import tempfile
+import time
+from collections.abc import Iterator
+from contextlib import closing, contextmanager, suppress
+from pathlib import Path
+
+from bench.fed_cluster import Shape, fed
+from bench.figures import Figure, Results
+from bench.plan import BenchFailed
+from drillyard.clients.calls import CallFailed
+from drillyard.clients.pd import PdClient
+
+TIME = Figure("attached-verify", "`verify` of 200 stores and 200,000 regions", "s", 5.0)
+MEMORY = Figure("attached-memory", "its memory, resident at most", "MB", 200.0)
+GROWTH = Figure("attached-growth", "its time, times that at 20,000 regions", "x", 2.0)
+FIGURES = (TIME, MEMORY, GROWTH)
+
+STORES, REGIONS, RUNS = 200, 200_000, 5
+SETTLE_S = 12.0  # PD counts a store's regions at its heartbeats
+PD = Path(os.environ.get("DRILLYARD_REAL_PD_DIR") or Path(__file__).parents[1] / ".cache" / "real-pd") / "pd-server-81"
+
+
+def measure(results: Results) -> None:
+    if not PD.exists():
+        raise BenchFailed(f"{PD} is missing; run scripts/build-real-pd")
+    small, large = (asyncio.run(_verify(regions)) for regions in (REGIONS // 10, REGIONS))
+    for took_s, memory in large:
+        results.add(TIME, took_s)
+        results.add(MEMORY, memory / 1e6)
+        results.add(GROWTH, took_s / statistics.median(one[0] for one in small))
+
+
+async def _verify(regions: int) -> list[tuple[float, int]]:
+    with tempfile.TemporaryDirectory(prefix="drillyard-bench-") as folder, _real_pd(Path(folder)) as address:
+        await _until_led(address)
+        async with fed(address, Shape(STORES, regions)):
+            await asyncio.sleep(SETTLE_S)
+            await asyncio.to_thread(_command, folder, "attach", "large", "--pd", address)
+            return [await asyncio.to_thread(_command, folder, "verify", "--name", "large") for _ in range(RUNS)]
+
+
+def _command(folder: str, *words: str) -> tuple[float, int]:
+    """Its seconds, and its bytes of memory."""
+    began, environment = time.monotonic(), os.environ | {"DRILLYARD_HOME": f"{folder}/home"}
+    process = subprocess.Popen([sys.executable, "-m", "drillyard", *words], env=environment, stdout=subprocess.DEVNULL)
+    _, status, used = os.wait4(process.pid, 0)
+    process.returncode = os.waitstatus_to_exitcode(status)
+    if process.returncode:
+        raise BenchFailed(f"{words[0]} exited with {process.returncode}")
+    return time.monotonic() - began, used.ru_maxrss * (1 if sys.platform == "darwin" else 1024)
+
+
+@contextmanager
+def _real_pd(folder: Path) -> Iterator[str]:
+    with socket.create_server(("127.0.0.1", 0)) as one, socket.create_server(("127.0.0.1", 0)) as other:
+        client, peer = (f"127.0.0.1:{held.getsockname()[1]}" for held in (one, other))
+    flags = f"--data-dir={folder}/pd", f"--client-urls=http://{client}", f"--peer-urls=http://{peer}", "-L=error"
+    with subprocess.Popen([PD, "--name=pd0", *flags], stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL) as process:
+        try:
+            yield client
+        finally:
+            process.kill()
+
+
+async def _until_led(address: str) -> None:
+    async with asyncio.timeout(60):
+        while True:
+            with suppress(CallFailed), closing(PdClient("pd0", address)) as client:
+                view = await client.members(timeout_s=2)
+                await client.timestamps(view.header.cluster_id, 1, timeout_s=2)
+                return
+            await asyncio.sleep(0.2)

@@ -1,0 +1,1 @@
+"""Clusters that run elsewhere, known by their PD."""

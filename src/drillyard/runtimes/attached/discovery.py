@@ -1,0 +1,104 @@
+"""The members of a cluster, from PD's answers; and whether each runs, from a connection to it and PD's word. PURE."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from typing import Any
+
+from drillyard.clients import bodies, calls
+from drillyard.clients.calls import CallFailed
+from drillyard.model.deployment import TiFlashStore
+from drillyard.model.member import EMULATED, REAL, DeployedMember, EndedBy, Exit
+from drillyard.model.observation import EMULATOR_MARK, Failure, StoreSeen
+from drillyard.model.topology import Role
+from drillyard.runtimes.attached.plans import KnownMember
+
+ADDRESS = re.compile(r"([A-Za-z0-9_.-]{1,253}|\[[0-9A-Fa-f:.]{2,45}\]):([1-9][0-9]{0,4})")
+EVERY_HOST = ("", "0.0.0.0", "[::]")  # noqa: S104 - in a status address that was not advertised
+STATUS_PORT = "20180"
+SILENT = ("Disconnected", "Down")
+
+
+@dataclass(frozen=True, slots=True)
+class Listed:
+    """What PD says of its cluster. All but `members` is empty while it does not answer."""
+
+    members: tuple[KnownMember, ...]
+    stores: Mapping[str, StoreSeen] = field(default_factory=dict)  # by member
+    started_at: Mapping[str, float] = field(default_factory=dict)
+    tiflash: tuple[TiFlashStore, ...] = ()
+
+
+def is_address(text: str) -> bool:
+    found = ADDRESS.fullmatch(text)
+    return found is not None and int(found[2]) < 1 << 16
+
+
+def cluster_id_in(members: Any) -> int:
+    """Of the answer to /members. Raises CallFailed, as all here do."""
+    return bodies.number(bodies.field(members, "header", "cluster_id"))
+
+
+def listed_in(members: Any, stores: Any) -> Listed:
+    """A store that was replaced is no member, and neither is a PD that has not started yet."""
+    pds = [_pd(one) for one in bodies.items(bodies.field(members, "members")) if bodies.optional(one, "client_urls")]
+    entries = {bodies.store(entry): entry for entry in bodies.items(bodies.field(stores, "stores"))}
+    newest = {store.address: store for store in sorted(entries, key=lambda one: one.store_id) if not store.is_tombstone}
+    current = sorted(newest.values(), key=lambda one: one.store_id)
+    metas = {one: entries[one]["store"] for one in current if not one.is_tiflash}
+    return Listed(
+        (*sorted(pds, key=lambda one: one.name), *(_store(store, meta) for store, meta in metas.items())),
+        {store.name: store for store in metas},
+        {store.name: bodies.number(meta.get("start_timestamp", 0)) for store, meta in metas.items()},
+        tuple(TiFlashStore(one.name, one.address, one.state, one.version) for one in current if one.is_tiflash),
+    )
+
+
+def _pd(entry: Any) -> KnownMember:
+    urls = {"client": entry["client_urls"], "peer": entry.get("peer_urls")}
+    addresses = {name: calls.strip_scheme(str(bodies.items(listed)[0])) for name, listed in urls.items() if listed}
+    return _checked(KnownMember(str(bodies.field(entry, "name")), Role.PD, _kind(entry.get("git_hash")), addresses))
+
+
+def _store(store: StoreSeen, meta: Any) -> KnownMember:
+    host, _, port = str(meta.get("status_address", "")).rpartition(":")
+    if host in EVERY_HOST:
+        host = store.address.rpartition(":")[0]
+    addresses = {"client": store.address, "status": f"{host}:{port or STATUS_PORT}"}
+    return _checked(KnownMember(store.name, Role.TIKV, _kind(store.git_hash), addresses))
+
+
+def _checked(member: KnownMember) -> KnownMember:
+    for address in member.addresses.values():
+        if not is_address(address):
+            raise CallFailed(calls.MALFORMED, f"PD lists {member.name!r:.70} at {address!r:.70}, which is no HOST:PORT")
+    return member
+
+
+def _kind(git_hash: object) -> str:
+    return EMULATED if str(git_hash).startswith(EMULATOR_MARK) else REAL
+
+
+def why_down(failure: Failure | None, store: StoreSeen | None, is_healthy: bool | None) -> str:
+    """Empty unless the member counts as down. `failure` is that of a connection to it, `is_healthy` PD's word about a
+    PD. One that only we do not reach runs, and its probes fail."""
+    if failure is None:
+        return ""
+    if store is not None and (failure.kind == calls.REFUSED or store.state in SILENT):
+        return f"{failure.text}; PD {'lists' if store.state in SILENT else 'still lists'} it as {store.state}"
+    return failure.text if failure.kind == calls.REFUSED or is_healthy is False else ""
+
+
+def member_of(known: KnownMember, started_at: float | None, why: str, down_since: float) -> DeployedMember:
+    return DeployedMember(
+        name=known.name,
+        role=known.role,
+        kind=known.kind,
+        running=not why,
+        exit=Exit(None, None, False, down_since, by=EndedBy.UNREACHED, error=why) if why else None,
+        started_at=started_at or None,
+        addresses=known.addresses,
+        is_attached=True,
+    )

@@ -1,0 +1,81 @@
+"""What is remembered of an attached cluster: where its PD is, what may be done, and the members that PD listed last."""
+
+from __future__ import annotations
+
+import json
+from pathlib import Path
+from typing import Any
+
+import msgspec
+from msgspec import Struct
+
+from drillyard.clients.calls import split_address
+from drillyard.model.topology import TLS_KEYS, Member, Profile, Purpose, Role, Topology
+from drillyard.runtimes.plan_files import read_plan, write_private
+from drillyard.runtimes.registry import ATTACHED
+
+FORMAT = 1
+
+
+class KnownMember(Struct, frozen=True):
+    name: str
+    role: Role
+    kind: str
+    addresses: dict[str, str]  # by purpose
+
+
+class Attachment(Struct, frozen=True):
+    """`pd` are the addresses that the user gave."""
+
+    pd: tuple[str, ...]
+    cluster_id: int
+    tls_paths: tuple[str, str, str] | None = None
+    may_write: bool = False
+    may_act: bool = False
+
+
+class AttachedPlan(Struct, frozen=True):
+    """A `contract.StoredPlan`."""
+
+    directory: Path
+    attachment: Attachment
+    members: tuple[KnownMember, ...]
+
+    @property
+    def name(self) -> str:
+        return self.directory.name
+
+    @property
+    def claims(self) -> dict[int, str]:
+        return {}
+
+    @property
+    def topology(self) -> Topology:
+        """With the servers' own timings, because theirs are not known."""
+        paths, members = self.attachment.tls_paths, []
+        for known in self.members:
+            host, port = split_address(known.addresses[Purpose.CLIENT.value])
+            config = dict(zip(TLS_KEYS[known.role], paths, strict=True)) if paths else {}
+            members.append(Member(known.name, known.role, host, {Purpose.CLIENT: port}, config=config))
+        return Topology(tuple(members), Profile.UPSTREAM)
+
+
+def load(directory: Path) -> AttachedPlan | None:
+    """Raises PlanUnreadable."""
+
+    def parse(content: dict[str, Any]) -> AttachedPlan:
+        try:
+            attachment = msgspec.convert(content["attachment"], Attachment)
+            members = msgspec.convert(content["members"], tuple[KnownMember, ...])
+        except msgspec.ValidationError as error:
+            raise ValueError(error) from error
+        plan = AttachedPlan(directory, attachment, members)
+        _ = plan.topology  # raises for members that cannot be
+        return plan
+
+    return read_plan(directory / ATTACHED.plan_file, FORMAT, parse)
+
+
+def save(plan: AttachedPlan) -> None:
+    content = {"format": FORMAT, "attachment": plan.attachment, "members": plan.members}
+    write_private(plan.directory / ATTACHED.plan_file, json.dumps(msgspec.to_builtins(content), indent=1) + "\n")

@@ -1,0 +1,271 @@
+"""The attached runtime: a cluster that runs elsewhere and may be somebody's production.
+
+Rules: nothing is started, stopped or deleted. PD is asked who the members are, and the answer is remembered for when
+it does not answer. A PD of another cluster is not believed, and suspends the permissions. They are read anew each time,
+so a command that runs without end follows a change.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Iterable, Mapping
+from contextlib import asynccontextmanager
+from dataclasses import dataclass
+from typing import Any, NoReturn
+
+from msgspec.structs import replace
+
+from drillyard.clients import calls
+from drillyard.errors import Misuse, NoSuchDeployment, NotServed, NotSupported, PlanDiffers
+from drillyard.inputs.limits import quoted
+from drillyard.model.deployment import (
+    Deployment,
+    LogTail,
+    MemberEvent,
+    Operation,
+    StopReport,
+    TiFlashStore,
+    name_option,
+)
+from drillyard.model.member import DeployedMember
+from drillyard.model.topology import Role, TopologyError
+from drillyard.runtimes.attached import asking, discovery, plans
+from drillyard.runtimes.attached.discovery import Listed
+from drillyard.runtimes.attached.plans import AttachedPlan, Attachment
+from drillyard.runtimes.cluster_ids import record_cluster_id
+from drillyard.runtimes.contract import AttachRequest, Notify, Reach, UpRequest
+from drillyard.runtimes.home import Home, remove_data
+from drillyard.runtimes.registry import ATTACHED
+from drillyard.system import environment
+from drillyard.wire import tls
+
+POLL_S = 3.0
+FRESH_S = 2.0  # one observation asks for the members several times
+MOST_ADDRESSES = 16
+
+
+def create(home: Home) -> AttachedRuntime:
+    return AttachedRuntime(home)
+
+
+@dataclass(frozen=True, slots=True)
+class _Seen:
+    at: float  # monotonic
+    cluster_id: int
+    members: tuple[DeployedMember, ...]
+    tiflash: tuple[TiFlashStore, ...]
+    is_foreign: bool
+
+
+class AttachedRuntime:
+    def __init__(self, home: Home) -> None:
+        self.home = home
+        self._seen: dict[str, _Seen] = {}
+        self._asking = asyncio.Lock()
+
+    def remembered(self, name: str) -> AttachedPlan | None:
+        return plans.load(self.home.directory(name))
+
+    def _existing(self, name: str) -> AttachedPlan:
+        if (plan := self.remembered(name)) is None:
+            raise NoSuchDeployment(name, self.home.names())
+        return plan
+
+    # ---- attach and forget ----
+
+    async def attach(self, request: AttachRequest) -> None:
+        name, before = request.name, self.remembered(request.name)
+        if before is None and name in self.home.names():
+            raise Misuse(f"there is a deployment {name!r} already", "give another name")
+        if before is None and not request.pd:
+            raise Misuse(f"no cluster is attached as {name!r}", "give the address of a PD: --pd HOST:PORT")
+        pd = _addresses(request) if before is None or request.pd else before.attachment.pd
+        paths = request.tls_paths or (before.attachment.tls_paths if before and not request.pd else None)
+        wanted = Attachment(
+            pd, before.attachment.cluster_id if before else 0, paths, request.may_write, request.may_act
+        )
+        if before is not None and (pd, paths) == (before.attachment.pd, before.attachment.tls_paths):
+            plan = replace(before, attachment=wanted)  # a permission can be withdrawn while PD is away
+        else:
+            plan = await self._first_plan(name, wanted)
+        with self.home.planning():
+            (plan.directory / "data").mkdir(mode=0o700, parents=True, exist_ok=True)
+            plan.directory.chmod(0o700)
+            plans.save(plan)
+        record_cluster_id(await self.deployment(name), plan.attachment.cluster_id)
+
+    async def _first_plan(self, name: str, wanted: Attachment) -> AttachedPlan:
+        _secure(wanted, wanted.pd)
+        try:
+            tls.client_context(wanted.pd[0], tls.HTTP)
+        except OSError as error:
+            fix = "give a CA, a certificate and its unencrypted key, all in PEM form"
+            raise Misuse(f"the TLS files cannot be used: {error}", fix) from error
+        found = await asking.discover(wanted.pd, None)
+        if found.listed is None:
+            fix = "check the addresses; a PD with TLS needs --cacert, --cert and --key"
+            raise NotServed(f"no PD names its members: {found.failure}", fix)
+        if wanted.cluster_id not in (0, found.cluster_id):
+            fix = f"use another name, or forget it first (`drillyard down{name_option(name)}`)"
+            raise PlanDiffers(f"another cluster is attached as {name!r}", fix)
+        plan = AttachedPlan(
+            self.home.directory(name), replace(wanted, cluster_id=found.cluster_id), found.listed.members
+        )
+        try:
+            _ = plan.topology
+        except TopologyError as error:
+            raise NotSupported(f"PD lists members that cannot be used: {error.problem}") from error
+        return plan
+
+    async def stop(self, name: str, *, delete_data: bool = False) -> StopReport:
+        """Also with a damaged plan. Only evidence stays."""
+        if delete_data:
+            fix = f"`drillyard down{name_option(name)}` forgets it"
+            raise NotSupported(f"{name} is attached, and its data is never deleted", fix)
+        self._seen.pop(name, None)
+        with self.home.planning():
+            return StopReport(name, (), (), kept=remove_data(self.home.directory(name), StopReport(name, (), ())).kept)
+
+    # ---- how it is ----
+
+    async def deployment(self, name: str) -> Deployment:
+        async with self._asking:
+            plan, seen = self._existing(name), self._seen.get(name)
+            is_same = seen is not None and seen.cluster_id == plan.attachment.cluster_id
+            if seen is None or not is_same or environment.monotonic() - seen.at > FRESH_S:
+                seen = self._seen[name] = await self._ask(plan, seen.members if seen and is_same else ())
+        plan = self._existing(name)
+        known = tuple(plans.KnownMember(one.name, one.role, one.kind, dict(one.addresses)) for one in seen.members)
+        return Deployment(
+            name=name,
+            runtime=ATTACHED.name,
+            abilities=frozenset(),
+            directory=plan.directory,
+            topology=replace(plan, members=known).topology,
+            members=seen.members,
+            keeper_pid=None,
+            started_at=None,
+            is_adopted=True,
+            may_write=plan.attachment.may_write and not seen.is_foreign,
+            may_act=plan.attachment.may_act and not seen.is_foreign,
+            is_foreign=seen.is_foreign,
+            poll_s=POLL_S,
+            tiflash=seen.tiflash,
+        )
+
+    async def _ask(self, plan: AttachedPlan, before: Iterable[DeployedMember]) -> _Seen:
+        found = await self._discover(plan)
+        pd, listed = found.pd, found.listed or Listed(plan.members)
+        _secure(plan.attachment, (address for one in listed.members for address in one.addresses.values()))
+        failures = await asking.connect_to([one.addresses["client"] for one in listed.members])
+        pairs = list(zip(listed.members, failures, strict=True))
+        is_silent = any(failed and failed.kind != calls.REFUSED for one, failed in pairs if one.role is Role.PD)
+        health = await asking.health_at(pd) if pd and is_silent else {}
+        since = {one.name: one.exit.at for one in before if one.exit is not None}
+        members = []
+        for one, failure in pairs:
+            why = discovery.why_down(failure, listed.stores.get(one.name), health.get(one.name))
+            down_since = since.get(one.name, environment.now())
+            members.append(discovery.member_of(one, listed.started_at.get(one.name), why, down_since))
+        return _Seen(
+            environment.monotonic(), plan.attachment.cluster_id, tuple(members), listed.tiflash, found.is_any_foreign
+        )
+
+    async def _discover(self, plan: AttachedPlan) -> asking.Found:
+        """An address that the user gave is asked only when no member answers, because it may have left the cluster."""
+        attachment, members = plan.attachment, [one.addresses["client"] for one in plan.members if one.role is Role.PD]
+        _secure(attachment, (*members, *attachment.pd))
+        is_careful = attachment.may_write or attachment.may_act  # a change can go to any PD
+        found = await asking.discover(members, attachment.cluster_id, waits_for_all=is_careful)
+        if found.listed is None and not found.is_any_foreign:
+            found = await asking.discover([one for one in attachment.pd if one not in members], attachment.cluster_id)
+        if found.listed is not None and found.listed.members != plan.members:
+            try:
+                _ = replace(plan, members=found.listed.members).topology
+            except TopologyError:
+                return asking.Found(is_any_foreign=found.is_any_foreign)
+            self._remember(plan, found.listed)
+        return found
+
+    def _remember(self, before: AttachedPlan, listed: Listed) -> None:
+        """The permissions may have changed meanwhile, or the cluster was forgotten."""
+        with self.home.planning():
+            plan = self.remembered(before.name)
+            if plan is not None and plan.attachment.cluster_id == before.attachment.cluster_id:
+                plans.save(replace(plan, members=listed.members))
+
+    async def watch(self, name: str) -> AsyncIterator[MemberEvent]:
+        """Nobody reports events."""
+        events: tuple[MemberEvent, ...] = ()
+        for event in events:
+            yield event
+
+    async def tails(self, name: str, member: str, lines: int, ended_at: float | None = None) -> tuple[LogTail, ...]:
+        return (LogTail("on its host", ()),)
+
+    async def diagnostics(self, name: str) -> Mapping[str, bytes]:
+        return {}
+
+    @asynccontextmanager
+    async def reach(self, deployment: Deployment) -> AsyncIterator[Reach]:
+        yield Reach()
+
+    async def direct_reach(self, deployment: Deployment) -> Reach:
+        return Reach()
+
+    async def has_data(self, name: str) -> bool:
+        return True
+
+    # ---- what is left to whoever runs it ----
+
+    async def prepare(self, request: UpRequest) -> AttachedPlan:
+        """`up` only checks it."""
+        if request != UpRequest(request.name, timeout_s=request.timeout_s):
+            _refuse(request.name)
+        return self._existing(request.name)
+
+    async def start(self, plan: Any, notify: Notify) -> NoReturn:
+        _refuse(plan.name)
+
+    async def start_rest(self, name: str) -> NoReturn:
+        _refuse(name)
+
+    async def act(self, name: str, member: str, operation: Operation) -> NoReturn:
+        _refuse(name)
+
+    def follow(self, name: str, member: str | None) -> NoReturn:
+        _refuse(name)
+
+    async def prepare_faults(self) -> None:
+        """It takes none."""
+
+    def _nothing(self, name: str) -> NoReturn:
+        _refuse(name)
+
+    runs = links = disks = strays = clocks = resizing = _nothing
+
+
+def _refuse(name: str) -> NoReturn:
+    raise NotSupported(
+        f"{name} is attached, so its members are not managed here", "use what runs it: tiup, systemd, kubectl"
+    )
+
+
+def _addresses(request: AttachRequest) -> tuple[str, ...]:
+    if len(request.pd) > MOST_ADDRESSES:
+        raise Misuse(f"{len(request.pd)} addresses of PD were given", f"give at most {MOST_ADDRESSES}; one is enough")
+    for url in request.pd:
+        scheme = url.rpartition("://")[0]
+        if scheme not in ("", "http", "https") or not discovery.is_address(calls.strip_scheme(url)):
+            raise Misuse(f"{quoted(url)} is no address of a PD", "write HOST:PORT, such as pd0.example.org:2379")
+        if scheme and (scheme == "https") != bool(request.tls_paths):
+            raise Misuse(
+                f"{quoted(url)} does not fit the TLS options",
+                "give https with --cacert, --cert and --key, http without",
+            )
+    return tuple(dict.fromkeys(map(calls.strip_scheme, request.pd)))
+
+
+def _secure(attachment: Attachment, addresses: Iterable[str]) -> None:
+    paths = attachment.tls_paths
+    tls.secure(addresses, tls.TlsFiles(*paths, checks_name=True) if paths else None)

@@ -1,0 +1,85 @@
+"""Attached clusters with a real PD."""
+
+import asyncio
+import json
+import time
+from dataclasses import replace
+
+import pytest
+from real_pd import RealPd, executable
+from shell import Shell
+from shell import drillyard as drillyard
+
+from bench.fed_cluster import Shape, fed
+from drillyard.clients import http
+from drillyard.faces.api import Yard
+from sent_requests import Recorder, changes_in
+
+pytestmark = pytest.mark.timeout(400)
+
+
+def test_a_dead_store_gets_its_cause_without_one_write(drillyard, tmp_path):
+    members = drillyard("up", "--pd-binary", str(executable("pd-server-81")), "--json").document["report"]["members"]
+    other, recorder = Shell(tmp_path / "other"), Recorder(tmp_path / "sent")
+    other.env |= recorder.environment
+    rows = other("attach", "prod", "--pd", members[0]["addresses"]["client"], "--json").document["deployment"][
+        "members"
+    ]
+    assert "prod serves reads, writes not tried" in other("verify", "--wait", "--name", "prod").out
+    name = next(row["name"] for row in rows if row["addresses"] == members[-1]["addresses"])
+
+    drillyard("kill", members[-1]["name"])
+    deadline, text = time.monotonic() + 90, ""
+    while "PD lists it as Disconnected" not in text:  # before PD notices it, and afterwards
+        assert time.monotonic() < deadline, text
+        cause = other("verify", "--name", "prod", "--json").document["error"]["cause"]
+        assert (cause["name"], cause["members"]) == ("store-down", [name]), json.dumps(cause)
+        text = cause["text"]
+        time.sleep(4)
+    assert other("diagnose", "--name", "prod").code == 4
+    requests = recorder.take({int(one.split(":")[1]) for row in members for one in row["addresses"].values()})
+    assert requests
+    assert changes_in(requests) == []
+
+
+@pytest.mark.provokes("tiflash-down")
+def test_many_regions_with_tiflash_are_not_downloaded(tmp_path, monkeypatch):
+    shape, sizes, exchange = Shape(20, 10_000, has_tiflash=True), [], http._Connection.exchange
+
+    async def counted(connection, host, request):
+        answer = await exchange(connection, host, request)
+        sizes.append(answer.body.count(b'"epoch"'))
+        return answer
+
+    monkeypatch.setattr(http._Connection, "exchange", counted)
+
+    async def scenario(leader):
+        yard = Yard(tmp_path / "home")
+        async with fed(leader, shape) as cluster:
+            standing = await yard.attach("large", leader)
+            assert (len(standing.members), [one.name for one in standing.tiflash]) == (23, ["tiflash-21"])
+            assert not any("0.0.0.0" in one.addresses.get("status", "") for one in standing.members)
+            report = await yard.cluster("large").verify(90)
+            assert report.is_ready, report.trouble
+            assert report.survivability.text[1:] == (
+                "only the first 1024 regions were checked",
+                "only three links of each store were checked",
+            )
+
+            async def until_trouble(is_it):
+                deadline, trouble = time.monotonic() + 120, None
+                while trouble is None or not is_it(trouble):
+                    assert time.monotonic() < deadline, trouble
+                    await asyncio.sleep(5)
+                    sizes.clear()
+                    trouble = (await yard.cluster("large").diagnose()).report.trouble
+                    assert 1024 <= sum(sizes) < 0.7 * shape.regions
+
+            cluster.silent = {21}
+            await until_trouble(lambda one: one.cause.name == "tiflash-down")
+            cluster.silent, cluster.shape = set(), replace(shape, late=tuple(range(1, 21)))
+            await cluster.report_regions()
+            await until_trouble(lambda one: one.lacks[0].startswith("10000 regions ("))
+
+    with RealPd("81", tmp_path) as pd:
+        asyncio.run(scenario(f"127.0.0.1:{pd.client_ports[pd.leader()]}"))
