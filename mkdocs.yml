@@ -60,6 +60,7 @@ nav:
   - Guides:
       - In pytest: pytest.md
       - Docker Compose: compose.md
+      - Kubernetes: kubernetes.md
       - Attach a cluster: attach.md
       - Topology files: topology.md
       - Load: load.md

@@ -9,6 +9,10 @@ RUN python3 -m compileall -q -j 0 --invalidation-mode unchecked-hash /drillyard/
 # Packages of another platform would not load here; better to learn it now.
 RUN ["python3", "-P", "-c", "import drillyard.emulator.pd.server, drillyard.emulator.tikv.strict"]
 COPY run-server /
+# Where the vendor's images have their servers.
+RUN printf '#!/bin/sh\nexec python3 -P -m drillyard.emulator.pd.server "$@"\n' >/pd-server \
+    && printf '#!/bin/sh\nexec python3 -P -m drillyard.emulator.tikv.strict "$@"\n' >/tikv-server \
+    && chmod +x /pd-server /tikv-server
 WORKDIR /
 LABEL drillyard.kind="emulated"
 

@@ -52,8 +52,8 @@ cannot tell.
 
 ## Causes in drills
 
-In a [drill](drills.md), each cause above can be the diagnosis, but `pd-down` and `tiflash-down`. So can these,
-which need not close a gate:
+In a [drill](drills.md), each cause above can be the diagnosis, but those of attached clusters and of pods. So can
+these, which need not close a gate:
 """
 
 BEHIND = "\n`verify` reports these two as `duplicate-store-address`:\n"
@@ -117,6 +117,7 @@ SYMPTOMS: tuple[tuple[str, tuple[str, ...]], ...] = (
         ),
     ),
     ("a member of an [attached](attach.md) cluster is gone", ("pd-down", "store-down", "tiflash-down")),
+    ("a [pod](kubernetes.md) does not start", ("unschedulable", "unbound-claim", "missing-image", "crash-loop")),
     ("writes are refused, reads work", ("disk-full", "low-space")),
     ("everything is slow", ("cpu-starved", "slow-disk", "open-files", "paused")),
     (
@@ -155,6 +156,10 @@ EXAMPLES = {
     "not-serving": "a write at tikv1 got no answer",
     "open-files": "too many open files",
     "other-release": "another release of drillyard started this cluster",
+    "missing-image": 'Back-off pulling image "pingcap/tikv:v0"',
+    "unbound-claim": "pod has unbound immediate PersistentVolumeClaims",
+    "unschedulable": "0/1 nodes are available: 1 Insufficient memory",
+    "crash-loop": "tikv1 exited with code 1, after 4 starts",
     "pd-down": "pd0 is down (nothing listens at 10.0.1.1:2379)",
     "tiflash-down": "tiflash-7 at 10.0.1.7:3930: last heartbeat 95 s ago",
     "pd-data-lost": "member count is unequal",
@@ -175,6 +180,9 @@ EXAMPLES = {
 }
 BY = {
     EndedBy.KEEPER_LOST: "the keeper of the deployment's processes was lost",
+    EndedBy.NO_IMAGE: "Kubernetes could not get its image",
+    EndedBy.UNBOUND: "its claim was without a volume for too long",
+    EndedBy.UNSCHEDULABLE: "its pod was without a node for 20 s",
     EndedBy.REMOVED: "its container was removed",
     EndedBy.NOT_STARTED: "the system or Docker could not start it",
 }

@@ -174,6 +174,13 @@ class ClusterAccess:
                 connection.addresses = addresses if deployment.is_up else frozenset()
             return connection.reach
 
+    async def cheap_reach(self) -> Reach | None:
+        """The way to the members, unless it needs a relay to be started."""
+        network = self.deployment.network
+        return await (
+            self.connect() if network and network.is_forwarded else self.runtime.direct_reach(self.deployment)
+        )
+
     async def disconnect(self) -> None:
         self._connection.reach = None
         await self._connection.opened.aclose()
@@ -269,7 +276,7 @@ class ClusterAccess:
 
     async def observe_directly(self) -> Observation:
         """`observe` for the last `refresh`, without starting a relay: members that need one are not asked."""
-        reach = await self.runtime.direct_reach(self.deployment)
+        reach = await self.cheap_reach()
         if reach is not None:
             return await self._observe(reach.dial, QUICK_S, (), True)
         seen = self._processes(())

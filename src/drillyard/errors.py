@@ -8,7 +8,9 @@ from __future__ import annotations
 
 
 class DrillyardError(Exception):
-    """`problem` says what is wrong, `fix` what to do about it."""
+    """`problem` says what is wrong, `fix` what to do about it. `cause` is a stable name, where it has one."""
+
+    cause = ""
 
     def __init__(self, problem: str, fix: str = "") -> None:
         super().__init__(f"{problem}; {fix}" if fix else problem)
@@ -97,6 +99,15 @@ class ExecutableUnusable(StartRefused):
 
 class Busy(StartRefused):
     """Another command is starting or stopping this deployment."""
+
+
+class MissingPermission(RuntimeRefusal):
+    """The user may not do this on a Kubernetes."""
+
+    cause = "missing-permission"
+
+    def __init__(self, problem: str) -> None:
+        super().__init__(problem, "ask for the permissions that docs/kubernetes.md lists, or use another context")
 
 
 class KeeperFailed(RuntimeRefusal):

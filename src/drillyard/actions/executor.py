@@ -195,6 +195,9 @@ class ActionExecutor:
             return await undoing.state(self.cluster, **arguments) if undoing else None
 
         try:
+            if request.changes and self.cluster.deployment.is_attached:  # consent may have taken long
+                await self.cluster.refresh()
+                self.cluster.check_actions()
             before = await read_state()
             value = _as_json(await action.run(self.cluster, **arguments))
         except DrillyardError as failed:

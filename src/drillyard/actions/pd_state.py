@@ -19,6 +19,7 @@ if TYPE_CHECKING:
 
 METHODS = ("POST", "PUT", "PATCH", "DELETE")
 MOST_CHARACTERS = 100_000  # of an answer
+MOST_BYTES = 20 * MOST_CHARACTERS  # that are read of it; PD indents
 _PATH = re.compile(r"(/(?!\.\.?(/|\?|$))[\w.~%,:<>-]*)+(\?[\w.~%,:<>=&+-]*)?", re.ASCII)
 # PD would load a file, call another address, or run for long.
 _NOT_STATE = re.compile(r"/(plugin|debug|metric|pd/api)\b|%", re.IGNORECASE)
@@ -45,9 +46,9 @@ async def _with_ids(cluster: ClusterAccess, text: str) -> str:
 async def pd_get(cluster: ClusterAccess, path: ApiPath) -> Any:
     """Read from PD's HTTP API, such as /operators, /regions/check/down-peer (also miss-peer, pending-peer,
     empty-region), /hotspot/regions/read, /stores?state=2 (tombstones), /stores/limit, /config/rules, /gc/safepoint."""
-    found = await cluster.pd.read_quickly(await _with_ids(cluster, _checked(path)))
-    if (size := len(json.dumps(found))) > MOST_CHARACTERS:
-        raise Misuse(f"the answer has {size} characters, more than {MOST_CHARACTERS}", "ask for a part of it")
+    found = await cluster.pd.read_quickly(await _with_ids(cluster, _checked(path)), MOST_BYTES)
+    if len(json.dumps(found)) > MOST_CHARACTERS:
+        raise Misuse(f"the answer has more than {MOST_CHARACTERS} characters", "ask for a part of it")
     return found
 
 

@@ -15,9 +15,16 @@ if TYPE_CHECKING:
     from drillyard.wire import kvrpcpb
 
 LEAST_OLD_S = 5
+MOST_REGIONS = 1024
 READ_S = 2.5  # for the locks of one region
 
 Age = Annotated[int | float, "how long ago they began, in seconds", Least(0)]
+
+
+async def _check_size(cluster: ClusterAccess) -> None:
+    """Locks are searched in every region. Raises Misuse."""
+    if (await cluster.running()).is_attached and (count := await cluster.pd.region_count()) > MOST_REGIONS:
+        raise Misuse(f"locks are not searched in {count} regions of an attached cluster", f"at most in {MOST_REGIONS}")
 
 
 @action(changes=False)
@@ -26,7 +33,7 @@ async def locks(cluster: ClusterAccess, older_s: Age = 2) -> list[dict[str, Any]
     from drillyard.clients.old_locks import old_locks
     from drillyard.clients.timestamps import physical_ms
 
-    await cluster.running()
+    await _check_size(cluster)
     async with cluster.transactions(READ_S) as client:
         found = await old_locks(client, older_s)
         now_ms = physical_ms(await client.timestamps.get(client.until()))
@@ -58,7 +65,7 @@ async def end_transactions(
     """Roll back the transactions that began long ago and still lock keys: their clients are gone."""
     from drillyard.clients import old_locks
 
-    await cluster.running()
+    await _check_size(cluster)
     async with cluster.transactions() as client:
         found = await old_locks.old_locks(client, older_s if primary is None else 0)
         found = [lock for lock in found if primary in (None, lock.primary_lock.decode(errors="backslashreplace"))]

@@ -10,12 +10,15 @@ from typing import Any
 from drillyard.clients import calls
 from drillyard.clients.calls import CallFailed
 from drillyard.model.observation import PdHealthSeen, PeerRole, PeerSeen, RegionSeen, StoreSeen
+from drillyard.model.topology import safe_name
 
 _LIST_HEAD = re.compile(r'\s*\{\s*"count":\s*(\d{1,18}),\s*"regions":\s*\[')
 
 
 def health(body: Any) -> PdHealthSeen:
-    return PdHealthSeen(tuple((str(field(one, "name")), field(one, "health") is True) for one in items(body)))
+    return PdHealthSeen(
+        tuple((safe_name(str(field(one, "name"))), field(one, "health") is True) for one in items(body))
+    )
 
 
 def store(entry: Any) -> StoreSeen:
@@ -45,7 +48,7 @@ def list_head(text: str) -> dict[str, Any]:
     """A list of regions that was cut off: its count, and the regions that are whole."""
     begun = _LIST_HEAD.match(text)
     if begun is None:
-        raise CallFailed(calls.MALFORMED, "the answer is no list of regions")
+        raise CallFailed(calls.MALFORMED, "the answer is too large, and no list of regions")
     regions, at, decoder = [], begun.end(), json.JSONDecoder()
     with suppress(ValueError, RecursionError):
         while (at := text.find("{", at)) > 0:

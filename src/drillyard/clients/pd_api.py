@@ -8,6 +8,7 @@ configuration names them from the beginning. So all that is about schedulers wai
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Collection
 from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any
@@ -79,9 +80,11 @@ class PdApi:
         """The same for one that may not be safe to repeat."""
         return await self._requests.send(PdRequest(method, path, body, once=True))
 
-    async def read_quickly(self, path: str) -> Any:
+    async def read_quickly(self, path: str, head_bytes: int = 0) -> Any:
         """A GET that all members get together: the first answer counts."""
-        return await self._requests.send(PdRequest("GET", path, timeout_s=QUICK_S, is_to_all=True))
+        return await self._requests.send(
+            PdRequest("GET", path, timeout_s=QUICK_S, is_to_all=True, head_bytes=head_bytes)
+        )
 
     async def _get(self, path: str, *names: str) -> Any:
         return bodies.field(await self.request("GET", path), *names)
@@ -171,12 +174,15 @@ class PdApi:
     async def region_count(self) -> int:
         return bodies.number(await self._get("/regions/count", "count"))
 
-    async def region_check(self, kind: str, most_named: int) -> CountSeen:
-        """PD takes no limit for these lists, and each can have all regions."""
+    async def region_check(self, kind: str, most_named: int, ignored: Collection[int] = ()) -> CountSeen:
+        """PD takes no limit for these lists, and each can have all regions. Regions whose late replicas are all on
+        `ignored` stores do not count; those that are not read are then taken to be like those that are."""
         body = await self._requests.send(PdRequest("GET", f"/regions/check/{kind}", head_bytes=CHECK_BYTES))
-        named = bodies.items(bodies.optional(body, "regions"))[:most_named]
+        read, count = bodies.items(bodies.optional(body, "regions")), bodies.number(bodies.field(body, "count"))
+        counting = [one for one in read if not ignored or bodies.late_stores(one).difference(ignored)]
+        named = counting[:most_named]
         return CountSeen(
-            bodies.number(bodies.field(body, "count")),
+            count * len(counting) // len(read) if read else count,
             tuple(bodies.number(bodies.field(region, "id")) for region in named),
             tuple(sorted({store_id for region in named for store_id in bodies.late_stores(region)})),
         )

@@ -227,6 +227,11 @@ def show_connection(connection: Connection, *, only_hosts: bool) -> None:
     say(",".join(connection.standing.pd_endpoints))
     if network is None:
         return
+    if network.is_forwarded:
+        say(
+            "# from any pod; from this machine while `connect --forward` runs, after `connect --write-hosts /etc/hosts`"
+        )
+        return
     say(f"# in the network {network.name}, as in: docker run --rm -it --network {network.name} IMAGE")
     if hosts and connection.is_reachable:
         say("# from this machine, after `connect --write-hosts /etc/hosts`, which writes:")
@@ -305,12 +310,13 @@ def show_down(report: DownReport) -> None:
     what = "1 member stopped" if count == 1 else f"{count} members stopped"
     if report.killed:
         what += f" ({', '.join(report.killed)} by force)"
-    if report.is_detached:
+    if report.is_detached and report.is_clean:
         say(f"{report.deployment} is forgotten; the cluster itself was not touched")
     elif report.is_clean:
         counts = ((report.checked_pids, "processes"), (report.checked_containers, "containers"))
         checked = [f"{count} {things}" for count, things in counts if count]
-        proof = f"nothing left of {' and '.join([*checked, f'{report.checked_ports} ports'])}"
+        checked += [f"{report.checked_ports} ports"] if report.checked_ports or not checked else []
+        proof = f"nothing left of {' and '.join(checked)}"
         say(f"{report.deployment} is down: {what}; {proof}")
     else:
         complain(f"error: {report.deployment} is not down: left are {', '.join(report.left)}")

@@ -32,15 +32,19 @@ SHAPE = (
     Option("topology", str, "FILE", "A topology file (TOML).", is_file=True),
     Option("profile", str, "NAME", "Timings: laptop or upstream."),
 )
+IMAGES = (
+    Option("version", str, "TAG", "Version of both images."),
+    Option("pd_image", str, "IMAGE", "The image of PD."),
+    Option("tikv_image", str, "IMAGE", "The image of TiKV."),
+)
 WANTED = (
     *SHAPE,
     Option("port", int, "PORT", "Client port of the first PD; the others follow."),
     Option("pd_binary", str, "FILE", "Run this real pd-server.", is_file=True),
     Option("tikv_binary", str, "FILE", "Run this real tikv-server.", is_file=True),
     Option("relays", bool, None, "Put relays before real servers, for link faults.", default=False),
-    Option("runtime", str, "NAME", "What runs it: local, compose; for drills also virtual."),
-    Option("version", str, "TAG", "compose: version of both images."),
-    Option("pd_image", str, "IMAGE", "compose: the image of PD."),
-    Option("tikv_image", str, "IMAGE", "compose: the image of TiKV."),
+    Option("runtime", str, "NAME", "What runs it: local, compose, kubernetes; for drills also virtual."),
+    Option("context", str, "NAME", "The context of Kubernetes; it is remembered."),
+    *IMAGES,
     Option("timeout_s", float, "DURATION", "How long to wait for all gates.", default=60.0),
 )

@@ -22,7 +22,8 @@ from typing import Any
 
 from drillyard.errors import DrillyardError, Misuse, NotServed
 from drillyard.faces import console, document, exits
-from drillyard.judge.report import Ending, Trouble
+from drillyard.judge.causes.cause import KEPT, Cause
+from drillyard.judge.report import Ending, Trouble, cause_record
 from drillyard.model.topology import TopologyError
 
 READER_POLL_S = 0.2
@@ -62,12 +63,14 @@ class CommandRun:
     def refuse(self, exit_code: int, kind: str, error: DrillyardError) -> int:
         """Print an error that has no report, and where evidence was saved, if it was."""
         error_record = document.of_error(kind, error.problem, error.fix)
+        if error.cause:
+            error_record["cause"] = cause_record(Cause(error.cause, error.problem, KEPT, error.fix))
         if self.listener.trouble is not None:
             error_record["evidence"] = self.listener.trouble.evidence
 
         def show() -> None:
             console.complain(f"error: {error.problem}")
-            for name, text in (("fix", error.fix), ("evidence", error_record.get("evidence"))):
+            for name, text in (("cause", error.cause), ("fix", error.fix), ("evidence", error_record.get("evidence"))):
                 if text:
                     console.complain(f"  {name}: {console.as_called(text)}")
 

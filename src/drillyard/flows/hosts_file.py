@@ -56,7 +56,7 @@ async def write(cluster: ClusterAccess, path: Path) -> None:
         raise WrongState(f"deployment {name!r} is down", f"`drillyard up{name_option(name)}`")
     if network is None:
         raise NotSupported(f"the members of {name!r} listen on this machine itself", "connect to them by address")
-    if not connection.is_reachable:
+    if not connection.is_reachable and not network.is_forwarded:
         raise NotSupported("this machine does not reach the containers' addresses", "run the client in a container")
     await asyncio.to_thread(_write, path, standing.directory, network.hosts)
 

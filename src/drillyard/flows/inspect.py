@@ -15,7 +15,7 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 
 from drillyard.access import ClusterAccess, Scope
-from drillyard.errors import PlanUnreadable, RuntimeRefusal
+from drillyard.errors import NotSupported, PlanUnreadable, RuntimeRefusal
 from drillyard.flows.hosts import check_host
 from drillyard.judge.log_lines import logged_at
 from drillyard.judge.report import MemberRow, member_rows
@@ -93,6 +93,16 @@ async def connection(cluster: ClusterAccess) -> Connection:
     return Connection(_standing(deployment), reachable)
 
 
+@contextlib.asynccontextmanager
+async def forwarding(cluster: ClusterAccess) -> AsyncIterator[Connection]:
+    """For the block, clients on this machine reach members that are pods."""
+    deployment = await cluster.running()
+    if deployment.network is None or not deployment.network.is_forwarded:
+        raise NotSupported(f"the members of {cluster.name!r} are no pods", "leave --forward out")
+    async with cluster.runtime.forward(deployment):
+        yield Connection(_standing(deployment), is_reachable=True)
+
+
 def scrape_tls(targets: Targets) -> dict[str, ScrapeTls]:
     """What Prometheus needs for each address that speaks TLS."""
     from drillyard.wire import tls
@@ -128,7 +138,7 @@ async def logs(
     deployment = await cluster.refresh()
     found: list[LogLine] = []
     for one in _chosen(deployment, member):
-        if one.is_attached:
+        if one.is_attached and one.container is None:
             check_host(cluster, one.name)
         for tail in await cluster.runtime.tails(cluster.name, one.name, lines if since is None else MOST_LINES):
             recent = tail.lines if since is None else _written_since(tail.lines, since)

@@ -59,8 +59,9 @@ async def down(cluster: ClusterAccess, *, delete_data: bool = False) -> DownRepo
     """Stop everything and prove that nothing of it is left. Its faults are healed first, while that can be done."""
     name = cluster.name
     if cluster.runtime.is_attached(name):  # it is not even asked
+        names = () if delete_data else hosts_file.forget(cluster.runtime.home.directory(name))  # else it is refused
         kept = (await cluster.runtime.stop(name, delete_data=delete_data)).kept
-        return DownReport(name, is_clean=True, kept=tuple(map(str, kept)), is_detached=True)
+        return DownReport(name, is_clean=not names, left=names, kept=tuple(map(str, kept)), is_detached=True)
     await heal_faults(cluster)
     try:
         saved = await _save_unseen_end(cluster)
@@ -121,9 +122,12 @@ async def down_orphans(scope: Scope) -> tuple[DownReport, ...]:
     return tuple(done)
 
 
-async def adopt(cluster: ClusterAccess, project: str) -> Standing:
-    """Take a Compose project that somebody else started as a deployment, and report its state."""
-    await cluster.runtime.adopt(project, cluster.name)
+async def adopt(cluster: ClusterAccess, project: str, context: str | None, namespace: str | None) -> Standing:
+    """Take a Compose project, or a cluster of TiDB Operator, as a deployment, and report its state."""
+    if context is None and namespace is None:
+        await cluster.runtime.adopt(project, cluster.name)
+    else:
+        await cluster.runtime.adopt_pods(project, cluster.name, context, "default" if namespace is None else namespace)
     return await standing(cluster)
 
 

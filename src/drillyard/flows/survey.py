@@ -32,7 +32,7 @@ async def concerns(cluster: ClusterAccess) -> tuple[Cause, ...]:
     """None during a trial, while PD does not answer, and where only a relay reaches the members."""
     deployment = await cluster.refresh()
     is_hidden = is_in_trial(deployment.directory) or not any(pd.running for pd in deployment.of_role(Role.PD))
-    if is_hidden or await cluster.runtime.direct_reach(deployment) is None:
+    if is_hidden or await cluster.cheap_reach() is None:
         return ()
     await cluster.connect()
     pd, stores = cluster.pd, deployment.of_role(Role.TIKV)

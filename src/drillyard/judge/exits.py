@@ -34,7 +34,7 @@ def how_ended(end: Exit) -> str:
     if end.by in _COMMANDS:
         how = _COMMANDS[end.by]
         return f"{how}, and killed because it did not end in time" if end.is_forced else how
-    if end.by is EndedBy.NOT_STARTED:
+    if end.by in (EndedBy.NOT_STARTED, EndedBy.UNSCHEDULABLE, EndedBy.UNBOUND, EndedBy.NO_IMAGE):
         return f"could not be started: {end.error}"
     if end.by is EndedBy.UNREACHED:
         return f"is down ({end.error})"

@@ -21,7 +21,7 @@ from enum import StrEnum
 
 from drillyard.judge.exits import how_ended
 from drillyard.judge.replicas import cut_links, full_in_effect, lagging, late_by_pd, link_text
-from drillyard.model.member import DeployedMember
+from drillyard.model.member import DeployedMember, EndedBy
 from drillyard.model.observation import (
     LOW_SPACE,
     REGION_CHECKS,
@@ -155,6 +155,8 @@ def _processes(observation: Observation) -> Iterable[Lack]:
         if seen.is_waiting:
             text = f"{member.name} starts as soon as PD grants timestamps"
             yield Lack(text, (member.name,), is_broken=False, reading=reading)
+        elif seen.pending:
+            yield Lack(f"{member.name} is starting: {seen.pending}", (member.name,), is_broken=False, reading=reading)
         elif not seen.running:
             yield Lack(f"{member.name} {exit_words(seen)}", (member.name,), reading=reading)
         elif seen.paused:
@@ -268,7 +270,7 @@ def _stores_up(observation: Observation) -> Iterable[Lack]:
             text = f"{member.name} says that it is not healthy{_because(own.text)}"
             yield Lack(text, (member.name,), reading=observation.reading(Probe.STORE_SELF, member.name))
     for store in seen.tiflash if seen is not None else ():
-        if store.state != "Up":
+        if store.state != "Up" and not store.is_leaving:
             yield Lack(f"{store.name} is {store.state}, not Up", (store.name,), reading=reading)
     if not members:
         yield Lack("no TiKV was started")
@@ -432,7 +434,7 @@ _CHECK_WORDS = {
 
 def exit_words(seen: DeployedMember) -> str:
     """Of a member that does not run, as the rest of a sentence about it."""
-    if seen.exit is not None and seen.is_attached:
+    if seen.exit is not None and seen.exit.by is EndedBy.UNREACHED:
         return how_ended(seen.exit)
     return f"is not running: it {how_ended(seen.exit)}" if seen.exit is not None else "is not running"
 

@@ -112,8 +112,8 @@ class Silence:
 @dataclass(frozen=True, slots=True)
 class MemberRow:
     """One member as its runtime sees it. `kind` is emulated or real; `state` is running, paused, stopped (requested),
-    exited (unexpected), not started, or down (attached); `exit_…` describe its last end; `addresses` are host:port
-    by purpose (client, peer, status)."""
+    exited (unexpected), not started, starting (a pod) or down (attached); `exit_…` describe its last end; `addresses`
+    are host:port by purpose (client, peer, status)."""
 
     name: str
     role: str
@@ -369,7 +369,7 @@ def pid_words(pid: int | None) -> str:
 
 def state_of(member: DeployedMember) -> str:
     if member.running:
-        return "paused" if member.paused else "running"
+        return "starting" if member.pending else "paused" if member.paused else "running"
     if member.is_attached:
         return "down"
     if member.exit is None:

@@ -66,6 +66,7 @@ class Network:
     hosts: Mapping[str, str] = field(default_factory=dict)  # a running member's name -> its address in the network
     published: Mapping[str, str] = field(default_factory=dict)  # host:port in the network -> host:port here
     project: str = ""  # the Compose project that it belongs to
+    is_forwarded: bool = False  # `hosts` are of loopback, and answer while the runtime forwards them
 
 
 @dataclass(frozen=True, slots=True)

@@ -45,6 +45,9 @@ class EndedBy(StrEnum):
     KEEPER_LOST = "keeper lost"
     REMOVED = "removed"  # its container
     NOT_STARTED = "not started"  # it could not be
+    UNSCHEDULABLE = "unschedulable"  # its pod fits no node
+    UNBOUND = "unbound"  # its pod's claim has no volume
+    NO_IMAGE = "no image"
     UNREACHED = "unreached"  # an attached member takes no connection; `Exit.error` says how that shows
     UNKNOWN = ""  # itself, or somebody whom the runtime does not see
 
@@ -133,7 +136,9 @@ class DeployedMember:
     is_waiting: bool = False  # not started yet, on purpose: PD does not grant timestamps
     is_exit_ignored: bool = False  # a known race at the start: its latest exit counts no more
     abilities: frozenset[Ability] = frozenset()
-    is_attached: bool = False  # only its addresses are known: not its process, its files or its log
+    is_attached: bool = False  # somebody else manages it; without a container not even its log is known
+    pending: str = ""  # why it does not run yet, though it counts as running: its runtime is starting it
+    is_in_crash_loop: bool = False  # it is down, and its runtime delays the next start
 
     @property
     def address(self) -> str:

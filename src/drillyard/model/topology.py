@@ -8,6 +8,7 @@ not known here. Everything that can be wrong with a topology is reported at once
 from __future__ import annotations
 
 import re
+import zlib
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from enum import Enum
@@ -327,6 +328,13 @@ class Files:
     data_dir: str
     config: str = ""
     log: str = ""
+
+
+def safe_name(name: str) -> str:
+    """Ours for a PD that calls itself so. tiup makes names of addresses, with their colons; ours become file names."""
+    if not name or NAME.fullmatch(name):
+        return name
+    return f"pd-{re.sub(r'[^A-Za-z0-9_.-]', '-', name.removeprefix('pd-')):.50}-{zlib.crc32(ascii(name).encode()):08x}"
 
 
 def quorum(voters: int) -> int:

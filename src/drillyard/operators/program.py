@@ -115,7 +115,7 @@ async def _cluster_variables(cluster: ClusterAccess) -> dict[str, str]:
         with suppress(OSError):  # a container that does not run
             endpoints.append(published.get(pd.address) or reach.dial(pd.address))
     variables = {"PD_ENDPOINT": "".join(endpoints[:1]), "PD_ENDPOINTS": ",".join(endpoints)}
-    return variables | ({"COMPOSE_PROJECT_NAME": network.project} if network else {})
+    return variables | ({"COMPOSE_PROJECT_NAME": network.project} if network and network.project else {})
 
 
 def _mcp_variables(url: str, folder: Path, python: str) -> dict[str, str]:

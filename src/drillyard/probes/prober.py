@@ -44,7 +44,7 @@ from drillyard.model.observation import (
     StoresSeen,
     TimestampsSeen,
 )
-from drillyard.model.topology import Role
+from drillyard.model.topology import Role, safe_name
 from drillyard.probes.leaders import MOST_REGIONS, LeaderProbe, region_page
 from drillyard.probes.links import LinkProbe
 from drillyard.probes.readings import HANGS, check_running, read, step_result
@@ -142,8 +142,9 @@ class Prober:
         ]
 
     async def replicated(self, seen: Observation) -> tuple[Reading, ...]:
-        counts: dict[Probe, AskPd] = {check: partial(self._region_check_by, check) for check in REGION_CHECKS}
-        if (seen.answer_once(Probe.STORES, StoresSeen) or StoresSeen(())).tiflash:
+        tiflash = {store.store_id for store in (seen.answer_once(Probe.STORES, StoresSeen) or StoresSeen(())).tiflash}
+        counts: dict[Probe, AskPd] = {check: partial(self._region_check_by, check, tiflash) for check in REGION_CHECKS}
+        if tiflash:
             counts[Probe.LEARNER_PEER] = partial(self._learners_by, seen)
         asked = {Probe.REGION_COUNT: self._region_count_by, Probe.MAX_REPLICAS: self._max_replicas_by, **counts}
         return await _all(self._by_leader(seen, asked))
@@ -229,7 +230,9 @@ class Prober:
             with contextlib.suppress(CallFailed, TimeoutError):  # a version is worth knowing, and proves nothing
                 async with asyncio.timeout_at(ends_at):  # a real PD has them over HTTP only
                     members = await self._apis[pd].members()
-                    self._versions = {one.name: (one.version, one.git_hash) for one in members if one.version}
+                    self._versions = {
+                        safe_name(one.name): (one.version, one.git_hash) for one in members if one.version
+                    }
         listed = []
         for member in view.members:
             version, git_hash = self._versions.get(member.name, (member.version, member.git_hash))
@@ -238,8 +241,10 @@ class Prober:
 
     async def _view_of(self, pd: str) -> PdMembersSeen:
         view = await self._pds[pd].members(timeout_s=self._timeout_s)
-        listed = (PdMemberSeen(m.name, tuple(m.client_urls), m.binary_version, m.git_hash) for m in view.members)
-        return PdMembersSeen(view.header.cluster_id, view.leader.name, tuple(listed))
+        listed = (
+            PdMemberSeen(safe_name(m.name), tuple(m.client_urls), m.binary_version, m.git_hash) for m in view.members
+        )
+        return PdMembersSeen(view.header.cluster_id, safe_name(view.leader.name), tuple(listed))
 
     async def _own_health_of(self, pd: str) -> Answer:
         client = self._pds[pd]
@@ -270,8 +275,9 @@ class Prober:
     async def _max_replicas_by(self, pd: str) -> Answer:
         return CountSeen(await self._apis[pd].max_replicas())
 
-    async def _region_check_by(self, check: Probe, pd: str) -> Answer:
-        return await self._apis[pd].region_check(check.value, MOST_REGIONS_NAMED)
+    async def _region_check_by(self, check: Probe, tiflash: set[int], pd: str) -> Answer:
+        ignored = tiflash if check in (Probe.PENDING_PEER, Probe.DOWN_PEER) else ()
+        return await self._apis[pd].region_check(check.value, MOST_REGIONS_NAMED, ignored)
 
     async def _learners_by(self, seen: Observation, pd: str) -> Answer:
         """Among the first regions. PD's own list has every region with a copy on TiFlash."""

@@ -11,7 +11,7 @@ from contextlib import AbstractAsyncContextManager, AbstractContextManager
 from pathlib import Path
 from typing import cast
 
-from drillyard.errors import PlanDiffers, RuntimeRefusal
+from drillyard.errors import Misuse, PlanDiffers, PlanUnreadable, RuntimeRefusal
 from drillyard.model.deployment import Deployment, LogTail, MemberEvent, Operation, StopReport, removal_of
 from drillyard.model.member import DeployedMember
 from drillyard.runtimes import registry
@@ -20,6 +20,7 @@ from drillyard.runtimes.contract import (
     Attaching,
     AttachRequest,
     Disks,
+    InContexts,
     MemberClocks,
     MemberLinks,
     Notify,
@@ -70,6 +71,8 @@ class Runtimes:
         if chosen is not there and request.name in self.names():
             fix = f"use another name, or take it down with its data first ({removal_of(request.name)})"
             raise PlanDiffers(f"deployment {request.name!r} exists on the {there.name} runtime", fix)
+        if request.context is not None and not chosen.has_contexts:
+            raise Misuse(f"the {chosen.name} runtime takes no context", "add --runtime kubernetes")
         return await self._runtime(chosen).prepare(request)
 
     async def start(self, plan: StoredPlan, notify: Notify = lambda _: None) -> Deployment:
@@ -84,11 +87,22 @@ class Runtimes:
         return await cast(Adopting, self._runtime(entry)).adopt(project, name)
 
     async def attach(self, request: AttachRequest) -> None:
-        await cast(Attaching, self._runtime(registry.ATTACHED)).attach(request)
+        runtime = self._of(request.name) if self.is_attached(request.name) else self._runtime(registry.ATTACHED)
+        await cast(Attaching, runtime).attach(request)
+
+    async def adopt_pods(self, cluster: str, name: str, context: str | None, namespace: str) -> None:
+        await cast(InContexts, self._runtime(registry.KUBERNETES)).adopt_pods(cluster, name, context, namespace)
+
+    def forward(self, deployment: Deployment) -> AbstractAsyncContextManager[Reach]:
+        """Needs `Network.is_forwarded`."""
+        return cast(InContexts, self._of(deployment.name)).forward(deployment)
 
     def is_attached(self, name: str) -> bool:
         """Nobody is asked for it."""
-        return registry.entry_in(self.home.directory(name)).is_attached
+        entry = registry.entry_in(self.home.directory(name))
+        with contextlib.suppress(PlanUnreadable):
+            return entry.is_attached or (entry.has_contexts and getattr(self.remembered(name), "is_attached", False))
+        return False
 
     async def list(self) -> tuple[Deployment, ...]:
         """Every deployment that can be looked at; `names` also tells the others."""

@@ -10,15 +10,21 @@ from drillyard.inputs.documents import parse_json
 from drillyard.inputs.files import read_text
 from drillyard.model.deployment import Deployment
 
+FILE = "data/cluster.json"
+
 
 def _path_of(deployment: Deployment) -> Path:
-    return deployment.directory / "data" / "cluster.json"
+    return deployment.directory / FILE
 
 
 def recorded_cluster_id(deployment: Deployment) -> int | None:
     """The cluster id that a first proof recorded beside the data, so that a foreign cluster is recognised."""
+    return cluster_id_in(deployment.directory)
+
+
+def cluster_id_in(directory: Path) -> int | None:
     try:
-        recorded = parse_json(read_text(_path_of(deployment)), "the cluster id")["cluster_id"]
+        recorded = parse_json(read_text(directory / FILE), "the cluster id")["cluster_id"]
     except (ValueError, KeyError, TypeError):
         return None
     return recorded if isinstance(recorded, int) else None

@@ -48,6 +48,7 @@ class UpRequest:
     images: Images | None = None
     port: int | None = None  # of the first PD, for clients
     relays: bool = False  # real servers get what they need for `Ability.LINK_RULES`
+    context: str | None = None  # of Kubernetes
 
 
 @dataclass(frozen=True, slots=True)
@@ -164,6 +165,16 @@ class Adopting(Protocol):
 class Attaching(Protocol):
     async def attach(self, request: AttachRequest) -> None:
         """Raises Misuse, and NotServed when no PD answers."""
+
+
+class InContexts(Attaching, Protocol):
+    """A runtime whose members are elsewhere. Its plans have `is_attached`; `attach` sets the permissions of those."""
+
+    async def adopt_pods(self, cluster: str, name: str, context: str | None, namespace: str) -> None:
+        """Take a cluster of TiDB Operator as a deployment of this name."""
+
+    def forward(self, deployment: Deployment) -> AbstractAsyncContextManager[Reach]:
+        """For the block, this machine has the members' addresses at `Network.hosts`."""
 
 
 class VirtualTime(Protocol):

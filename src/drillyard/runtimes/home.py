@@ -37,16 +37,19 @@ def default_home() -> Path:
     return Path(platformdirs.user_state_dir("drillyard"))
 
 
+def check_name(name: str) -> str:
+    if not DEPLOYMENT_NAME.fullmatch(name):
+        raise Misuse(f"{name!r} is not a valid deployment name", "use 1 to 32 lowercase letters, digits, '-' or '_'")
+    return name
+
+
 class Home:
     def __init__(self, root: Path | None = None) -> None:
         self.root = (root or default_home()).absolute()
         self._owned: dict[str, Ownership] = {}
 
     def directory(self, name: str) -> Path:
-        if not DEPLOYMENT_NAME.fullmatch(name):
-            fix = "use 1 to 32 lowercase letters, digits, '-' or '_'"
-            raise Misuse(f"{name!r} is not a valid deployment name", fix)
-        return self.root / "deployments" / name
+        return self.root / "deployments" / check_name(name)
 
     @property
     def has_faults(self) -> bool:

@@ -30,6 +30,7 @@ class RuntimeEntry:
     usual_server: str = EMULATED
     is_virtual: bool = False  # only for trials: `create(home, seed)` of its `world.py` gives a `contract.VirtualTime`
     is_attached: bool = False  # it is a `contract.Attaching`, and starts nothing
+    has_contexts: bool = False  # it takes `UpRequest.context`, and is also a `contract.InContexts`
 
     def servers_of(self, binary: str | None) -> str:
         """The kind of server that is expected before a start, with this executable or none."""
@@ -60,8 +61,16 @@ COMPOSE = RuntimeEntry(
     usual_server=REAL,
 )
 VIRTUAL = RuntimeEntry("virtual", "virtual.json", Profile.LAPTOP, {EMULATED: frozenset(Ability)}, is_virtual=True)
+KUBERNETES = RuntimeEntry(
+    "kubernetes",
+    "kubernetes.json",
+    Profile.UPSTREAM,
+    dict.fromkeys((EMULATED, REAL), frozenset({Ability.SPACE_LIMIT})),
+    usual_server=REAL,
+    has_contexts=True,
+)
 ATTACHED = RuntimeEntry("attached", "attached.json", Profile.UPSTREAM, {}, usual_server=REAL, is_attached=True)
-RUNTIMES = {entry.name: entry for entry in (LOCAL, COMPOSE, VIRTUAL, ATTACHED)}
+RUNTIMES = {entry.name: entry for entry in (LOCAL, COMPOSE, VIRTUAL, KUBERNETES, ATTACHED)}
 DEFAULT = LOCAL
 
 

@@ -72,7 +72,7 @@ class Observer:
 
     async def __aenter__(self) -> Observer:
         for member in self._deployment.members:
-            if member.running and (member.started_at or 0.0) >= self._began:
+            if member.running and not member.pending and (member.started_at or 0.0) >= self._began:
                 self._add(started_entry(member.name, member.started_at or 0.0, member.pid))
         if words := (await self._cluster.connect()).words:
             self.note(f"the members are reached {words}")

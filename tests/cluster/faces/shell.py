@@ -43,12 +43,13 @@ class Ran:
 class Shell:
     """Runs commands; nothing of them outlives the test."""
 
-    def __init__(self, home: Path) -> None:
+    def __init__(self, home: Path, patience_s: float = PATIENCE_S) -> None:
+        self.patience_s = patience_s
         self.home = home
         self.env = {**os.environ, "DRILLYARD_HOME": str(home), "COLUMNS": "120"}
 
     def __call__(self, *words: str) -> Ran:
-        done = subprocess.run([*CLI, *words], env=self.env, capture_output=True, text=True, timeout=PATIENCE_S)
+        done = subprocess.run([*CLI, *words], env=self.env, capture_output=True, text=True, timeout=self.patience_s)
         assert "Traceback" not in done.stdout + done.stderr
         return Ran(done.returncode, done.stdout, done.stderr)
 

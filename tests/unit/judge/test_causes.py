@@ -25,7 +25,7 @@ from readiness_scenes import (
 )
 
 from drillyard.judge.causes import search
-from drillyard.judge.causes.catalogue import CAUSES, OF_VERIFY
+from drillyard.judge.causes.catalogue import CAUSES, NO_DIAGNOSIS, OF_VERIFY
 from drillyard.judge.causes.end_rules import END_RULES
 from drillyard.judge.causes.search import cause_of
 from drillyard.judge.causes.state_rules import STATE_RULES
@@ -579,5 +579,5 @@ def test_names_are_stable_words_in_order_of_precedence() -> None:
 
 def test_each_cause_of_verify_can_be_a_diagnosis_and_has_a_meaning():
     assert {rule.name for rule in (*END_RULES, *STATE_RULES)} | {"out-of-memory"} == set(OF_VERIFY)
-    assert set(OF_VERIFY) - set(CAUSES) == {"pd-down", "tiflash-down"}, "no drill has an attached cluster"
+    assert set(OF_VERIFY) - set(CAUSES) == set(NO_DIAGNOSIS)
     assert all(meaning.endswith(".") and "{" not in meaning for meaning in CAUSES.values())

@@ -116,6 +116,8 @@ class DataDirectory:
             self._take_lock()
             self._make_room(needed_bytes)
             self._check_identity(kind)
+            if kind == "pd":  # by this directory of etcd, TiDB Operator knows that a PD has run before
+                (self.path / "member" / "wal").mkdir(parents=True, exist_ok=True)
             self._synced = os.open(self.path / _SYNCED, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
         except OSError as error:
             self.release()

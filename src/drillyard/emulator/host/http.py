@@ -107,6 +107,7 @@ def json_bytes(value: Any, indent: int | None = None) -> bytes:
     return text.encode("utf-8", "backslashreplace")
 
 
+ANY_HOST = "*"  # among a router's hosts: it listens on every address, so it has names that it does not know
 NOT_FOUND = error_response("404 page not found", 404)
 
 
@@ -150,9 +151,10 @@ class Router:
         if request.method in SAFE_METHODS:
             return None
         host = _host_of(request.headers.get("host", ""))
-        if host not in self._hosts and not _is_address(host):
+        origin = request.headers.get("origin")  # a browser always sends it with a write
+        is_any_taken = ANY_HOST in self._hosts and origin is None
+        if host not in self._hosts and not _is_address(host) and not is_any_taken:
             return f"writes are taken for an address or localhost, not for the host {host!r}"
-        origin = request.headers.get("origin")
         if origin is not None and origin.partition("://")[2] != request.headers.get("host"):
             return f"writes are not taken from pages of {origin!r}"
         return None

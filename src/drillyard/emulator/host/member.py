@@ -23,6 +23,7 @@ import socket
 import ssl
 import sys
 from collections.abc import Awaitable, Callable, Coroutine
+from functools import partial
 from pathlib import Path
 from typing import Any, NoReturn, cast
 
@@ -243,9 +244,14 @@ class PortListener:
         factories = _ProtocolFactories(make_grpc, make_http, raft)
         loop = asyncio.get_running_loop()
         try:
-            self._server = await loop.create_server(
-                lambda: _Connection(self, factories), host, port, backlog=BACKLOG, reuse_address=True, ssl=context
-            )
+            accept = partial(_Connection, self, factories)
+            if host == "::":  # asyncio would take IPv6 alone; the real servers take both
+                both = socket.create_server((host, port), family=socket.AF_INET6, dualstack_ipv6=True)
+                self._server = await loop.create_server(accept, sock=both, backlog=BACKLOG, ssl=context)
+            else:
+                self._server = await loop.create_server(
+                    accept, host, port, backlog=BACKLOG, reuse_address=True, ssl=context
+                )
         except OSError as error:
             reason = error.strerror or str(error)
             raise NamedStop(

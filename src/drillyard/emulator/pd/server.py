@@ -23,6 +23,7 @@ from drillyard.emulator.host import flags
 from drillyard.emulator.host.clock_offset import ClockOffset
 from drillyard.emulator.host.config_files import Configured, load_config
 from drillyard.emulator.host.flags import BadFlag, Flag, Key
+from drillyard.emulator.host.http import ANY_HOST
 from drillyard.emulator.host.logs import Logger, open_log
 from drillyard.emulator.host.member import NamedStop, ServerProcess, leave, run, secured
 from drillyard.emulator.host.peers import Transport
@@ -340,7 +341,8 @@ class PdServer(Struct, frozen=True):
         http = PdHttp(member, shell.metrics, int(environment.now()), log)
         client_host, client_port = split_url(options.client_urls)
         peer_host, peer_port = split_url(options.peer_urls)
-        hosts = (split_url(options.advertise_client_urls)[0],)
+        is_everywhere = split_url(options.client_urls)[0] in ("0.0.0.0", "::")  # noqa: S104
+        hosts = (split_url(options.advertise_client_urls)[0], *([ANY_HOST] if is_everywhere else []))
         late = late_services(member, proposals, calls)
         etcd = cache(late["etcdserverpb.KV"])
         clients = await shell.listen(client_host, client_port, client_handlers, http.router(hosts, etcd), late)

@@ -84,7 +84,7 @@ def _state_facts(sheet: Sheet, member: DeployedMember) -> Html:
 def _health(member: DeployedMember) -> tuple[Html, ...]:
     assert member.container is not None
     text = member.container.probe_output.strip() or "It has said nothing yet."
-    return el("p", f"Docker counts it as {member.container.health or 'not checked'}; its latest check said:"), el(
+    return el("p", f"Its runtime counts it as {member.container.health or 'not checked'}; its latest check said:"), el(
         "pre", text, class_="block"
     )
 

@@ -96,6 +96,12 @@ class Cluster(ActionMethods):
         """Where clients connect, and what of that works from this machine."""
         return await self._run(inspect.connection)
 
+    @asynccontextmanager
+    async def forward(self) -> AsyncIterator[Connection]:
+        """For a block, clients on this machine reach members that are pods, by the names of `write_hosts`."""
+        async with self._access() as cluster, inspect.forwarding(cluster) as connection:
+            yield connection
+
     async def write_hosts(self, path: str | os.PathLike[str]) -> None:
         """Write the names of members that are containers into a hosts file, such as /etc/hosts, in place of those of an
         earlier deployment. `down` removes them."""

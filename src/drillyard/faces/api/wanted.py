@@ -34,6 +34,7 @@ class Wanted:
     tikv_image: str | None = None
     port: int | None = None
     relays: bool = False
+    context: str | None = None
 
     def request(self, name: str) -> UpRequest:
         try:
@@ -53,6 +54,7 @@ class Wanted:
             images=self._images(),
             port=self.port,
             relays=self.relays,
+            context=self.context,
         )
 
     def _images(self) -> Images | None:
@@ -94,6 +96,7 @@ class WantedOptions(TypedDict, total=False):
     version: str | None
     pd_image: str | None
     tikv_image: str | None
+    context: str | None
 
 
 class ClusterOptions(WantedOptions, total=False):
@@ -131,6 +134,17 @@ def render_compose(wanted: Wanted) -> str:
 
     topology = wanted.request(DEFAULT_NAME).topology
     return compose_file.render(topology or compose_file.default_topology())
+
+
+def render_kubernetes(wanted: Wanted, name: str) -> str:
+    """The objects that `up` makes for a new deployment of this name."""
+    from drillyard.runtimes.home import check_name
+    from drillyard.runtimes.kubernetes import manifests, plans
+    from drillyard.runtimes.yaml_text import documents
+
+    request = wanted.request(check_name(name))
+    topology = request.topology or Topology.of(profile=usual_profile(wanted.runtime))
+    return documents(manifests.objects_of(name, topology, plans.settings_for(manifests.PodSettings(), request.images)))
 
 
 def _profile(name: str) -> Profile:

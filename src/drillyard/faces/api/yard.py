@@ -69,10 +69,13 @@ class Yard:
         async with self._scope.access(request.name) as cluster:
             return await prove(cluster, request)
 
-    async def adopt(self, project: str, name: str) -> Standing:
-        """Take a Compose project that was started without drillyard as the deployment `name`. Raises `Misuse` when
-        there is no such project, or a deployment of this name."""
-        return await operate.adopt(self._scope.access(name), project)
+    async def adopt(
+        self, project: str, name: str, *, context: str | None = None, namespace: str | None = None
+    ) -> Standing:
+        """Take a Compose project that was started without drillyard as the deployment `name`; with a `context` or
+        `namespace` of Kubernetes, a cluster of TiDB Operator. Raises `Misuse` when there is no such project, or a
+        deployment of this name."""
+        return await operate.adopt(self._scope.access(name), project, context, namespace)
 
     async def attach(
         self,

@@ -241,15 +241,18 @@ def logs(member: str | None, name: str, follow: bool, lines: int | None, since: 
 @option("--write-hosts", "written", help="Write them into FILE, in place of older ones.", metavar="FILE")
 @option("--remove-hosts", "removed", help="Remove them from FILE.", metavar="FILE")
 @option("--env", "as_variable", help="Print a line that sets PD_ADDRS in a shell.")
+@option("--forward", help="Forward the ports of pods to this machine, until Ctrl-C.")
 @json_option
-def connect(name: str, hosts: bool, written: str | None, removed: str | None, as_variable: bool, as_json: bool) -> int:
+def connect(name: str, hosts: bool, written: str | None, removed: str | None, **flags: bool) -> int:
     """Print the PD endpoints that clients connect to."""
+    import asyncio
+
     from drillyard.errors import DrillyardError
     from drillyard.faces import console, document, exits
     from drillyard.judge.report import Ending
     from drillyard.model.deployment import name_option
 
-    command, yard = begin("connect", as_json)
+    command, yard = begin("connect", flags["as_json"])
 
     async def work() -> int:
         if removed is not None:
@@ -266,7 +269,7 @@ def connect(name: str, hosts: bool, written: str | None, removed: str | None, as
         def show() -> None:
             if written is not None:
                 console.say(f"the names of the members are in {written}")
-            elif as_variable:
+            elif flags["as_variable"]:
                 console.say(f"export PD_ADDRS={','.join(standing.pd_endpoints)}")
             else:
                 console.show_connection(connection, only_hosts=hosts)
@@ -276,7 +279,12 @@ def connect(name: str, hosts: bool, written: str | None, removed: str | None, as
             "deployment": document.of_standing(standing),
             "network": document.of_network(connection),
         }
-        return command.end(exits.OK, show, **parts)
+        if not flags["forward"]:
+            return command.end(exits.OK, show, **parts)
+        async with yard.cluster(name).forward():
+            command.is_endless = True
+            command.end(exits.OK, show, **parts)
+            return await asyncio.Future[int]()
 
     return finish(command, work)
 
@@ -284,15 +292,17 @@ def connect(name: str, hosts: bool, written: str | None, removed: str | None, as
 @click.command()
 @click.argument("project", metavar="PROJECT")
 @new_name_option
+@option("--context", help="PROJECT is a cluster of TiDB Operator in this context.", metavar="NAME")
+@option("--namespace", help="Its namespace (default).", metavar="NAME")
 @json_option
-def adopt(project: str, name: str | None, as_json: bool) -> int:
-    """Manage a cluster that plain `docker compose` started."""
+def adopt(project: str, name: str | None, as_json: bool, **place: str | None) -> int:
+    """Take a cluster of plain `docker compose` or TiDB Operator."""
     from drillyard.faces import console, document, exits
 
     command, yard = begin("adopt", as_json)
 
     async def work() -> int:
-        standing = await yard.adopt(project, name or project)
+        standing = await yard.adopt(project, name or project, **place)
 
         def show() -> None:
             console.show_standings([standing])

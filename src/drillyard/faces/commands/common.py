@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 import click
 
-from drillyard.faces.options import SHAPE, WANTED, Option
+from drillyard.faces.options import IMAGES, SHAPE, WANTED, Option
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Iterable, Iterator
@@ -88,6 +88,7 @@ name_option = option("--name", "-n", help="Name of the deployment.", metavar="NA
 new_name_option = option("--name", "-n", help="Its name; chosen if left out.", metavar="NAME")
 json_option = option("--json", "as_json", help="Print one JSON document on stdout.")
 shape_options = flags_of(SHAPE)
+image_options = flags_of(IMAGES)
 wanted_options = flags_of(WANTED)
 
 

@@ -1,4 +1,4 @@
-"""Files for other programs: Docker Compose, Prometheus, Grafana and Harbor."""
+"""Files for other programs: Docker Compose, Kubernetes, TiDB Operator, tiup, Prometheus, Grafana and Harbor."""
 
 from __future__ import annotations
 
@@ -6,10 +6,22 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from drillyard.faces.commands.common import INTERVAL, begin, finish, name_option, option, receiver, shape_options
+from drillyard.faces.commands.common import (
+    INTERVAL,
+    begin,
+    finish,
+    image_options,
+    name_option,
+    option,
+    receiver,
+    shape_options,
+)
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
     from pathlib import Path
+
+    from drillyard.model.topology import Topology
 
 
 @click.group(no_args_is_help=True, help="Print files for other programs.")
@@ -21,17 +33,61 @@ def render() -> None:
 @shape_options
 def render_compose(**shape: Any) -> int:
     """Print a Compose file for plain `docker compose`."""
-    from drillyard.faces import console, exits
     from drillyard.faces.api.wanted import Wanted, render_compose
+
+    return _print(lambda: render_compose(Wanted(runtime="compose", **shape)))
+
+
+def _print(make: Callable[[], str]) -> int:
+    from drillyard.faces import console, exits
     from drillyard.faces.runner import CommandRun
 
     command = CommandRun("render", False)
 
     async def work() -> int:
-        text = render_compose(Wanted(runtime="compose", **shape))
+        text = make()
         return command.end(exits.OK, lambda: console.say(text.rstrip("\n")))
 
     return finish(command, work)
+
+
+@render.command("kubernetes")
+@name_option
+@shape_options
+@image_options
+def render_kubernetes(name: str, **wanted: Any) -> int:
+    """Print the objects of `up --runtime kubernetes`."""
+    from drillyard.faces.api.wanted import Wanted, render_kubernetes
+
+    return _print(lambda: render_kubernetes(Wanted(runtime="kubernetes", **wanted), name))
+
+
+@render.command("tidb-operator")
+@name_option
+@shape_options
+@option("--version", help="Version of the servers.", metavar="TAG")
+def render_tidb_operator(name: str, version: str | None, **shape: Any) -> int:
+    """Print a TidbCluster for TiDB Operator 1."""
+    from drillyard.runtimes.vendor_tools import tidb_cluster
+
+    return _print(lambda: tidb_cluster(name, _topology(shape), version))
+
+
+@render.command("tiup")
+@shape_options
+def render_tiup(**shape: Any) -> int:
+    """Print a topology for `tiup cluster deploy`."""
+    from drillyard.runtimes.vendor_tools import tiup_topology
+
+    return _print(lambda: tiup_topology(_topology(shape)))
+
+
+def _topology(shape: dict[str, Any]) -> Topology:
+    """With the servers' own timings, unless others are asked for."""
+    from drillyard.faces.api.wanted import Wanted
+    from drillyard.model.topology import Profile, Topology
+
+    return Wanted(runtime="kubernetes", **shape).request("render").topology or Topology.of(profile=Profile.UPSTREAM)
 
 
 interval_option = option(

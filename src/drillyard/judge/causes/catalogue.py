@@ -51,9 +51,16 @@ OF_VERIFY: Mapping[str, str] = {
     **{rule.name: rule.meaning for rule in END_RULES},
     **{rule.name: rule.meaning for rule in STATE_RULES if rule.name not in {one.name for one in END_RULES}},
 }
-ONLY_ATTACHED = ("pd-down", "tiflash-down")  # no drill has such a cluster
+NO_DIAGNOSIS = (
+    "pd-down",
+    "tiflash-down",
+    "missing-image",
+    "unbound-claim",
+    "unschedulable",
+    "crash-loop",
+)  # of a drill
 CAUSES: Mapping[str, str] = {
-    **{name: meaning for name, meaning in OF_VERIFY.items() if name not in ONLY_ATTACHED},
+    **{name: meaning for name, meaning in OF_VERIFY.items() if name not in NO_DIAGNOSIS},
     **WIDER,
     **WITH_OPEN_GATES,
     **OF_DUPLICATE_ADDRESS,

@@ -68,6 +68,34 @@ END_RULES: tuple[EndRule, ...] = (
         EndedBy.REMOVED,
     ),
     EndRule(
+        "missing-image",
+        "A member's pod does not start, because its image cannot be had.",
+        "",
+        "{member} has no image: {found}",
+        UNTOUCHED,
+        "name an image that the nodes have or can pull: `drillyard down{option}`, then `up` with `--pd-image` or "
+        "`--tikv-image`",
+        EndedBy.NO_IMAGE,
+    ),
+    EndRule(
+        "unbound-claim",
+        "A member's pod does not start, because its claim gets no volume.",
+        "",
+        "{member} has no volume: {found}",
+        UNTOUCHED,
+        "set a default StorageClass; or `drillyard down --delete-data{option}`, then `up` with STORAGE_CLASS",
+        EndedBy.UNBOUND,
+    ),
+    EndRule(
+        "unschedulable",
+        "A member's pod does not start, because it fits no node.",
+        "",
+        "{member} fits no node: {found}",
+        UNTOUCHED,
+        "add a node or free one; or `drillyard down{option}`, then `up` with less in PD_MEMORY and TIKV_MEMORY",
+        EndedBy.UNSCHEDULABLE,
+    ),
+    EndRule(
         "wrong-architecture",
         "A member's program is made for another CPU architecture.",
         r"exec format error",
@@ -86,7 +114,7 @@ END_RULES: tuple[EndRule, ...] = (
     EndRule(
         "cannot-run",
         "A member's program is missing or cannot be started.",
-        r"cannot run \S+: .*|executable file not found.*|exec: .*no such file.*",
+        r"cannot run \S+: .*|executable file not found.*|exec: .*(?:no such file|not found).*",
         "{member} could not be started: {found}",
         UNTOUCHED,
         "see that the image or the executable holds the server",

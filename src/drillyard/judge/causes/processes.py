@@ -58,3 +58,9 @@ def unreached(role: Role) -> Callable[[Facts], Found | None]:
         return Found(tuple(one.name for one in down), "; ".join([*how, *more])) if down else None
 
     return sign
+
+
+def crash_loop(facts: Facts) -> Found | None:
+    looping = [one for one in facts.unasked if one.member.is_in_crash_loop]
+    how = [f"{one.name} {how_ended(one.end)}, after {one.member.starts} starts" for one in looping[:MOST_NAMED]]
+    return Found(tuple(one.name for one in looping), "; ".join(how)) if looping else None

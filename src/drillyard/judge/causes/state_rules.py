@@ -72,6 +72,14 @@ STATE_RULES: tuple[StateRule, ...] = (
         "see who listens there (`drillyard status{option}`), and that each data directory is this cluster's own",
     ),
     StateRule(
+        "crash-loop",
+        "A member's pod ends after each start, and no other cause fits its last lines.",
+        processes.crash_loop,
+        "{who} {is} in a crash loop: {found}",
+        KEPT,
+        "see its last lines ({logs}), and remove the reason; {revive} does not wait for the back-off",
+    ),
+    StateRule(
         "pd-quorum-lost",
         "So many PD do not run or do not answer that the rest is no majority.",
         quorums.pd_quorum_lost,
@@ -319,4 +327,4 @@ BY_TIMEOUTS = (
     progress.not_serving,
     progress.replica_behind,
 )
-OF_ENDS = (processes.crashed, processes.killed, processes.unexplained)
+OF_ENDS = (processes.crash_loop, processes.crashed, processes.killed, processes.unexplained)

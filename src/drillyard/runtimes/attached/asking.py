@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from drillyard.clients import bodies, calls
-from drillyard.clients.calls import CallFailed
+from drillyard.clients.calls import CallFailed, Dial
 from drillyard.clients.pd_api import PdApi
 from drillyard.model.observation import Failure
 from drillyard.runtimes.attached.discovery import Listed, cluster_id_in, listed_in
@@ -32,9 +32,11 @@ class Found:
     is_any_foreign: bool = False
 
 
-async def discover(addresses: Sequence[str], cluster_id: int | None, *, waits_for_all: bool = False) -> Found:
+async def discover(
+    addresses: Sequence[str], cluster_id: int | None, *, waits_for_all: bool = False, dial: Dial = calls.directly
+) -> Found:
     """The first PD that answers for this cluster counts; with None, for any."""
-    found, asking = Found(), [asyncio.ensure_future(_members_at(address)) for address in addresses]
+    found, asking = Found(), [asyncio.ensure_future(_members_at(address, dial)) for address in addresses]
     try:
         for answer in asyncio.as_completed(asking):
             try:
@@ -42,7 +44,7 @@ async def discover(addresses: Sequence[str], cluster_id: int | None, *, waits_fo
                 if cluster_id not in (None, cluster_id_in(members)):
                     found.is_any_foreign = True
                 elif found.listed is None:
-                    found.listed = listed_in(members, await _stores_at(address))
+                    found.listed = listed_in(members, await _stores_at(address, dial))
                     found.pd, found.cluster_id = address, cluster_id_in(members)
             except CallFailed as failed:
                 found.failure = failed
@@ -55,15 +57,15 @@ async def discover(addresses: Sequence[str], cluster_id: int | None, *, waits_fo
     return found
 
 
-async def _members_at(address: str) -> tuple[str, Any]:
-    return address, await _get(address, "/members")
+async def _members_at(address: str, dial: Dial) -> tuple[str, Any]:
+    return address, await _get(address, "/members", dial)
 
 
-async def _stores_at(address: str) -> Any:
+async def _stores_at(address: str, dial: Dial) -> Any:
     try:
-        return await _get(address, "/stores")
+        return await _get(address, "/stores", dial)
     except CallFailed:
-        if bodies.optional(await _get(address, "/cluster/status"), "raft_bootstrap_time") in _NOT_BOOTSTRAPPED:
+        if bodies.optional(await _get(address, "/cluster/status", dial), "raft_bootstrap_time") in _NOT_BOOTSTRAPPED:
             return NO_STORES
         raise
 
@@ -75,8 +77,8 @@ async def health_at(address: str) -> dict[str, bool]:
     return {}
 
 
-async def _get(address: str, path: str) -> Any:
-    with closing(PdApi.of_member(address, calls.directly, ANSWER_S)) as pd:
+async def _get(address: str, path: str, dial: Dial = calls.directly) -> Any:
+    with closing(PdApi.of_member(address, dial, ANSWER_S)) as pd:
         return await pd.request("GET", path)
 
 

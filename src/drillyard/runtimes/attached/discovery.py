@@ -12,11 +12,11 @@ from drillyard.clients.calls import CallFailed
 from drillyard.model.deployment import TiFlashStore
 from drillyard.model.member import EMULATED, REAL, DeployedMember, EndedBy, Exit
 from drillyard.model.observation import EMULATOR_MARK, Failure, StoreSeen
-from drillyard.model.topology import Role
+from drillyard.model.topology import Role, safe_name
 from drillyard.runtimes.attached.plans import KnownMember
 
 ADDRESS = re.compile(r"([A-Za-z0-9_.-]{1,253}|\[[0-9A-Fa-f:.]{2,45}\]):([1-9][0-9]{0,4})")
-EVERY_HOST = ("", "0.0.0.0", "[::]")  # noqa: S104 - in a status address that was not advertised
+_UNADVERTISED = re.compile(r"|0\.0\.0\.0|\[::1?\]|127\.0\.0\.1|localhost")  # a status host that would be this machine
 STATUS_PORT = "20180"
 SILENT = ("Disconnected", "Down")
 
@@ -59,12 +59,14 @@ def listed_in(members: Any, stores: Any) -> Listed:
 def _pd(entry: Any) -> KnownMember:
     urls = {"client": entry["client_urls"], "peer": entry.get("peer_urls")}
     addresses = {name: calls.strip_scheme(str(bodies.items(listed)[0])) for name, listed in urls.items() if listed}
-    return _checked(KnownMember(str(bodies.field(entry, "name")), Role.PD, _kind(entry.get("git_hash")), addresses))
+    return _checked(
+        KnownMember(safe_name(str(bodies.field(entry, "name"))), Role.PD, _kind(entry.get("git_hash")), addresses)
+    )
 
 
 def _store(store: StoreSeen, meta: Any) -> KnownMember:
     host, _, port = str(meta.get("status_address", "")).rpartition(":")
-    if host in EVERY_HOST:
+    if _UNADVERTISED.fullmatch(host):
         host = store.address.rpartition(":")[0]
     addresses = {"client": store.address, "status": f"{host}:{port or STATUS_PORT}"}
     return _checked(KnownMember(store.name, Role.TIKV, _kind(store.git_hash), addresses))

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from collections.abc import Iterable
 from pathlib import Path
 from typing import Any
 
@@ -51,13 +52,17 @@ class AttachedPlan(Struct, frozen=True):
 
     @property
     def topology(self) -> Topology:
-        """With the servers' own timings, because theirs are not known."""
-        paths, members = self.attachment.tls_paths, []
-        for known in self.members:
-            host, port = split_address(known.addresses[Purpose.CLIENT.value])
-            config = dict(zip(TLS_KEYS[known.role], paths, strict=True)) if paths else {}
-            members.append(Member(known.name, known.role, host, {Purpose.CLIENT: port}, config=config))
-        return Topology(tuple(members), Profile.UPSTREAM)
+        return topology_of(self.members, self.attachment.tls_paths)
+
+
+def topology_of(known: Iterable[KnownMember], tls_paths: tuple[str, str, str] | None = None) -> Topology:
+    """With the servers' own timings, because theirs are not known. Raises TopologyError."""
+    members = []
+    for one in known:
+        host, port = split_address(one.addresses[Purpose.CLIENT.value])
+        config = dict(zip(TLS_KEYS[one.role], tls_paths, strict=True)) if tls_paths else {}
+        members.append(Member(one.name, one.role, host, {Purpose.CLIENT: port}, config=config))
+    return Topology(tuple(members), Profile.UPSTREAM)
 
 
 def load(directory: Path) -> AttachedPlan | None:

@@ -9,6 +9,7 @@ from drillyard.model.topology import LOOPBACK
 from drillyard.runtimes.compose import compose_file
 from drillyard.runtimes.compose.docker import Docker, DockerRefused, kind_of
 from drillyard.runtimes.compose.plans import ComposePlan
+from drillyard.runtimes.containers import settings_of
 from drillyard.runtimes.contract import Notify
 from drillyard.runtimes.store_settings import KV_FILES, RAFT_FILES
 from drillyard.system import ports
@@ -19,7 +20,7 @@ TRIAL_S = 120.0  # for a container that does nothing
 
 
 def check_compose(plan: ComposePlan, version: tuple[int, ...]) -> None:
-    has_settings = any(compose_file.settings_of(plan.topology, member) for member in plan.topology.members)
+    has_settings = any(settings_of(plan.topology, member) for member in plan.topology.members)
     if has_settings and version and version < CONFIGS_SINCE:
         told, least = (".".join(str(part) for part in one) for one in (version, CONFIGS_SINCE))
         fix = f"install {least} or newer"

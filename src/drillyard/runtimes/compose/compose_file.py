@@ -19,25 +19,20 @@ from drillyard.errors import Misuse
 from drillyard.inputs.quantities import byte_count
 from drillyard.model.topology import LOOPBACK, Config, Files, Member, Profile, Purpose, Role, Topology, render_config
 from drillyard.runtimes import store_settings
+from drillyard.runtimes.containers import GRACE_S, IMAGES, MEMORY, PORTS, settings_of
 
 PD_IMAGE, TIKV_IMAGE = "PD_IMAGE", "TIKV_IMAGE"
 PD_MEMORY, TIKV_MEMORY = "PD_MEMORY", "TIKV_MEMORY"
 TIKV_OPEN_FILES = "TIKV_OPEN_FILES"
 DEFAULTS: Mapping[str, str] = {  # the variables that are not ports, each with what holds when it is not set
-    PD_IMAGE: "pingcap/pd:v8.5.5",
-    TIKV_IMAGE: "pingcap/tikv:v8.5.5",
-    PD_MEMORY: "512m",
-    TIKV_MEMORY: "1536m",
+    PD_IMAGE: IMAGES[Role.PD],
+    TIKV_IMAGE: IMAGES[Role.TIKV],
+    PD_MEMORY: MEMORY[Role.PD],
+    TIKV_MEMORY: MEMORY[Role.TIKV],
     TIKV_OPEN_FILES: "4096",  # Linux's default hard limit; a container cannot have more than its daemon
 }
 IMAGE_OF = {Role.PD: PD_IMAGE, Role.TIKV: TIKV_IMAGE}
 MEMORY_OF = {Role.PD: PD_MEMORY, Role.TIKV: TIKV_MEMORY}
-PORTS: Mapping[tuple[Role, Purpose], int] = {  # inside a container everybody has the servers' own ports
-    (Role.PD, Purpose.CLIENT): 2379,
-    (Role.PD, Purpose.PEER): 2380,
-    (Role.TIKV, Purpose.CLIENT): 20160,
-    (Role.TIKV, Purpose.STATUS): 20180,
-}
 PORT_VARIABLES: Mapping[tuple[Role, Purpose], str] = {  # of the first member of each role, which alone is published
     (Role.PD, Purpose.CLIENT): "PD_PORT",
     (Role.TIKV, Purpose.CLIENT): "TIKV_PORT",
@@ -47,7 +42,6 @@ CONFIG_PATH = "/etc/drillyard/config.toml"
 WAS_UP = "/dev/shm/store-was-up"  # noqa: S108 - in the container, and empty at each of its starts
 HEALTH_PATHS = {Role.PD: "/pd/api/v1/health", Role.TIKV: "/status"}
 HEALTH_PURPOSE = {Role.PD: Purpose.CLIENT, Role.TIKV: Purpose.STATUS}
-GRACE_S = {Role.PD: 30, Role.TIKV: 20}  # three real PD that are stopped together take 13 to 14 s
 CACHE_SHARE = 0.45  # of its memory limit a real TiKV gives to its block cache
 
 _PLAIN_KEY = re.compile(r"[a-z][a-z0-9_-]*[0-9]")  # never a word that YAML reads as something else
@@ -125,11 +119,6 @@ def variable_of(topology: Topology, name: str, purpose: Purpose) -> str:
     member = topology.member(name)
     is_first = topology.of_role(member.role)[0].name == name
     return PORT_VARIABLES[member.role, purpose] if is_first else ""
-
-
-def settings_of(topology: Topology, member: Member) -> Config:
-    """The content of a container's configuration file. Without any it has no file."""
-    return {**(store_settings.SMALL_MACHINE if member.role is Role.TIKV else {}), **topology.overrides_of(member)}
 
 
 def open_files_needed(topology: Topology) -> int:

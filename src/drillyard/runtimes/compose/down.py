@@ -16,16 +16,17 @@ from drillyard.errors import PlanUnreadable
 from drillyard.model.deployment import StopReport
 from drillyard.model.topology import LOOPBACK, Role
 from drillyard.runtimes import journal, store_settings
-from drillyard.runtimes.compose import compose_file, side
 from drillyard.runtimes.compose import exits as compose_exits
 from drillyard.runtimes.compose import plans as compose_plans
+from drillyard.runtimes.compose import side
 from drillyard.runtimes.compose.checks import owner_of
 from drillyard.runtimes.compose.docker import KILLED_CODE, PROJECT, Container, Docker, DockerRefused
 from drillyard.runtimes.compose.plans import ComposePlan, project_of, refuse_strangers
+from drillyard.runtimes.containers import GRACE_S
 from drillyard.runtimes.home import remove_data
 from drillyard.system import ports
 
-STOP_S = 20.0 + sum(compose_file.GRACE_S.values())
+STOP_S = 20.0 + sum(GRACE_S.values())
 
 
 def stop_s(plan: ComposePlan | None) -> float:

@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING, Any
 from drillyard.errors import Misuse, PlanDiffers, PortTaken, StartRefused
 from drillyard.model.topology import LOOPBACK, Member, Purpose, Role, Topology
 from drillyard.runtimes.compose import compose_file
+from drillyard.runtimes.containers import PORTS
 from drillyard.runtimes.contract import Images
 from drillyard.runtimes.plan_files import read_plan, topology_in, topology_out, write_private
 from drillyard.runtimes.registry import COMPOSE
@@ -199,7 +200,7 @@ def members_of(
         }
         addresses = {
             purpose: _address(flags.get(names[purpose], ""), container.service, port)
-            for (of, purpose), port in compose_file.PORTS.items()
+            for (of, purpose), port in PORTS.items()
             if of is role
         }
         host = addresses[Purpose.CLIENT][0]

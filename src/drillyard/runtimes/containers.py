@@ -1,0 +1,24 @@
+"""What members have in containers of any runtime: images, ports, limits and settings. PURE."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+from drillyard.model.topology import Config, Member, Purpose, Role, Topology
+from drillyard.runtimes import store_settings
+
+VERSION = "v8.5.5"
+IMAGES: Mapping[Role, str] = {role: f"pingcap/{role.value}:{VERSION}" for role in Role}
+MEMORY: Mapping[Role, str] = {Role.PD: "512m", Role.TIKV: "1536m"}
+PORTS: Mapping[tuple[Role, Purpose], int] = {  # inside a container everybody has the servers' own ports
+    (Role.PD, Purpose.CLIENT): 2379,
+    (Role.PD, Purpose.PEER): 2380,
+    (Role.TIKV, Purpose.CLIENT): 20160,
+    (Role.TIKV, Purpose.STATUS): 20180,
+}
+GRACE_S = {Role.PD: 30, Role.TIKV: 20}  # three real PD that are stopped together take 13 to 14 s
+
+
+def settings_of(topology: Topology, member: Member) -> Config:
+    """The content of a container's configuration file. Without any it has no file."""
+    return {**(store_settings.SMALL_MACHINE if member.role is Role.TIKV else {}), **topology.overrides_of(member)}

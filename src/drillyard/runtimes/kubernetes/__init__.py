@@ -1,0 +1,1 @@
+"""Members as pods of StatefulSets, in a namespace of their own."""

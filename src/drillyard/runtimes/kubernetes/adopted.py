@@ -1,0 +1,132 @@
+"""A cluster of TiDB Operator: its pods are found by their labels, and PD says which member each is.
+
+Its objects are only read. Like an attached cluster it may be somebody's production, and has the same permissions.
+"""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from msgspec import structs
+
+from drillyard.errors import Misuse, NotServed
+from drillyard.model.deployment import Deployment, TiFlashStore
+from drillyard.model.member import DeployedMember, EndedBy, Exit
+from drillyard.model.topology import Purpose, Role
+from drillyard.runtimes.attached import asking
+from drillyard.runtimes.attached.discovery import SILENT
+from drillyard.runtimes.attached.plans import KnownMember
+from drillyard.runtimes.containers import PORTS
+from drillyard.runtimes.kubernetes import plans, records
+from drillyard.runtimes.kubernetes.api import Api
+from drillyard.runtimes.kubernetes.forwarding import forwarding
+from drillyard.runtimes.kubernetes.manifests import Object
+from drillyard.runtimes.kubernetes.namespace import network_of
+from drillyard.runtimes.kubernetes.plans import Adoption, KubernetesPlan
+from drillyard.runtimes.registry import KUBERNETES
+from drillyard.system.waiting import CLOCK
+
+POLL_S = 3.0
+LABELS = (
+    ("app.kubernetes.io/", "instance"),
+    ("pingcap.com/", "cluster"),
+)  # of version 1 and 2: a prefix, the cluster's
+
+
+def _role_of(pod: Object) -> Role | None:
+    labels = pod["metadata"].get("labels", {})
+    return next(
+        (role for role in Role if any(labels.get(f"{prefix}component") == role.value for prefix, _ in LABELS)), None
+    )
+
+
+async def find(api: Api, cluster: str) -> Adoption:
+    """Raises Misuse, NotServed."""
+    known = set[str]()
+    for prefix, key in LABELS:
+        managed = {f"{prefix}managed-by": "tidb-operator"}
+        names = {pod["metadata"]["labels"].get(prefix + key, "") for pod in (await api.list("pods", managed)).values()}
+        if cluster in names:
+            adoption = Adoption({**managed, prefix + key: cluster})
+            members, _ = await _members(api, adoption, await api.list("pods", adoption.labels), None)
+            if not any(one.role is Role.PD for one in members.values()):
+                raise NotServed(
+                    f"no PD of {cluster!r} names its members", "see `kubectl get pods`; TLS is not supported"
+                )
+            return structs.replace(adoption, members=members)
+        known |= names
+    problem = f"TiDB Operator has no pods of {cluster!r:.70} in namespace {api.place.namespace}"
+    raise Misuse(problem, f"there are: {', '.join(sorted(known))}" if known else "see --namespace")
+
+
+async def _members(
+    api: Api, adoption: Adoption, pods: dict[str, Object], cluster_id: int | None
+) -> tuple[dict[str, KnownMember], asking.Found]:
+    """By their pods. One that PD lists and that has no pod now stays; a pod that PD does not list is no member yet."""
+    port = PORTS[Role.PD, Purpose.CLIENT]
+    pds = {f"{name}:{port}": name for name, pod in pods.items() if _role_of(pod) is Role.PD}
+    async with forwarding(api, pds) as reach:
+        found = await asking.discover(list(pds), cluster_id, dial=reach.dial)
+    if found.listed is None:
+        return adoption.members, found
+    by_host = {(pod["spec"].get("hostname"), pod["spec"].get("subdomain")): name for name, pod in pods.items()}
+    before = {one.addresses["client"]: pod for pod, one in adoption.members.items()}
+    members = {}
+    for one in found.listed.members:
+        address = one.addresses["client"]
+        host, subdomain, namespace, *_ = *address.rpartition(":")[0].split("."), "", ""
+        is_here = namespace in ("", api.place.namespace)
+        pod = (by_host.get((host, subdomain)) if is_here else None) or before.get(address, one.name)
+        members[pod] = one if one.role is Role.PD else structs.replace(one, name=pod)
+    return members, found
+
+
+class Adopted:
+    def __init__(self, api: Api) -> None:
+        self._api = api
+        self._asked_at = -POLL_S
+        self._tiflash: tuple[TiFlashStore, ...] = ()
+        self._is_foreign = False
+        self._silent: set[str] = set()  # the addresses of stores without heartbeats
+
+    async def deployment(self, plan: KubernetesPlan, cluster_id: int | None) -> Deployment:
+        assert plan.adoption is not None
+        adoption, pods = plan.adoption, await self._api.list("pods", plan.labels)
+        if CLOCK.monotonic() - self._asked_at > POLL_S:
+            members, found = await _members(self._api, adoption, pods, cluster_id)
+            self._asked_at, self._is_foreign = CLOCK.monotonic(), found.is_any_foreign
+            self._tiflash = found.listed.tiflash if found.listed else ()
+            self._silent = (
+                {one.address for one in found.listed.stores.values() if one.state in SILENT} if found.listed else set()
+            )
+            plan = plans.change(plan.directory, lambda now: now.with_adoption(members=members))
+            adoption = plan.adoption or adoption
+        return Deployment(
+            name=plan.name,
+            runtime=KUBERNETES.name,
+            abilities=frozenset(),
+            directory=plan.directory,
+            topology=plan.topology,
+            members=tuple(_member(known, pods.get(pod), self._silent) for pod, known in adoption.members.items()),
+            keeper_pid=None,
+            started_at=None,
+            network=network_of(plan),
+            is_adopted=True,
+            may_write=adoption.may_write and not self._is_foreign,
+            may_act=adoption.may_act and not self._is_foreign,
+            is_foreign=self._is_foreign,
+            poll_s=POLL_S,
+            tiflash=self._tiflash,
+        )
+
+
+def _member(known: KnownMember, pod: Object | None, silent: set[str]) -> DeployedMember:
+    """One without a pod may be getting a new one, or belong to another TidbCluster."""
+    member = DeployedMember(known.name, known.role, known.kind, addresses=known.addresses, is_attached=True)
+    if pod is not None:
+        return records.member_of(member, pod, CLOCK.now())
+    if member.address not in silent:
+        return records.starting(member, "it has no pod with the cluster's labels", CLOCK.now())
+    return replace(
+        member, running=False, exit=Exit(None, None, False, 1.0, by=EndedBy.UNREACHED, error="it has no pod")
+    )

@@ -1,0 +1,106 @@
+"""How this machine reaches pods: a port on loopback for each address, forwarded by Kubernetes' API server.
+
+Addresses of pods are never called: from here they may be somebody else's.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import hashlib
+from collections.abc import AsyncIterator, Mapping
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
+from functools import partial
+from typing import Any
+
+from drillyard.clients.calls import split_address
+from drillyard.errors import MissingPermission, RuntimeRefusal, StartRefused
+from drillyard.model.deployment import Deployment
+from drillyard.model.topology import LOOPBACK
+from drillyard.runtimes.contract import Reach
+from drillyard.runtimes.kubernetes.api import Api
+
+DATA = b"\0"  # its channel; the other one has errors
+CHUNK = 32 << 10
+
+
+class Forwarded(Reach):
+    words = "by port forwarding"
+
+    def __init__(self, dials: Mapping[str, str]) -> None:
+        self._dials = dials
+        self._down: frozenset[str] = frozenset()
+
+    def dial(self, address: str) -> str:
+        if address in self._down or address not in self._dials:
+            raise ConnectionRefusedError(f"no pod that runs has {address}")
+        return self._dials[address]
+
+    def renew(self, deployment: Deployment) -> None:
+        down = (one for one in deployment.members if not one.running or one.pending)
+        self._down = frozenset(address for one in down for address in one.addresses.values())
+
+
+def local_host(host: str) -> str:
+    """An address of loopback that stands for a member's name on this machine, always the same one."""
+    digest = hashlib.sha256(host.encode()).digest()
+    return f"127.{64 + digest[0] % 128}.{digest[1]}.{1 + digest[2] % 254}"
+
+
+@asynccontextmanager
+async def forwarding(api: Api, pods: Mapping[str, str], *, is_for_clients: bool = False) -> AsyncIterator[Forwarded]:
+    """`pods` are by address. For clients each address keeps its port, on its `local_host`."""
+    if not await api.may("get", "pods/portforward"):
+        raise MissingPermission(f"the user of context {api.place.context!r} may not get pods/portforward")
+    connections: set[asyncio.Task[None]] = set()
+
+    def accept(pod: str, port: int, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        connections.add(task := asyncio.create_task(_forward(api, pod, port, reader, writer)))
+        task.add_done_callback(connections.discard)
+
+    dials = {}
+    try:
+        async with AsyncExitStack() as listening:
+            for address, pod in pods.items():
+                host, port = split_address(address)
+                here = (local_host(host), port) if is_for_clients else (LOOPBACK, 0)
+                try:
+                    server = await asyncio.start_server(partial(accept, pod, port), *here)
+                except OSError as error:
+                    fix = "end what listens there; on macOS: `sudo ifconfig lo0 alias ADDRESS`"
+                    raise StartRefused(f"cannot listen on {here[0]}:{here[1]}: {error.strerror}", fix) from error
+                listening.callback(server.close)
+                dials[address] = f"{here[0]}:{server.sockets[0].getsockname()[1]}"
+            yield Forwarded(dials)
+    finally:
+        for task in connections:
+            task.cancel()
+        await asyncio.gather(*connections, return_exceptions=True)
+
+
+async def _forward(api: Api, pod: str, port: int, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    """Any failure closes the connection, which is how its client learns of it."""
+    try:
+        with suppress(RuntimeRefusal):
+            async with api.channels(pod, "portforward", ports=port) as session:
+                ways = [asyncio.create_task(way) for way in (_to_pod(reader, session), _from_pod(session, writer))]
+                try:
+                    await asyncio.wait(ways, return_when=asyncio.FIRST_COMPLETED)
+                finally:
+                    for way in ways:
+                        way.cancel()
+                    await asyncio.gather(*ways, return_exceptions=True)
+    finally:
+        writer.close()
+
+
+async def _to_pod(reader: asyncio.StreamReader, session: Any) -> None:
+    while data := await reader.read(CHUNK):
+        await session.send_bytes(DATA + data)
+
+
+async def _from_pod(session: Any, writer: asyncio.StreamWriter) -> None:
+    for _ in range(2):  # each channel begins with the port
+        await session.receive_bytes()
+    while (message := await session.receive_bytes()).startswith(DATA):
+        writer.write(message[1:])
+        await writer.drain()

@@ -1,0 +1,176 @@
+"""A topology as Kubernetes objects. PURE.
+
+One StatefulSet for each role; a member is the pod whose ordinal is its place in the topology. Its flags and settings
+are files of one ConfigMap, so members can differ, and a change of size restarts no other pod. The pod's processes share
+a pid namespace, because process 1 of a container cannot be killed or stopped from inside. Images need /bin/sh, and the
+server at /pd-server or /tikv-server.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Mapping
+from dataclasses import replace
+from typing import Any
+
+from msgspec import Struct, field
+
+from drillyard.errors import Misuse
+from drillyard.inputs.quantities import byte_count
+from drillyard.model.topology import LOOPBACK, Files, Purpose, Role, Topology, render_config, tolerated
+from drillyard.runtimes import store_settings
+from drillyard.runtimes.containers import GRACE_S, IMAGES, MEMORY, PORTS, settings_of
+
+Object = dict[str, Any]
+
+MANAGER, COMPONENT = "app.kubernetes.io/managed-by", "app.kubernetes.io/component"
+CONFIG, STATE, VOLUME = "/etc/drillyard", "/run/drillyard", "/data"
+DATA = f"{VOLUME}/server"  # the root of a volume can have other files
+HOLD, PID = f"{STATE}/hold", f"{STATE}/pid"
+CLAIM = "data"
+# Kubernetes starts a container that has ended again. While HOLD is there, the server stays down all the same.
+START = f"""\
+while [ -e {HOLD} ] || [ ! -e "{CONFIG}/$POD.flags" ]; do sleep 1; done
+while IFS= read -r flag; do set -- "$@" "$flag"; done <"{CONFIG}/$POD.flags"
+echo $$ >{PID}
+exec "$0" "$@"
+"""
+READY = {Role.PD: ("/health", Purpose.CLIENT), Role.TIKV: ("/status", Purpose.STATUS)}
+
+
+class PodSettings(Struct, frozen=True):
+    """By role. A memory of 0 is no limit, and an empty class the cluster's default."""
+
+    images: dict[Role, str] = field(default_factory=lambda: dict(IMAGES))
+    memory: dict[Role, int] = field(default_factory=lambda: {role: byte_count(MEMORY[role]) for role in Role})
+    volume_bytes: int = 10 << 30
+    storage_class: str = ""
+
+
+def namespace_of(name: str) -> str:
+    return f"drillyard-{name.replace('_', '-')}".rstrip("-")
+
+
+def labels_of(name: str) -> dict[str, str]:
+    return {MANAGER: "drillyard", "app.kubernetes.io/instance": namespace_of(name)}
+
+
+def pods_of(topology: Topology) -> dict[str, str]:
+    """Each member's pod."""
+    return {one.name: f"{role.value}-{at}" for role in Role for at, one in enumerate(topology.of_role(role))}
+
+
+def in_pods(name: str, asked: Topology) -> Topology:
+    """The same members as pods. Raises Misuse for what a pod cannot have."""
+    pods, members = pods_of(asked), []
+    for member in asked.members:
+        if member.host != LOOPBACK or member.ports:
+            raise Misuse(f"{member.name}: a pod has its own host and ports", "leave them out")
+        if member.tls_paths:
+            raise Misuse(f"{member.name}: TLS cannot be had in pods", "leave security.* out, or use local members")
+        if any("\n" in flag for flag in member.flags):
+            raise Misuse(f"{member.name}: a flag has a line break", "leave it out")
+        host = f"{pods[member.name]}.{member.role.value}.{namespace_of(name)}.svc"
+        ports = {purpose: port for (role, purpose), port in PORTS.items() if role is member.role}
+        members.append(replace(member, host=host, ports=ports, listen="0.0.0.0"))  # noqa: S104 - its own
+    return replace(asked, members=tuple(members))
+
+
+def objects_of(name: str, asked: Topology, settings: PodSettings) -> list[Object]:
+    """In the order in which they are made."""
+    topology, labels = in_pods(name, asked), labels_of(name)
+
+    def made(api: str, kind: str, own_name: str, **parts: object) -> Object:
+        place = {} if kind == "Namespace" else {"namespace": namespace_of(name)}
+        return {"apiVersion": api, "kind": kind, "metadata": {"name": own_name, **place, "labels": labels}, **parts}
+
+    found = [made("v1", "Namespace", namespace_of(name)), made("v1", "ConfigMap", "members", data=_files(topology))]
+    for role in Role:
+        own = {**labels, COMPONENT: role.value}
+        found += [
+            made("v1", "Service", role.value, spec=_service(role, own)),
+            made("policy/v1", "PodDisruptionBudget", role.value, spec=_budget(topology, role, own)),
+            made("apps/v1", "StatefulSet", role.value, spec=_stateful_set(topology, role, own, settings)),
+        ]
+    return found
+
+
+def _files(topology: Topology) -> dict[str, str]:
+    files, pods = {}, pods_of(topology)
+    for member in topology.members:
+        pod, config = pods[member.name], settings_of(topology, member)
+        flags = topology.flags_of(member, Files(DATA, f"{CONFIG}/{pod}.toml" if config else ""))
+        files[f"{pod}.flags"] = "".join(f"{flag}\n" for flag in flags)
+        files |= {f"{pod}.toml": render_config(config)} if config else {}
+    return files
+
+
+def _ports(role: Role) -> list[tuple[str, int]]:
+    return [(purpose.value, port) for (of_role, purpose), port in PORTS.items() if of_role is role]
+
+
+def _service(role: Role, labels: Mapping[str, str]) -> Object:
+    """Members have to find each other before any is ready."""
+    ports = [{"name": name, "port": port} for name, port in _ports(role)]
+    return {"clusterIP": "None", "publishNotReadyAddresses": True, "selector": dict(labels), "ports": ports}
+
+
+def _budget(topology: Topology, role: Role, labels: Mapping[str, str]) -> Object:
+    """A cluster that tolerates no failure allows one eviction all the same, or no node could be drained."""
+    voters = len(topology.of_role(role)) if role is Role.PD else topology.replicas
+    return {"maxUnavailable": max(1, tolerated(voters)), "selector": {"matchLabels": dict(labels)}}
+
+
+def grace_s(topology: Topology, role: Role) -> int:
+    return GRACE_S[role] + (math.ceil(store_settings.longest_leader_wait_s(topology)) if role is Role.TIKV else 0)
+
+
+def _stateful_set(topology: Topology, role: Role, labels: Mapping[str, str], settings: PodSettings) -> Object:
+    selector = {"matchLabels": dict(labels)}
+    apart = {"weight": 100, "podAffinityTerm": {"labelSelector": selector, "topologyKey": "kubernetes.io/hostname"}}
+    pod = {
+        "shareProcessNamespace": True,
+        "automountServiceAccountToken": False,
+        "enableServiceLinks": False,
+        "terminationGracePeriodSeconds": grace_s(topology, role),
+        "affinity": {"podAntiAffinity": {"preferredDuringSchedulingIgnoredDuringExecution": [apart]}},
+        "containers": [_container(role, settings)],
+        "volumes": [{"name": "members", "configMap": {"name": "members"}}, {"name": "state", "emptyDir": {}}],
+    }
+    claim = {
+        "accessModes": ["ReadWriteOnce"],
+        "resources": {"requests": {"storage": quantity(settings.volume_bytes)}},
+        **({"storageClassName": settings.storage_class} if settings.storage_class else {}),
+    }
+    return {
+        "serviceName": role.value,
+        "replicas": len(topology.of_role(role)),
+        "podManagementPolicy": "Parallel",
+        "selector": selector,
+        "template": {"metadata": {"labels": dict(labels)}, "spec": pod},
+        "volumeClaimTemplates": [{"metadata": {"name": CLAIM, "labels": dict(labels)}, "spec": claim}],
+    }
+
+
+def _container(role: Role, settings: PodSettings) -> Object:
+    """It has no liveness probe: a store that recovers, or a PD without a quorum, gains nothing by a restart."""
+    path, purpose = READY[role]
+    memory = {"memory": quantity(settings.memory[role])}
+    mounts = {CLAIM: VOLUME, "members": CONFIG, "state": STATE}
+    return {
+        "name": role.value,
+        "image": settings.images[role],
+        "command": ["/bin/sh", "-c", START.replace("$$", "$$$$"), f"/{role.value}-server"],
+        "env": [{"name": "POD", "valueFrom": {"fieldRef": {"fieldPath": "metadata.name"}}}],
+        "ports": [{"name": name, "containerPort": port} for name, port in _ports(role)],
+        "readinessProbe": {"httpGet": {"path": path, "port": purpose.value}, "periodSeconds": 5, "timeoutSeconds": 3},
+        **({"resources": {"requests": memory, "limits": memory}} if settings.memory[role] else {}),
+        "securityContext": {"allowPrivilegeEscalation": False, "capabilities": {"drop": ["ALL"]}},
+        "volumeMounts": [{"name": name, "mountPath": path} for name, path in mounts.items()],
+    }
+
+
+def quantity(size: int) -> str:
+    return next(
+        (f"{size >> bits}{unit}" for bits, unit in ((30, "Gi"), (20, "Mi")) if not size % (1 << bits)), str(size)
+    )

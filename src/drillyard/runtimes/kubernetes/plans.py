@@ -1,0 +1,157 @@
+"""What is remembered of a deployment on Kubernetes: where it is, and what was asked for."""
+
+from __future__ import annotations
+
+import json
+import os
+import re
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+
+import msgspec
+from msgspec import Struct, field
+from msgspec.structs import replace
+
+from drillyard.errors import Misuse, NoSuchDeployment
+from drillyard.inputs.limits import BadInput, quoted
+from drillyard.inputs.quantities import byte_count
+from drillyard.model.topology import Role, Topology
+from drillyard.runtimes.attached.plans import KnownMember, topology_of
+from drillyard.runtimes.contract import Images
+from drillyard.runtimes.kubernetes import manifests
+from drillyard.runtimes.kubernetes.manifests import PodSettings
+from drillyard.runtimes.plan_files import read_plan, topology_in, topology_out, write_private
+from drillyard.runtimes.registry import KUBERNETES
+from drillyard.system.locks import holding
+
+FORMAT = 1
+NAME = re.compile(r"[a-z0-9]([a-z0-9.-]{0,61}[a-z0-9])?")  # of an object
+
+
+class Place(Struct, frozen=True):
+    kubeconfig: str
+    context: str
+    namespace: str
+
+
+class Adoption(Struct, frozen=True):
+    """A cluster of TiDB Operator. `members` are by their pods."""
+
+    labels: dict[str, str]
+    members: dict[str, KnownMember] = field(default_factory=dict)
+    may_write: bool = False
+    may_act: bool = False
+
+
+class KubernetesPlan(Struct, frozen=True):
+    """A `contract.StoredPlan`. It has either `asked` or `adoption`."""
+
+    directory: Path
+    place: Place
+    asked: Topology | None = None
+    settings: PodSettings = PodSettings()
+    adoption: Adoption | None = None
+    owner: str = ""  # random; its namespace has it, too
+    holds_stores: bool = False  # until PD grants timestamps
+
+    @property
+    def name(self) -> str:
+        return self.directory.name
+
+    @property
+    def claims(self) -> dict[int, str]:
+        return {}
+
+    @property
+    def is_attached(self) -> bool:
+        return self.adoption is not None
+
+    def with_adoption(self, **fields: object) -> KubernetesPlan:
+        return replace(self, adoption=self.adoption and replace(self.adoption, **fields))
+
+    @property
+    def own(self) -> Topology:
+        assert self.asked is not None, "it was adopted"
+        return self.asked
+
+    @property
+    def topology(self) -> Topology:
+        if self.adoption is not None:
+            return topology_of(self.adoption.members.values())
+        return manifests.in_pods(self.name, self.own)
+
+    @property
+    def pods(self) -> dict[str, str]:
+        """By member."""
+        if self.adoption is not None:
+            return {member.name: pod for pod, member in self.adoption.members.items()}
+        return manifests.pods_of(self.own)
+
+    @property
+    def labels(self) -> dict[str, str]:
+        return self.adoption.labels if self.adoption is not None else manifests.labels_of(self.name)
+
+
+def settings_for(before: PodSettings, images: Images | None) -> PodSettings:
+    """With what the variables and the options ask for. Raises Misuse."""
+    asked = {Role.PD: images and images.pd, Role.TIKV: images and images.tikv}
+    storage_class = os.environ.get("STORAGE_CLASS") or before.storage_class
+    if storage_class and not NAME.fullmatch(storage_class):
+        raise Misuse(f"STORAGE_CLASS={quoted(storage_class)} is no name", "see `kubectl get storageclass`")
+    return replace(
+        before,
+        images={role: asked[role] or os.environ.get(f"{role.name}_IMAGE") or before.images[role] for role in Role},
+        memory={role: _size(f"{role.name}_MEMORY", before.memory[role]) for role in Role},
+        volume_bytes=_size("VOLUME_SIZE", before.volume_bytes) or before.volume_bytes,
+        storage_class=storage_class,
+    )
+
+
+def _size(variable: str, usual: int) -> int:
+    try:
+        return byte_count(os.environ[variable]) if os.environ.get(variable) else usual
+    except BadInput as error:
+        raise Misuse(f"{variable}: {error.problem}", error.fix) from None
+
+
+def load(directory: Path) -> KubernetesPlan | None:
+    """Raises PlanUnreadable."""
+
+    def parse(content: dict[str, Any]) -> KubernetesPlan:
+        try:
+            plan = KubernetesPlan(
+                directory,
+                msgspec.convert(content["place"], Place),
+                content["asked"] and topology_in(content["asked"]),
+                msgspec.convert(content["settings"], PodSettings, str_keys=True),
+                msgspec.convert(content["adoption"], Adoption | None),
+                str(content["owner"]),
+                bool(content["holds_stores"]),
+            )
+        except msgspec.ValidationError as error:
+            raise ValueError(error) from error
+        if (plan.asked is None) == (plan.adoption is None):
+            raise ValueError("it needs either members or an adoption")
+        _ = plan.topology  # raises for members that cannot be
+        return plan
+
+    return read_plan(directory / KUBERNETES.plan_file, FORMAT, parse)
+
+
+def change(directory: Path, changed: Callable[[KubernetesPlan], KubernetesPlan]) -> KubernetesPlan:
+    """The plan as it is now, changed and saved. Raises NoSuchDeployment."""
+    with holding(directory.parents[1] / "kubernetes.lock"):
+        if (before := load(directory)) is None:
+            raise NoSuchDeployment(directory.name, ())
+        if (plan := changed(before)) != before:
+            save(plan)
+        return plan
+
+
+def save(plan: KubernetesPlan) -> None:
+    content = {"format": FORMAT, **msgspec.structs.asdict(plan), "asked": plan.asked and topology_out(plan.asked)}
+    del content["directory"]
+    (plan.directory / "data").mkdir(mode=0o700, parents=True, exist_ok=True)
+    plan.directory.chmod(0o700)
+    write_private(plan.directory / KUBERNETES.plan_file, json.dumps(msgspec.to_builtins(content), indent=1) + "\n")

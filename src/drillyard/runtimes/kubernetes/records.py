@@ -1,0 +1,150 @@
+"""What Kubernetes says of a pod, as the contract's records. PURE.
+
+Kubernetes does not know who asked for an end, or that a process is stopped. Both are annotations of the pod, which go
+with it.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+import signal
+from collections.abc import Iterator, Mapping
+from contextlib import suppress
+from dataclasses import replace
+from datetime import datetime
+from typing import Any
+
+from drillyard.model.deployment import Deployment, EventKind, MemberEvent
+from drillyard.model.member import DeployedMember, EndedBy, Exit, MemberContainer
+from drillyard.runtimes.kubernetes.manifests import Object
+
+HELD, PAUSED = "drillyard/held", "drillyard/paused"
+STUCK_S = 20.0  # a volume is being made meanwhile, or a node added
+SIGNALLED = 128
+_NO_IMAGE = ("ErrImagePull", "ImagePullBackOff", "ErrImageNeverPull", "InvalidImageName")
+_NOT_STARTED = ("CreateContainerConfigError", "CreateContainerError", "RunContainerError")
+_OF_CLAIMS = re.compile(r"PersistentVolumeClaim|persistent volumes? to bind", re.IGNORECASE)  # the scheduler's words
+
+
+def held_by(container_id: str, by: EndedBy, at: float, *, is_forced: bool = False) -> dict[str, str]:
+    """The annotation for an end after which the server stays down. By UNKNOWN nobody asked for it."""
+    return {HELD: json.dumps({"container": container_id, "by": by.value, "at": at, "is_forced": is_forced})}
+
+
+def status_of(pod: Object, container: str) -> Object:
+    """Empty before the container is made."""
+    return next((one for one in pod["status"].get("containerStatuses", ()) if one["name"] == container), {})
+
+
+def hold_of(pod: Object, container: str) -> Object | None:
+    """The annotation, once the run that it is about has ended."""
+    status = status_of(pod, container)
+    with suppress(ValueError, LookupError, TypeError):
+        hold: Object = json.loads(pod["metadata"]["annotations"][HELD])
+        is_over = hold["container"] != status.get("containerID") or "running" not in status["state"]
+        return {**hold, "at": float(hold["at"]), "by": EndedBy(hold["by"])} if is_over else None
+    return None
+
+
+def member_of(planned: DeployedMember, pod: Object, now: float) -> DeployedMember:
+    """`planned` has name, role, addresses and abilities."""
+    name, status = pod["metadata"]["name"], status_of(pod, planned.role.value)
+    state, run = status.get("state", {}), status.get("containerID", "")
+    spec: Object = next((one for one in pod["spec"]["containers"] if one["name"] == planned.role.value), {})
+    health = "healthy" if status.get("ready") else "unhealthy" if "running" in state else ""
+    ended = state.get("terminated") or status.get("lastState", {}).get("terminated")
+    member = replace(
+        planned,
+        container=MemberContainer(f"pod/{name}", pod["metadata"]["uid"], spec.get("image", ""), health, run=run),
+        started_at=_time((state.get("running") or ended or {}).get("startedAt")),
+        starts=1 + status.get("restartCount", 0),
+        restarts=status.get("restartCount", 0),
+        exit=_exit(ended) if ended else None,
+    )
+    if (hold := hold_of(pod, planned.role.value)) is not None:
+        end = member.exit or Exit(None, None, False, 0.0)
+        end = replace(end, asked=bool(hold["by"]), at=hold["at"], by=hold["by"], is_forced=bool(hold.get("is_forced")))
+        if "deletionTimestamp" not in pod["metadata"]:
+            return replace(
+                member, running=False, exit=end, restarts=0, started_at=_time((ended or {}).get("startedAt"))
+            )
+    if "deletionTimestamp" in pod["metadata"] and (hold is not None or "running" not in state):
+        return starting(planned, "its pod is being replaced", now)
+    if "running" in state:
+        return replace(member, paused=pod["metadata"].get("annotations", {}).get(PAUSED) == run)
+    if (stuck := _stuck(pod, state.get("waiting", {}), now)) is not None:
+        return replace(member, running=False, exit=stuck)
+    if member.exit is not None:
+        is_loop = member.restarts > 0 or state.get("waiting", {}).get("reason") == "CrashLoopBackOff"
+        return replace(member, running=False, is_in_crash_loop=is_loop)
+    why = _unscheduled(pod).get("message") or state.get("waiting", {}).get("reason") or "pending"
+    return starting(member, f"its pod waits: {why}", now)
+
+
+def starting(member: DeployedMember, why: str, now: float) -> DeployedMember:
+    return replace(member, running=True, pending=why, started_at=now, exit=None)
+
+
+def made_at(pod: Object) -> float:
+    return _time(pod["metadata"]["creationTimestamp"]) or 0.0
+
+
+def is_lasting(event: Object, now: float) -> bool:
+    """Whether it has been repeated for a while, and lately."""
+    first, last = (_time(event.get(name)) or 0.0 for name in ("firstTimestamp", "lastTimestamp"))
+    return last - first >= STUCK_S / 4 and now - last <= last - first + STUCK_S  # its pauses double
+
+
+def _unscheduled(pod: Object) -> Object:
+    conditions = pod["status"].get("conditions", ())
+    return next((one for one in conditions if (one["type"], one["status"]) == ("PodScheduled", "False")), {})
+
+
+def _stuck(pod: Object, waiting: Mapping[str, Any], now: float) -> Exit | None:
+    """Why the pod will not start without help."""
+    since, reason = made_at(pod), waiting.get("reason")
+    if (condition := _unscheduled(pod)) and now - since >= STUCK_S:
+        message = condition.get("message", "")
+        by = EndedBy.UNBOUND if _OF_CLAIMS.search(message) else EndedBy.UNSCHEDULABLE
+        return Exit(None, None, False, since, by=by, error=message)
+    if reason in (*_NO_IMAGE, *_NOT_STARTED):
+        by = EndedBy.NO_IMAGE if reason in _NO_IMAGE else EndedBy.NOT_STARTED
+        return Exit(None, None, False, since, by=by, error=waiting.get("message") or reason)
+    return None
+
+
+def _exit(ended: Object) -> Exit:
+    code, at, reason = ended.get("exitCode"), _time(ended.get("finishedAt")) or 0.0, ended.get("reason")
+    if reason == "StartError":
+        return Exit(None, None, False, at, by=EndedBy.NOT_STARTED, error=ended.get("message", ""))
+    if code is not None and SIGNALLED < code <= SIGNALLED + signal.SIGSYS:
+        return Exit(None, code - SIGNALLED, False, at, is_oom=reason == "OOMKilled")
+    return Exit(code, None, False, at, is_oom=reason == "OOMKilled")
+
+
+def _time(text: str | None) -> float | None:
+    return datetime.fromisoformat(text).timestamp() if text else None
+
+
+def events_between(before: Deployment | None, after: Deployment, now: float) -> Iterator[MemberEvent]:
+    """With None, a replay of how each member is."""
+    earlier = {one.name: one for one in before.members} if before else {}
+    for member in after.members:
+        was = earlier.get(member.name)
+        run, run_before = _run_of(member), _run_of(was)
+        is_new_end = member.is_down and (was is None or not was.is_down)
+        told: list[tuple[EventKind, Exit | None]] = []
+        if is_new_end or (run_before and run != run_before):
+            told.append((EventKind.EXITED, member.exit or Exit(None, None, False, now, by=EndedBy.REMOVED)))
+        if run and run != run_before:
+            told.append((EventKind.STARTED, None))
+        if run and member.paused != (was is not None and was.paused and run == run_before):
+            told.append((EventKind.PAUSED if member.paused else EventKind.RESUMED, None))
+        for kind, end in told:
+            yield MemberEvent(after.name, member.name, kind, now, None, end, is_replay=before is None)
+
+
+def _run_of(member: DeployedMember | None) -> str:
+    """Empty unless its server runs."""
+    return member.container.run if member and member.running and not member.pending and member.container else ""

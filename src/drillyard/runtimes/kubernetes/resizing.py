@@ -1,0 +1,76 @@
+"""Add pods to a deployment that runs, and remove them, as `contract.Resizing` has it. PD is not asked here."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Callable, Iterator
+from typing import NoReturn
+
+from msgspec.structs import replace
+
+from drillyard.errors import NotSupported, WrongState
+from drillyard.model import resize
+from drillyard.model.topology import Role, Topology
+from drillyard.runtimes.kubernetes import manifests
+from drillyard.runtimes.kubernetes.api import KubernetesRefused
+from drillyard.runtimes.kubernetes.namespace import CLAIMS, GONE_S, POLL_S, Namespace
+from drillyard.system.locks import command_lock
+from drillyard.system.waiting import CLOCK, Deadline, to_its_end, until
+
+
+class PodResizing:
+    def __init__(self, namespace: Callable[[], Namespace]) -> None:
+        self._namespace = namespace
+        self._directory = namespace().plan.directory
+
+    @contextlib.contextmanager
+    def alone(self) -> Iterator[None]:
+        with command_lock(self._directory, "scale", "scale.lock"):
+            yield
+
+    def check_growth(self, topology: Topology) -> None:
+        """Members have the same addresses in every topology."""
+
+    async def _not_in_pods(self, member: str, *_: object) -> NoReturn:
+        raise NotSupported(f"{member} is a pod, and its claim and flags are not changed", "use kubectl")
+
+    renew = set_data_dir = configure = set_membership = _not_in_pods
+
+    async def add(self, role: Role, wanted: int) -> None:
+        with command_lock(self._directory, "scale"):
+            namespace = self._namespace()
+            plan = namespace.plan
+            if not (await namespace.deployment()).is_up:  # all of it would be started
+                raise WrongState(f"{plan.name} was taken down meanwhile", "see `drillyard status`")
+            asked = resize.grown(plan.own, role, wanted)
+            if role is Role.PD and asked != plan.own:
+                joining = resize.joining(manifests.in_pods(plan.name, asked), plan.topology)
+                asked = resize.with_kept_memberships(asked, joining)
+            for pod in set(manifests.pods_of(asked).values()) - set(plan.pods.values()):
+                await _remove_claim(namespace, pod)  # of a member whose removal was interrupted
+            await to_its_end(namespace.apply(lambda now: replace(now, asked=asked, holds_stores=False)))
+
+    async def remove(self, member: str) -> None:
+        with command_lock(self._directory, "scale"):
+            await to_its_end(self._remove(self._namespace(), member))
+
+    async def _remove(self, namespace: Namespace, member: str) -> None:
+        plan = namespace.plan
+        last = plan.own.of_role(plan.own.member(member).role)[-1].name
+        if member != last:
+            raise NotSupported(f"{member} cannot be removed: a StatefulSet loses only its last pod, which is {last}")
+        kept = resize.with_kept_memberships(resize.without(plan.own, member), resize.with_memberships(plan.topology))
+        await namespace.apply(lambda now: replace(now, asked=kept))
+        await _remove_claim(namespace, plan.pods[member])
+
+
+async def _remove_claim(namespace: Namespace, pod: str) -> None:
+    """Kubernetes keeps it until its pod is gone."""
+
+    async def is_gone() -> bool | None:
+        if (claim := (await namespace.ours(CLAIMS)).get(f"{manifests.CLAIM}-{pod}")) is not None:
+            await namespace.api.delete(CLAIMS, claim)
+        return claim is None or None
+
+    if not await until(is_gone, Deadline.after(CLOCK, GONE_S), poll_s=POLL_S):
+        raise KubernetesRefused(f"the claim of pod {pod} is not removed", "see `kubectl describe pvc`")

@@ -1,0 +1,275 @@
+"""The Kubernetes runtime: members are pods, in a namespace that is made for the deployment.
+
+Rules: the context is the one that was named, never the current one. What runs is what Kubernetes says, asked anew each
+time. Stores are started when PD grants timestamps. What makes or removes objects is carried to its end.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import os
+import secrets
+from collections.abc import AsyncGenerator, AsyncIterator, Mapping
+from contextlib import AbstractAsyncContextManager, asynccontextmanager
+from dataclasses import replace
+from functools import partial
+from typing import NoReturn
+
+from msgspec import structs
+
+from drillyard.errors import Misuse, NoSuchDeployment, NotSupported, PlanDiffers, PlanUnreadable, RuntimeRefusal
+from drillyard.model.deployment import Deployment, LogTail, MemberEvent, Operation, StopReport, name_option, removal_of
+from drillyard.model.member import DeployedMember
+from drillyard.model.resize import has_same_members, with_kept_memberships
+from drillyard.model.topology import Topology
+from drillyard.runtimes import plan_files
+from drillyard.runtimes.cluster_ids import cluster_id_in
+from drillyard.runtimes.contract import AttachRequest, Notify, Reach, UpRequest
+from drillyard.runtimes.home import Home, remove_data
+from drillyard.runtimes.kubernetes import adopted, manifests, plans, pod_logs, records
+from drillyard.runtimes.kubernetes.api import Api, KubernetesRefused, kubeconfig_with
+from drillyard.runtimes.kubernetes.forwarding import forwarding
+from drillyard.runtimes.kubernetes.members import Pods
+from drillyard.runtimes.kubernetes.namespace import CLAIMS, Namespace
+from drillyard.runtimes.kubernetes.plans import KubernetesPlan, Place
+from drillyard.runtimes.kubernetes.resizing import PodResizing
+from drillyard.runtimes.registry import KUBERNETES
+from drillyard.system.locks import command_lock
+from drillyard.system.waiting import CLOCK, to_its_end
+
+CONTEXT = "DRILLYARD_CONTEXT"
+WATCH_AGAIN_S = 1.0
+
+
+def create(home: Home) -> KubernetesRuntime:
+    return KubernetesRuntime(home)
+
+
+class KubernetesRuntime:
+    def __init__(self, home: Home) -> None:
+        self.home = home
+        self._namespaces: dict[tuple[str, Place], Namespace] = {}
+        self._adopted: dict[tuple[str, Place], adopted.Adopted] = {}
+
+    def remembered(self, name: str) -> KubernetesPlan | None:
+        return plans.load(self.home.directory(name))
+
+    def _of(self, plan: KubernetesPlan) -> Namespace:
+        namespace = self._namespaces.setdefault((plan.name, plan.place), Namespace(Api(plan.place), plan))
+        namespace.plan = plan
+        return namespace
+
+    def _read(self, name: str) -> Namespace:
+        """With the plan as it is now."""
+        if (plan := self.remembered(name)) is None:
+            raise NoSuchDeployment(name, self.home.names())
+        return self._of(plan)
+
+    def _own(self, name: str) -> Namespace:
+        """The same, to change it."""
+        if (namespace := self._read(name)).plan.is_attached:
+            raise NotSupported(f"{name} was adopted, so its pods are not managed here", "use kubectl")
+        return namespace
+
+    # ---- plan and start ----
+
+    async def prepare(self, request: UpRequest) -> KubernetesPlan:
+        name, before = request.name, self.remembered(request.name)
+        if before is not None and before.is_attached:
+            return before if request == UpRequest(name, timeout_s=request.timeout_s) else self._own(name).plan
+        if request.pd_binary or request.tikv_binary or request.port is not None:
+            raise Misuse("pods take no executable and no port", "name images instead (`--pd-image`, `--tikv-image`)")
+        if before is not None and request.context not in (None, before.place.context):
+            fix = f"use another name, or take it down with its data first ({removal_of(name)})"
+            raise PlanDiffers(f"deployment {name!r} is in context {before.place.context!r}", fix)
+        usual = before.own if before else Topology.of(profile=KUBERNETES.profile)
+        asked = request.topology or usual
+        asked = with_kept_memberships(asked, usual) if has_same_members(asked, usual) else asked
+        manifests.in_pods(name, asked)  # refuses what a pod cannot have
+        settings = plans.settings_for(before.settings if before else manifests.PodSettings(), request.images)
+        if before is None:
+            place = _place(request.context, manifests.namespace_of(name))
+            plan = KubernetesPlan(self.home.directory(name), place, asked, settings, owner=secrets.token_hex(8))
+            await self._of(plan).check_permissions()
+            await self._of(plan).own_namespace()
+        else:
+            plan = structs.replace(before, asked=asked, settings=settings)
+            if plan != before:
+                await self._check_change(before, asked)
+        if plan != before:
+            with self.home.planning():
+                plans.save(plan)
+        return plan
+
+    async def _check_change(self, before: KubernetesPlan, asked: Topology) -> None:
+        if (await self.deployment(before.name)).is_up:
+            raise plan_files.refusal_while_up(before.name, before.own, asked)
+        is_same = manifests.pods_of(before.own) == manifests.pods_of(asked)
+        if not is_same and await self.has_data(before.name):
+            raise plan_files.refusal_of_members(before.name, before.own, asked)
+
+    async def start(self, plan: KubernetesPlan, notify: Notify) -> Deployment:
+        with command_lock(plan.directory, "start"):
+            namespace = self._own(plan.name)
+            await namespace.check_permissions()
+            notify(f"namespace {plan.place.namespace} in context {plan.place.context}")
+            if await namespace.own_namespace() is not None:
+                await to_its_end(namespace.remove(with_data=False))  # pods that are held down, or stuck
+            await to_its_end(namespace.apply(lambda now: structs.replace(now, holds_stores=True), is_start=True))
+        return await self.deployment(plan.name)
+
+    async def start_rest(self, name: str) -> None:
+        if (namespace := self._own(name)).plan.holds_stores:
+            await namespace.apply(lambda now: structs.replace(now, holds_stores=False))
+
+    async def adopt_pods(self, cluster: str, name: str, context: str | None, namespace: str) -> None:
+        if name in self.home.names():
+            raise Misuse(f"there is a deployment {name!r} already", "give another name")
+        if not plans.NAME.fullmatch(namespace):
+            raise Misuse(f"{namespace!r:.70} is no name of a namespace", "see `kubectl get namespaces`")
+        place = _place(context, namespace)
+        plan = KubernetesPlan(self.home.directory(name), place, adoption=await adopted.find(Api(place), cluster))
+        _ = plan.topology  # raises for members that cannot be
+        with self.home.planning():
+            plans.save(plan)
+
+    async def attach(self, request: AttachRequest) -> None:
+        """Set the permissions of an adopted cluster."""
+        plan = self._read(request.name).plan
+        if plan.adoption is None or request.pd or request.tls_paths:
+            raise Misuse(f"there is a deployment {request.name!r} already", "give another name")
+        plans.change(
+            plan.directory, lambda now: now.with_adoption(may_write=request.may_write, may_act=request.may_act)
+        )
+
+    # ---- how it is ----
+
+    async def deployment(self, name: str) -> Deployment:
+        namespace = self._read(name)
+        if not (plan := namespace.plan).is_attached:
+            return await namespace.deployment()
+        cluster = self._adopted.setdefault((name, plan.place), adopted.Adopted(namespace.api))
+        return await cluster.deployment(plan, cluster_id_in(plan.directory))
+
+    async def watch(self, name: str) -> AsyncGenerator[MemberEvent, None]:
+        """Each change of a pod is a reason to read the deployment again."""
+        namespace, before, changed = self._read(name), None, asyncio.Event()
+
+        async def listen() -> None:
+            while True:
+                with contextlib.suppress(RuntimeRefusal):  # whoever reads the deployment learns why
+                    async for _ in namespace.api.changes_of_pods(namespace.plan.labels):
+                        changed.set()
+                await asyncio.sleep(WATCH_AGAIN_S)
+
+        listening = asyncio.create_task(listen())
+        try:
+            while True:
+                changed.clear()
+                with contextlib.suppress(KubernetesRefused):
+                    now = await self.deployment(name)
+                    for event in records.events_between(before, now, CLOCK.now()):
+                        yield event
+                    before = now
+                await changed.wait()
+        except NoSuchDeployment:
+            return
+        finally:
+            listening.cancel()
+            await asyncio.gather(listening, return_exceptions=True)
+
+    async def tails(self, name: str, member: str, lines: int, ended_at: float | None = None) -> tuple[LogTail, ...]:
+        return (await pod_logs.tail(self._read(name), member, lines, of_end=ended_at is not None),)
+
+    async def follow(self, name: str, member: str | None) -> AsyncGenerator[tuple[str, str], None]:
+        deployment = await self.deployment(name)
+        chosen = [one.name for one in (deployment.members if member is None else (deployment.member(member),))]
+        async with contextlib.aclosing(pod_logs.follow(partial(self._read, name), chosen)) as lines:
+            async for line in lines:
+                yield line
+
+    async def diagnostics(self, name: str) -> Mapping[str, bytes]:
+        return await pod_logs.diagnostics(self._read(name))
+
+    async def has_data(self, name: str) -> bool:
+        return bool(await self._read(name).ours(CLAIMS))
+
+    @asynccontextmanager
+    async def reach(self, deployment: Deployment, *, is_for_clients: bool = False) -> AsyncIterator[Reach]:
+        namespace = self._read(deployment.name)
+        names = namespace.plan.pods
+        members = (one for one in deployment.members if one.name in names)
+        pods = {address: names[one.name] for one in members for address in one.addresses.values()}
+        async with forwarding(namespace.api, pods, is_for_clients=is_for_clients) as reach:
+            reach.renew(deployment)
+            yield reach
+
+    def forward(self, deployment: Deployment) -> AbstractAsyncContextManager[Reach]:
+        return self.reach(deployment, is_for_clients=True)
+
+    async def direct_reach(self, deployment: Deployment) -> None:
+        return None
+
+    # ---- what is done to members ----
+
+    async def act(self, name: str, member: str, operation: Operation) -> DeployedMember:
+        return await self.runs(name).act(member, operation)
+
+    async def prepare_faults(self) -> None:
+        """They need nothing but the members' own shells."""
+
+    def runs(self, name: str) -> Pods:
+        return Pods(partial(self._own, name))
+
+    disks = runs
+
+    def resizing(self, name: str) -> PodResizing:
+        return PodResizing(partial(self._own, name))
+
+    def _not_in_pods(self, name: str) -> NoReturn:
+        raise NotSupported("pods cannot have that", "use --runtime local")
+
+    links = strays = clocks = _not_in_pods
+
+    # ---- down ----
+
+    async def stop(self, name: str, *, delete_data: bool = False) -> StopReport:
+        directory = self.home.directory(name)
+        try:
+            namespace = self._read(name)
+        except PlanUnreadable as damaged:
+            fix = f"delete namespace {manifests.namespace_of(name)} with kubectl, then the directory {directory}"
+            raise RuntimeRefusal(f"{damaged.problem}, so its context is not known", fix) from damaged
+        if namespace.plan.is_attached:
+            if delete_data:
+                fix = f"`drillyard down{name_option(name)}` forgets it"
+                raise NotSupported(f"{name} was adopted, and its data is never deleted", fix)
+            return StopReport(name, (), (), kept=remove_data(directory, StopReport(name, (), ())).kept)
+        with command_lock(directory, "stop"):
+            return await to_its_end(self._take_down(namespace, delete_data=delete_data))
+
+    async def _take_down(self, namespace: Namespace, *, delete_data: bool) -> StopReport:
+        plan = namespace.plan
+        try:
+            is_there = await namespace.own_namespace() is not None
+        except PlanDiffers:  # ours is gone, and another one has its name
+            is_there = False
+        deployment = await namespace.deployment() if is_there else None
+        members = deployment.members if deployment else ()
+        for member in members:
+            if member.paused:
+                await self.runs(plan.name).act(member.name, Operation.RESUME)
+        if is_there and not delete_data:
+            await pod_logs.keep(namespace)
+        left, kept = await namespace.remove(with_data=delete_data) if is_there else ([], [])
+        stopped = tuple(one.name for one in members if one.running)
+        pods = tuple(one.container.name for one in members if one.container)
+        report = StopReport(plan.name, stopped, (), left_objects=tuple(left), checked_containers=pods)
+        report = remove_data(plan.directory, report) if delete_data and not left else report
+        return replace(report, kept=(*report.kept, *kept))
+
+
+def _place(context: str | None, namespace: str) -> Place:
+    named = context or os.environ.get(CONTEXT, "")
+    return Place(kubeconfig_with(named), named, namespace)

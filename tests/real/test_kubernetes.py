@@ -1,0 +1,285 @@
+"""The Kubernetes runtime on a real Kubernetes. CI runs one path; the others are `long`."""
+
+import json
+import signal
+import subprocess
+import sys
+from functools import partial
+
+import pytest
+import yaml
+from compose_subject import EMULATED, REAL_PD
+from kubernetes_node import eventually, running
+
+from drillyard.drills import catalogue
+from drillyard.faces import exits
+from drillyard.runtimes.kubernetes.namespace import PERMISSIONS
+
+pytestmark = pytest.mark.timeout(1500)
+KINDS = "statefulsets,services,configmaps,poddisruptionbudgets,pods"
+CLIENT = """
+import socket, sys, tikv
+hosts = dict(reversed(line.split()) for line in open(sys.argv[1]) if line[0] != "#")
+import grpc
+plain = grpc.insecure_channel
+def channel(target, *more, **options):
+    host, port = target.removeprefix("http://").split(":")
+    return plain(f"{hosts[host]}:{port}", *more, **options)
+grpc.insecure_channel = channel
+with tikv.RawClient(sys.argv[2].split(",")) as client:
+    print(client.get(b"cart").decode())
+"""
+
+
+@pytest.fixture(scope="module")
+def node():
+    with running() as node:
+        yield node
+
+
+@pytest.fixture
+def shell(node, tmp_path):
+    with node.shell(tmp_path / "home") as shell:
+        yield shell
+
+
+def named(shell, name):
+    return lambda *words: shell(*words, "--name", name)
+
+
+def up(node, yard, *more):
+    return yard(
+        "up", "--runtime", "kubernetes", "--context", node.context, "--profile", "laptop", "--timeout", "180", *more
+    )
+
+
+def ready(yard):
+    ran = yard("verify", "--wait", "--timeout", "180")
+    assert ran.code == exits.OK, ran
+
+
+def cause(yard):
+    return yard("verify", "--json").document["error"]["cause"]
+
+
+def test_data_survives_all_pods_and_down_until_it_is_deleted(node, shell):
+    yard, namespace = named(shell, "life"), "drillyard-life"
+    report = up(node, yard, "--json").document["report"]
+    assert (report["is_ready"], len(report["members"])) == (True, 6), report
+    rendered = yard("render", "kubernetes", "--profile", "laptop").out
+    assert node.kubectl("diff", "--server-side", "--field-manager=drillyard", "-f", "-", given=rendered) == ""
+    assert yard("put", "cart", "3 bolts").code == exits.OK
+
+    assert yard("kill", "tikv1", "--json").document["member"]["exit"]["signal"] == "SIGKILL"
+    assert (cause(yard)["name"], "Welcome to TiKV" in yard("logs", "tikv1", "--tail", "999").out) == ("stopped", True)
+    assert yard("start", "tikv1").code == exits.OK
+    ready(yard)
+
+    before = {one["metadata"]["uid"] for one in node.items(namespace, "pods")}
+    node.kubectl("-n", namespace, "delete", "pods", "--all", "--grace-period=1")
+    ready(yard)
+    assert before.isdisjoint(one["metadata"]["uid"] for one in node.items(namespace, "pods"))
+    assert yard("get", "cart").out == "3 bolts\n"
+
+    assert yard("down").code == exits.OK
+    assert node.names(namespace, KINDS) == ["kube-root-ca.crt"]
+    assert len(node.names(namespace, "persistentvolumeclaims")) == 6
+    assert yard("logs", "pd0").out
+    assert yard("up", "--timeout", "180").code == exits.OK
+    assert yard("get", "cart").out == "3 bolts\n"
+
+    assert yard("down", "--delete-data").code == exits.OK
+    assert namespace not in node.names("default", "namespaces")
+    eventually(
+        lambda: not [one for one in node.items("default", "pv") if one["spec"]["claimRef"]["namespace"] == namespace]
+    )
+    assert not list(shell.home.glob("deployments/life/*.json"))
+
+
+@pytest.mark.long
+def test_members_faults_load_and_clients(node, shell, tmp_path):
+    yard = named(shell, "work")
+    assert up(node, yard).code == exits.OK
+    eventually(lambda: "tolerates   1 PD failure and 1 TiKV failure" in yard("status").out)
+    assert yard("pause", "pd1").code == exits.OK
+    assert cause(yard)["name"] == "paused"
+    assert yard("resume", "pd1").code == exits.OK
+    assert yard("stop", "tikv2", "--json").document["member"]["exit"] == {
+        "code": 0,
+        "signal": None,
+        "asked": True,
+        "oom": False,
+    }
+    assert yard("stop", "tikv2").code == exits.BAD_INPUT
+    assert [yard(*words).code for words in (("start", "tikv2"), ("restart", "pd2"))] == [0, 0]
+    ready(yard)
+
+    for kind, name in (("kill", "killed"), ("pause", "paused")):
+        assert yard("fault", "add", kind, "tikv0").code == exits.OK
+        assert (cause(yard)["name"], cause(yard)["members"]) == (name, ["tikv0"])
+        load = yard("load", "a", "--duration", "3", "--rate", "50", "--keys", "20", "--json").document["load"]
+        assert (load["acknowledged"] > 0, load["lost"]) == (True, 0)
+        assert yard("fault", "heal", "--all").code == exits.OK
+        ready(yard)
+    assert yard("diagnose").code == exits.OK
+
+    yard("put", "cart", "3 bolts")
+    with shell.begin("connect", "--forward", "--write-hosts", str(tmp_path / "hosts"), "--name", "work") as forwarding:
+        try:
+            assert "hosts" in forwarding.stdout.readline()
+            endpoints = yard("connect").out.splitlines()[0]
+            read = subprocess.run(
+                [sys.executable, "-c", CLIENT, tmp_path / "hosts", endpoints],
+                capture_output=True,
+                text=True,
+                timeout=60,
+            )
+            assert read.stdout == "3 bolts\n", read.stderr
+        finally:
+            forwarding.send_signal(signal.SIGTERM)
+
+
+@pytest.mark.long
+def test_a_cluster_grows_and_shrinks_with_its_claims(node, shell):
+    yard = named(shell, "size")
+    assert up(node, yard, "--pd", "1", "--tikv", "1").code == exits.OK
+    yard("put", "cart", "3 bolts")
+    for pd, tikv in ((3, 3), (2, 1)):
+        ran = yard("scale", "--pd", str(pd), "--tikv", str(tikv))
+        assert ran.code == exits.OK, ran
+        assert [len(node.names("drillyard-size", kind)) for kind in ("pods", "pvc")] == [pd + tikv] * 2
+    assert yard("get", "cart").out == "3 bolts\n"
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("name", catalogue.names("basics"))
+def test_basics_are_graded(node, shell, name):
+    shell.env["DRILLYARD_CONTEXT"] = node.context
+    trial = shell(
+        "drill", "run", name, "--runtime", "kubernetes", "--operator", "rules", "--seed", "1", "--json"
+    ).document
+    assert trial["trial"]["result"] == "passed", trial
+    assert "drillyard-drill" not in node.names("default", "namespaces")
+
+
+@pytest.mark.long
+@pytest.mark.provokes("unschedulable", "unbound-claim", "missing-image")
+@pytest.mark.parametrize(
+    ("variable", "value", "name"),
+    [
+        ("PD_MEMORY", "100000GiB", "unschedulable"),
+        ("STORAGE_CLASS", "none-such", "unbound-claim"),
+        ("PD_IMAGE", "localhost/none-such:1", "missing-image"),
+    ],
+)
+def test_a_pod_that_does_not_start_has_its_cause(node, shell, variable, value, name):
+    shell.env[variable] = value
+    document = up(node, named(shell, "stuck"), "--pd", "1", "--tikv", "1", "--json").document
+    assert (document["exit_code"], document["error"]["cause"]["name"]) == (exits.MEMBER_EXITED, name), document["error"]
+
+
+@pytest.mark.long
+@pytest.mark.provokes("crash-loop")
+@pytest.mark.parametrize(("flag", "name"), [("--version", "crash-loop"), ("--no-such=$(POD) x", "bad-flag")])
+def test_a_server_that_ends_after_each_start_has_its_cause(node, shell, tmp_path, flag, name):
+    (tmp_path / "t.toml").write_text(f'pd = 1\n[[tikv]]\nname = "only"\nflags = ["{flag}"]\n')
+    yard = named(shell, "loop")
+    words = "up", "--runtime", "kubernetes", "--context", node.context, "--topology", str(tmp_path / "t.toml")
+    assert yard(*words, "--timeout", "180").code == exits.MEMBER_EXITED
+    eventually(lambda: (cause(yard)["name"], cause(yard)["members"]) == (name, ["only"]))
+
+
+@pytest.mark.long
+def test_the_listed_permissions_are_needed_and_enough(node, shell):
+    if "visitor" not in node.kubectl("config", "get-contexts", "-o", "name").split():
+        pytest.fail("it needs a context `visitor`, of a user `visitor` without permissions")
+    yard = named(shell, "rbac")
+    start = partial(yard, "up", "--runtime", "kubernetes", "--context", "visitor", "--pd", "1", "--tikv", "1", "--json")
+    document = start().document
+    assert (document["exit_code"], document["error"]["cause"]["name"]) == (exits.COULD_NOT_START, "missing-permission")
+    assert shell("list", "--json").document["deployments"] == []
+    rules = [
+        {"apiGroups": ["", "apps", "policy"], "resources": [one], "verbs": verbs} for one, verbs in PERMISSIONS.items()
+    ]
+    role = {"apiVersion": "rbac.authorization.k8s.io/v1", "kind": "ClusterRole", "metadata": {"name": "visitor"}}
+    node.kubectl("apply", "-f", "-", given=json.dumps(role | {"rules": rules}))
+    node.kubectl("create", "clusterrolebinding", "visitor", "--clusterrole=visitor", "--user=visitor")
+    try:
+        assert start("--timeout", "180").code == exits.OK
+        assert [yard(*words).code for words in (("restart", "tikv0"), ("logs",), ("down", "--delete-data"))] == [
+            0,
+            0,
+            0,
+        ]
+    finally:
+        node.kubectl("delete", "clusterrolebinding,clusterrole", "visitor")
+
+
+@pytest.mark.long
+def test_objects_of_others_are_left_alone(node, shell, tmp_path):
+    yard, namespace = named(shell, "shared"), "drillyard-shared"
+    assert "--context" in yard("up", "--runtime", "kubernetes").err
+    assert up(node, yard, "--pd", "1", "--tikv", "1").code == exits.OK
+    with node.shell(tmp_path / "other") as other:
+        assert "is not of this deployment" in up(node, named(other, "shared")).err
+    node.kubectl("-n", namespace, "create", "configmap", "theirs")
+    ran = yard("down", "--delete-data")
+    assert (ran.code, "configmaps/theirs" in ran.out) == (exits.OK, True), ran
+    assert node.names(namespace, f"{KINDS},pvc") == ["kube-root-ca.crt", "theirs"]
+    node.kubectl("delete", "namespace", namespace)
+
+
+def in_shape_of_operator(prefix, key):
+    """PD has its first flags only while it has no member/wal, and the store knows it by a Service."""
+    pd = """how="--initial-cluster=$POD=http://$AT:2380"; [ ! -d /data/member/wal ] || how=
+exec /pd-server --name=$POD --data-dir=/data $how --client-urls='http://[::]:2379' --peer-urls='http://[::]:2380' \\
+--advertise-client-urls=http://$AT:2379 --advertise-peer-urls=http://$AT:2380"""
+    tikv = """printf 'rocksdb.max-open-files = 256\\nraftdb.max-open-files = 256\\n' >/tmp/t.toml
+exec /tikv-server --data-dir=/data --capacity=0 --pd=http://basic-pd:2379 --addr=0.0.0.0:20160 \\
+--status-addr=0.0.0.0:20180 --advertise-addr=$AT:20160 --config=/tmp/t.toml"""
+    for role, script, image in (("pd", pd, EMULATED.pd), ("tikv", tikv, REAL_PD.tikv)):
+        name = f"basic-{role}"
+        labels = {f"{prefix}managed-by": "tidb-operator", prefix + key: "basic", f"{prefix}component": role}
+        variables = [
+            {"name": "POD", "valueFrom": {"fieldRef": {"fieldPath": "metadata.name"}}},
+            {"name": "AT", "value": f"$(POD).{name}-peer.tidb.svc"},
+        ]
+        container = {"name": role, "image": image, "command": ["sh", "-c", script], "env": variables}
+        container["volumeMounts"] = [{"name": "data", "mountPath": "/data"}]
+        claim = {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}}
+        pod = {"containers": [container], "terminationGracePeriodSeconds": 2}
+        spec = {"serviceName": f"{name}-peer", "selector": {"matchLabels": labels}}
+        spec |= {"template": {"metadata": {"labels": labels}, "spec": pod}}
+        spec |= {"volumeClaimTemplates": [{"metadata": {"name": "data"}, "spec": claim}]}
+        yield {"apiVersion": "apps/v1", "kind": "StatefulSet", "metadata": {"name": name}, "spec": spec}
+        for suffix, more in (("", {}), ("-peer", {"clusterIP": "None", "publishNotReadyAddresses": True})):
+            spec = {"selector": labels, "ports": [{"port": 2379}], **more}
+            yield {"apiVersion": "v1", "kind": "Service", "metadata": {"name": name + suffix}, "spec": spec}
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(("prefix", "key"), [("app.kubernetes.io/", "instance"), ("pingcap.com/", "cluster")])
+def test_pods_of_an_operator_are_adopted_and_only_read(node, shell, prefix, key):
+    yard, place = named(shell, "basic"), ("--context", node.context, "--namespace", "tidb")
+    node.kubectl("create", "namespace", "tidb")
+    try:
+        node.kubectl("-n", "tidb", "apply", "-f", "-", given=yaml.safe_dump_all(in_shape_of_operator(prefix, key)))
+        eventually(lambda: shell("adopt", "basic", *place).code == exits.OK)
+        assert "there are: basic" in shell("adopt", "other", *place).err
+        assert yard("act", "set", "setting=replication.max-replicas", "value=1", "--yes").code == exits.BAD_INPUT
+        assert shell("attach", "basic", "--allow-actions").code == exits.OK
+        eventually(lambda: yard("act", "set", "setting=replication.max-replicas", "value=1", "--yes").code == exits.OK)
+        for _ in range(2):
+            report = yard("verify", "--wait", "--timeout", "180", "--json").document["report"]
+            assert (report["is_ready"], report["were_writes_tried"]) == (True, False), report
+            assert [one["name"] for one in report["members"]] == ["basic-pd-0", "basic-tikv-0"]
+            assert "Welcome to TiKV" in yard("logs", "basic-tikv-0", "--tail", "999").out
+            node.kubectl("-n", "tidb", "delete", "pod", "basic-pd-0")
+        assert [yard(*words).code for words in (("kill", "basic-tikv-0"), ("down", "--delete-data"), ("down",))] == [
+            2,
+            2,
+            0,
+        ]
+        assert node.names("tidb", "statefulsets") == ["basic-pd", "basic-tikv"]
+    finally:
+        node.kubectl("delete", "namespace", "tidb")

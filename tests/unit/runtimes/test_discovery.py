@@ -1,0 +1,65 @@
+"""The members of an attached cluster, from PD's answers."""
+
+import pytest
+
+from drillyard.clients import bodies, calls
+from drillyard.clients.calls import CallFailed
+from drillyard.model.observation import Failure, StoreSeen
+from drillyard.runtimes.attached.discovery import listed_in, why_down
+from drillyard.runtimes.attached.plans import topology_of
+
+MEMBERS = {
+    "members": [{"name": "pd-2001:db8::1-2379", "client_urls": ["https://[2001:db8::1]:2379"]}, {"peer_urls": []}]
+}
+
+
+def listed(*stores):
+    entries = [{"store": {"state_name": "Up", **one}, "status": {}} for one in stores]
+    return listed_in(MEMBERS, {"stores": entries})
+
+
+@pytest.mark.parametrize(
+    ("told", "used"),
+    [("0.0.0.0:9", "h:9"), ("[::]:9", "h:9"), ("127.0.0.1:9", "h:9"), ("", "h:20180"), ("other:9", "other:9")],
+)
+def test_a_status_address_is_never_this_machines_by_mistake(told, used):
+    assert listed({"id": 1, "address": "h:1", "status_address": told}).members[1].addresses["status"] == used
+
+
+def test_members_are_pd_that_started_and_the_newest_tikv_at_each_address():
+    tiflash = {"id": 9, "address": "f:1", "labels": [{"key": "engine", "value": "tiflash_compute"}]}
+    found = listed({"id": 7, "address": "h:1"}, {"id": 1, "address": "h:1", "state_name": "Offline"}, tiflash)
+    pd, store = topology_of(found.members).members
+    assert (pd.name.startswith("pd-2001-db8--1-2379-"), store.name, found.tiflash[0].name) == (
+        True,
+        "tikv-7",
+        "tiflash-9",
+    )
+
+
+@pytest.mark.parametrize("address", ["h", "h:0", "h:70000", "h/x:1", "h\n:1"])
+def test_an_address_that_is_none_is_refused(address):
+    with pytest.raises(CallFailed, match="no HOST:PORT"):
+        listed({"id": 1, "address": address})
+
+
+@pytest.mark.parametrize(
+    ("kind", "state", "is_healthy", "is_down"),
+    [
+        (None, "Down", None, False),
+        (calls.REFUSED, "Up", None, True),
+        (calls.TIMED_OUT, "Up", None, False),
+        (calls.TIMED_OUT, "Disconnected", None, True),
+        (calls.TIMED_OUT, None, None, False),
+        (calls.TIMED_OUT, None, False, True),
+    ],
+)
+def test_a_member_that_only_we_do_not_reach_is_not_down(kind, state, is_healthy, is_down):
+    store = state and StoreSeen(1, "h:1", state, 0.0, 0, 0)
+    assert bool(why_down(kind and Failure(kind, "why"), store, is_healthy)) is is_down
+
+
+def test_a_list_that_was_cut_anywhere_has_its_count_and_whole_regions():
+    text = '{\n "count": 9,\n "regions": [{"id": 1, "peers": [{"id": 2}]},\n {"id": 3, "peers": [{"id": 4}]}'
+    found = [bodies.list_head(text[:end]) for end in range(text.index("[") + 1, len(text) + 1)]
+    assert {(one["count"], *(region["id"] for region in one["regions"])) for one in found} == {(9,), (9, 1), (9, 1, 3)}
