@@ -52,11 +52,14 @@ async def _verify(regions: int) -> list[tuple[float, int]]:
 def _command(folder: str, *words: str) -> tuple[float, int]:
     """Its seconds, and its bytes of memory."""
     began, environment = time.monotonic(), os.environ | {"DRILLYARD_HOME": f"{folder}/home"}
-    process = subprocess.Popen([sys.executable, "-m", "drillyard", *words], env=environment, stdout=subprocess.DEVNULL)
+    printed = Path(folder) / "printed"
+    with printed.open("w") as out:
+        command = [sys.executable, "-m", "drillyard", *words]
+        process = subprocess.Popen(command, env=environment, stdout=out, stderr=out)
     _, status, used = os.wait4(process.pid, 0)
     process.returncode = os.waitstatus_to_exitcode(status)
     if process.returncode:
-        raise BenchFailed(f"{words[0]} exited with {process.returncode}")
+        raise BenchFailed(f"{words[0]} exited with {process.returncode}: {printed.read_text()[-2000:]}")
     return time.monotonic() - began, used.ru_maxrss * (1 if sys.platform == "darwin" else 1024)
 
 

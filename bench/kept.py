@@ -22,7 +22,7 @@ from bench.figures import Results
 
 ROOT = Path(__file__).resolve().parents[1]
 DIRECTORY = ROOT / "bench" / "results"
-APART = ("baselines", "campaigns")  # an hour of their own; where they are shown, their own commit is named
+APART = ("attached", "baselines", "campaigns")  # measured on their own; where they are shown, their own commit is named
 
 
 def document(bench: str, results: Results, took_s: float, failure: str) -> dict[str, Any]:

@@ -116,6 +116,8 @@ def renewed(text: str, results: Kept) -> str:
 def _machine(bench: str, results: Kept) -> str:
     """Of a bench that is measured apart, or of all others."""
     results = {name: one for name, one in results.items() if (name == bench if bench else name not in kept.APART)}
+    if not results:
+        return NOTHING
     machines = {_told(one["machine"]) for one in results.values()}
     days = sorted(one["date"].partition(" ")[0] for one in results.values())
     when = days[0] if days[0] == days[-1] else f"{days[0]} to {days[-1]}"

@@ -357,8 +357,10 @@ class Observation:
     def store_names(self) -> dict[int, str]:
         """The members by their store ids. A store that was replaced is left out."""
         stores = (self.answer_once(Probe.STORES, StoresSeen) or StoresSeen(())).stores
-        current = (one for one in stores if store_at(stores, one.address) is one)
-        return {one.store_id: self.started.name_at(one.address) for one in current}
+        current = {one.address: one.store_id for one in sorted(stores, key=lambda one: one.store_id)}
+        names = {member.address: member.name for member in reversed(self.started.members)}
+        kept = (one for one in stores if current[one.address] == one.store_id)
+        return {one.store_id: names.get(one.address, one.address) for one in kept}
 
     def with_readings(self, more: Iterable[Reading]) -> Observation:
         """The same instant with the readings of a later stage added."""

@@ -20,7 +20,7 @@ from drillyard.clients.tikv import OTHER_API, Route, Stores
 from drillyard.model.observation import DataPathSeen, Observation, Probe, ProgressSeen, Reading, StoresSeen
 from drillyard.model.topology import Role
 from drillyard.probes.empty_writes import Write, empty_write
-from drillyard.probes.readings import answering, check_running, read, step_result
+from drillyard.probes.readings import answering, check_running, in_turns, read, step_result
 from drillyard.wire import keys, metapb
 
 MOST_REGIONS = 1024  # of one question: PD answers from memory, in some 0.4 MB
@@ -58,7 +58,7 @@ class LeaderProbe:
         pauses = iter(MOVED_PAUSES_S)
         while True:
             routes = await self._choose(seen, pd, page)
-            asked = await asyncio.gather(*(self._probe(seen, route, write_s) for route in routes))
+            asked = await in_turns(self._probe(seen, route, write_s) for route in routes)
             found = [reading for readings in asked for reading in readings]
             pause_s = next(pauses, None)
             if pause_s is None or not any(one.failure is not None and one.failure.kind == MOVED for one in found):

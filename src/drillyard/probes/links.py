@@ -23,7 +23,7 @@ from drillyard.clients.pd_api import PdApi
 from drillyard.model.member import DeployedMember
 from drillyard.model.observation import LinksSeen, Observation, Probe, Reading, RegionsSeen, StoresSeen
 from drillyard.model.topology import Role, quorum
-from drillyard.probes.readings import answering, read
+from drillyard.probes.readings import answering, in_turns, read
 from drillyard.wire import kvrpcpb, services, tikvpb
 from drillyard.wire.rpc import Channel, RpcError, Status
 
@@ -68,7 +68,7 @@ class LinkProbe:
                 targets = [*(stores[other] for other in near), *of_pd]
                 question = partial(self._of_store, stores[name], targets, seen.started.election_s, is_all=is_all)
                 asked.append(self._read(name, Probe.LINKS, question))
-        return await asyncio.gather(*asked)
+        return await in_turns(asked)
 
     async def _of_pd(self, name: str, pds: Iterable[str]) -> LinksSeen:
         healthy = dict((await self._pds[name].health(own_within_s=2 * self._timeout_s)).healthy)

@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
+import asyncio
+from collections.abc import Awaitable, Callable, Coroutine, Iterable
+from contextlib import closing
+from typing import Any, TypeVar
 
 from drillyard.clients import calls
 from drillyard.clients.calls import CallFailed
@@ -11,6 +14,9 @@ from drillyard.model.member import DeployedMember
 from drillyard.model.observation import Answer, DataPathSeen, Failure, Observation, Probe, Reading
 from drillyard.model.topology import Role
 
+T = TypeVar("T")
+
+MOST_AT_ONCE = 32  # questions of one kind: more would wait for each other here, and time out
 HANGS = {calls.TIMED_OUT, calls.PAUSED}
 _TRANSPORT = {calls.REFUSED, calls.TIMED_OUT, calls.BROKEN, calls.STATUS, calls.MALFORMED, calls.NO_LEADER}
 
@@ -24,6 +30,18 @@ async def read(
     except CallFailed as failed:
         return Reading(member, probe, asked_at, now(), failure=Failure(failed.kind, failed.text, failed.member))
     return Reading(member, probe, asked_at, now(), answer)
+
+
+async def in_turns(questions: Iterable[Coroutine[Any, Any, T]]) -> list[T]:
+    """Their answers, in order. A question begins when there is room for it."""
+    asked, room = list(questions), asyncio.Semaphore(MOST_AT_ONCE)
+
+    async def in_turn(question: Coroutine[Any, Any, T]) -> T:
+        with closing(question):
+            async with room:
+                return await question
+
+    return await asyncio.gather(*(asked if len(asked) <= MOST_AT_ONCE else map(in_turn, asked)))
 
 
 def check_running(seen: Observation, member: str) -> None:

@@ -7,7 +7,6 @@ setting is 0.
 
 from __future__ import annotations
 
-import asyncio
 import re
 from collections.abc import Callable, Mapping
 from functools import partial
@@ -26,7 +25,7 @@ from drillyard.model.observation import (
     store_at,
 )
 from drillyard.model.topology import Role
-from drillyard.probes.readings import answering, read
+from drillyard.probes.readings import answering, in_turns, read
 
 LEAST_REAL_RESERVE = 0.05
 _AVAILABLE = re.compile(rb'^tikv_store_size_bytes\{type="available"\} (\d+(?:\.\d+)?(?:e\+?\d\d?)?)$', re.MULTILINE)
@@ -47,7 +46,7 @@ class SpaceProbe:
             began_at = (seen.answer(Probe.PROCESS, name, DeployedMember) or member).began_at
             if store is not None and store.capacity:
                 asked.append(self._read(name, Probe.SPACE, partial(self._space_of, name, began_at, store)))
-        return await asyncio.gather(*asked)
+        return await in_turns(asked)
 
     async def _space_of(self, name: str, began_at: float, store: StoreSeen) -> SpaceSeen:
         status = self._statuses[name]

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterable
+from functools import lru_cache
 from pathlib import Path
 from typing import Any
 
@@ -57,11 +58,16 @@ class AttachedPlan(Struct, frozen=True):
 
 def topology_of(known: Iterable[KnownMember], tls_paths: tuple[str, str, str] | None = None) -> Topology:
     """With the servers' own timings, because theirs are not known. Raises TopologyError."""
+    return _topology(tuple((one.name, one.role, one.addresses[Purpose.CLIENT.value]) for one in known), tls_paths)
+
+
+@lru_cache(maxsize=8)  # every request to PD reads the plan, and hundreds of members take long to check
+def _topology(known: tuple[tuple[str, Role, str], ...], tls_paths: tuple[str, str, str] | None) -> Topology:
     members = []
-    for one in known:
-        host, port = split_address(one.addresses[Purpose.CLIENT.value])
-        config = dict(zip(TLS_KEYS[one.role], tls_paths, strict=True)) if tls_paths else {}
-        members.append(Member(one.name, one.role, host, {Purpose.CLIENT: port}, config=config))
+    for name, role, address in known:
+        host, port = split_address(address)
+        config = dict(zip(TLS_KEYS[role], tls_paths, strict=True)) if tls_paths else {}
+        members.append(Member(name, role, host, {Purpose.CLIENT: port}, config=config))
     return Topology(tuple(members), Profile.UPSTREAM)
 
 
