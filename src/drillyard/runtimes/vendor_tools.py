@@ -4,13 +4,15 @@ from __future__ import annotations
 
 import re
 from collections import Counter
+from collections.abc import Mapping, Sequence
 
 from drillyard.errors import Misuse
 from drillyard.inputs.limits import quoted
-from drillyard.model.topology import LOOPBACK, PREFERRED_PORTS, PURPOSES, Member, Role, Topology, render_config
+from drillyard.model.topology import LOOPBACK, PREFERRED_PORTS, PURPOSES, Config, Member, Role, Topology, render_config
 from drillyard.runtimes.containers import VERSION, settings_of
 from drillyard.runtimes.yaml_text import documents
 
+LABELS, LOCATION_LABELS = "server.labels.", "replication.location-labels"
 _NAME = re.compile(r"[a-z]([a-z0-9-]{0,30}[a-z0-9])?")
 _TAG = re.compile(r"\w[\w.-]{0,127}", re.ASCII)
 _PORT_KEYS = {Role.PD: ("client_port", "peer_port"), Role.TIKV: ("port", "status_port")}
@@ -28,7 +30,7 @@ def tidb_cluster(name: str, topology: Topology, version: str | None) -> str:
     }
     for role in Role:
         members = topology.of_role(role)
-        configs = {render_config(settings_of(topology, _checked(one, "TiDB Operator"))).lstrip() for one in members}
+        configs = {render_config(topology.overrides_of(_checked(one, "TiDB Operator"))).lstrip() for one in members}
         if len(configs) > 1 or any(one.host != LOOPBACK or one.ports for one in members):
             raise Misuse(
                 f"TiDB Operator makes all {role.title} alike", "leave out single members' settings, hosts and ports"
@@ -49,8 +51,11 @@ def tiup_topology(topology: Topology) -> str:
     """Members on one host get the ports that they would have here."""
     content: dict[str, object] = {"global": {"user": "tidb", "deploy_dir": "/tidb-deploy", "data_dir": "/tidb-data"}}
     taken = {(one.host, port) for one in topology.members for port in one.ports.values()}
+    configs = _tiup_configs(topology)
+    if places := _location_labels(topology, configs):
+        content["server_configs"] = {"pd": {LOCATION_LABELS: places}}
     for role in Role:
-        servers, hosts = [], Counter(one.host for one in topology.of_role(role))
+        servers = []
         for member in topology.of_role(role):
             server: dict[str, object] = {"host": _checked(member, "tiup").host}
             server |= {"name": member.name} if role is Role.PD else {}
@@ -60,10 +65,41 @@ def tiup_topology(topology: Topology) -> str:
                     port += step
                 server[key] = port = member.ports.get(purpose, port)
                 taken.add((member.host, port))
-            config = dict(settings_of(topology, member) if max(hosts.values()) > 1 else topology.overrides_of(member))
+            config = {key: value for key, value in configs[member.name].items() if key != LOCATION_LABELS}
             servers.append(server | ({"config": config} if config else {}))
         content[f"{role.value}_servers"] = servers
     return documents([content])
+
+
+def _tiup_configs(topology: Topology) -> dict[str, Config]:
+    """Stores that share a host get the settings for small machines, and a label: tiup refuses them without one."""
+    configs: dict[str, Config] = {one.name: topology.overrides_of(one) for one in topology.members}
+    stores = Counter(one.host for one in topology.of_role(Role.TIKV))
+    for one in topology.of_role(Role.TIKV):
+        if stores[one.host] > 1:
+            label = {} if _labels(one.config) else {f"{LABELS}host": one.host.replace(":", "-")}
+            configs[one.name] = {**settings_of(topology, one), **label}
+    return configs
+
+
+def _location_labels(topology: Topology, configs: Mapping[str, Config]) -> list[str]:
+    """tiup takes them only for all PD together, and wants every label of a store among them."""
+    used = list(dict.fromkeys(name for config in configs.values() for name in _labels(config)))
+    first, *others = (configs[one.name].get(LOCATION_LABELS) for one in topology.of_role(Role.PD))
+    if any(one != first for one in others):
+        raise Misuse(f"tiup takes one {LOCATION_LABELS} for all PD", "write it under [pd-config]")
+    if first is None:
+        return used
+    given = (
+        [str(name) for name in first] if isinstance(first, Sequence) and not isinstance(first, str) else [str(first)]
+    )
+    if missing := [name for name in used if name not in given]:
+        raise Misuse(f"tiup wants the stores' label {quoted(missing[0])} in {LOCATION_LABELS}", "add it there")
+    return given
+
+
+def _labels(config: Config) -> list[str]:
+    return [key.removeprefix(LABELS) for key in config if key.startswith(LABELS)]
 
 
 def _checked(member: Member, tool: str) -> Member:

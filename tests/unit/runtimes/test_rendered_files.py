@@ -37,6 +37,9 @@ def test_every_object_and_claim_has_the_labels_and_the_vendors_image():
         "pingcap/pd:v8.5.5",
         "pingcap/tikv:v8.5.5",
     ]
+    for pod in (one["template"]["spec"] for one in sets):
+        assert "readinessProbe" in pod["containers"][0]
+        assert list(pod["affinity"]["podAntiAffinity"]) == ["preferredDuringSchedulingIgnoredDuringExecution"]
     assert [one["spec"]["maxUnavailable"] for one in objects if one["kind"] == "PodDisruptionBudget"] == [2, 1]
 
 
@@ -44,6 +47,7 @@ def test_a_tidb_cluster_has_the_counts_and_settings():
     spec = yaml.safe_load(tidb_cluster("basic", Topology.of(1, 5), "v8.1.0"))["spec"]
     assert (spec["version"], spec["pd"]["replicas"], spec["tikv"]["replicas"]) == ("v8.1.0", 1, 5)
     assert tomllib.loads(spec["tikv"]["config"])["raftstore"]["raft-base-tick-interval"] == "100ms"
+    assert yaml.safe_load(tidb_cluster("basic", USUAL, None))["spec"]["tikv"]["config"] == ""
 
 
 def test_members_of_tiup_on_one_host_get_ports_of_their_own():
@@ -66,6 +70,21 @@ def test_members_of_tiup_on_hosts_of_their_own_have_the_defaults():
         "port": 20160,
         "status_port": 20180,
     }
+
+
+def test_stores_of_tiup_on_one_host_get_its_label():
+    found = yaml.safe_load(tiup_topology(USUAL))
+    assert found["server_configs"] == {"pd": {"replication.location-labels": ["host"]}}
+    assert [one["config"]["server.labels.host"] for one in found["tikv_servers"]] == ["127.0.0.1"] * 3
+
+
+def test_location_labels_of_tiup_are_global_and_have_those_of_the_stores():
+    text = '[pd-config]\nreplication.location-labels = ["zone", "rack"]\n[tikv-config]\nserver.labels.{} = "a"\n'
+    found = yaml.safe_load(tiup_topology(parse_topology(text.format("rack"))))
+    assert found["server_configs"] == {"pd": {"replication.location-labels": ["zone", "rack"]}}
+    assert not any("replication.location-labels" in one["config"] for one in found["pd_servers"])
+    with pytest.raises(Misuse, match="label 'row' in"):
+        tiup_topology(parse_topology(text.format("row")))
 
 
 @pytest.mark.parametrize(
