@@ -9,6 +9,7 @@ import sys
 from pathlib import Path
 
 from client_cluster import ClientCluster
+from schema_check import problems
 
 COMMAND = Path(sys.executable).with_name("drillyard")
 
@@ -24,6 +25,7 @@ def test_a_property_file_and_one_document(cluster: ClientCluster, tmp_path: Path
     done = called(cluster, str(workload), "-p", "readproportion=0.5", "--json")
     assert done.returncode == 0, done
     document = json.loads(done.stdout)
+    assert problems(document) == []
     assert document["load"]["operations"] == 80
     assert Path(document["load"]["history"]).parent.name == "loads"
 
