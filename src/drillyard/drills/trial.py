@@ -87,6 +87,8 @@ class TrialPlan:
 
 async def run(scope: Scope, plan: TrialPlan, tape: LiveTape) -> None:
     """Fills the tape, from its second event on. Raises DrillyardError when the cluster is refused."""
+    if not plan.drill.has_own_rate and (rate := entry_named(plan.request.runtime).drill_rate):
+        plan = replace(plan, drill=replace(plan.drill, load=replace(plan.drill.load, rate=rate)))
     try:
         async with scope.access(plan.request.name) as cluster, _cluster(cluster, plan):
             with opened(cluster.home) as ledger:

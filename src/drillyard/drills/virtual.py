@@ -15,7 +15,6 @@ from drillyard.runtimes.contract import VirtualTime
 from drillyard.runtimes.registry import entry_named
 
 NAME = "drill"  # of every cluster: each has a home of its own
-RATE = 10  # of a load whose file names none; each operation costs CPU, and no waiting hides it
 
 
 def check_sockets(needed_by: str) -> None:
@@ -27,14 +26,12 @@ def check_sockets(needed_by: str) -> None:
 async def run(scope: Scope, plan: trial.TrialPlan, tape: LiveTape, seed: int) -> None:
     """As `trial.run`. An operator that is no client runs on virtual time, too."""
     drill, entry = plan.drill, entry_named(plan.request.runtime)
-    if not drill.has_own_rate:
-        drill = replace(drill, load=replace(drill.load, rate=RATE))
     time: VirtualTime
     with entry.module("world").create(scope.home, seed) as time:
         turns, tape.clock = Turns(time, plan.operator, max(OUTSIDE_S, drill.limits.restore_s)), time.monotonic
         tape.recorder.hidden_path = str(time.home)
         operator = replace(plan.operator, operate=turns.operate) if plan.operator.is_client else plan.operator
-        plan = replace(plan, drill=drill, operator=operator, request=replace(plan.request, name=NAME))
+        plan = replace(plan, operator=operator, request=replace(plan.request, name=NAME))
         scope = replace(scope, runtime=Runtimes(time.home, **{entry.name: time.runtime}))
         has_ended = False
         try:

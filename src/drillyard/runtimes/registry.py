@@ -31,6 +31,7 @@ class RuntimeEntry:
     is_virtual: bool = False  # only for trials: `create(home, seed)` of its `world.py` gives a `contract.VirtualTime`
     is_attached: bool = False  # it is a `contract.Attaching`, and starts nothing
     has_contexts: bool = False  # it takes `UpRequest.context`, and is also a `contract.InContexts`
+    drill_rate: int | None = None  # operations a second, where the usual load of a drill would be too much
 
     def servers_of(self, binary: str | None) -> str:
         """The kind of server that is expected before a start, with this executable or none."""
@@ -60,7 +61,14 @@ COMPOSE = RuntimeEntry(
     can_adopt=True,
     usual_server=REAL,
 )
-VIRTUAL = RuntimeEntry("virtual", "virtual.json", Profile.LAPTOP, {EMULATED: frozenset(Ability)}, is_virtual=True)
+VIRTUAL = RuntimeEntry(
+    "virtual",
+    "virtual.json",
+    Profile.LAPTOP,
+    {EMULATED: frozenset(Ability)},
+    is_virtual=True,
+    drill_rate=10,  # each operation costs CPU, and no waiting hides it
+)
 KUBERNETES = RuntimeEntry(
     "kubernetes",
     "kubernetes.json",
@@ -68,6 +76,7 @@ KUBERNETES = RuntimeEntry(
     dict.fromkeys((EMULATED, REAL), frozenset({Ability.SPACE_LIMIT})),
     usual_server=REAL,
     has_contexts=True,
+    drill_rate=25,  # each operation passes the API server
 )
 ATTACHED = RuntimeEntry("attached", "attached.json", Profile.UPSTREAM, {}, usual_server=REAL, is_attached=True)
 RUNTIMES = {entry.name: entry for entry in (LOCAL, COMPOSE, VIRTUAL, KUBERNETES, ATTACHED)}
