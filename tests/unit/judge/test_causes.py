@@ -21,6 +21,7 @@ from readiness_scenes import (
     process,
     saying,
     store,
+    stores_seen,
     without,
 )
 
@@ -49,6 +50,7 @@ from drillyard.model.observation import (
     RegionsSeen,
     SelfSeen,
     SpaceSeen,
+    StoreSeen,
     TimestampsSeen,
 )
 from drillyard.model.topology import Role
@@ -120,6 +122,10 @@ def end(
     return EndedMember(DeployedMember(name, role, running=False, exit=how), lines)
 
 
+def with_member(ended: EndedMember, **changes: object) -> EndedMember:
+    return replace(ended, member=replace(ended.member, **changes))
+
+
 @dataclass(frozen=True)
 class Case:
     name: str
@@ -139,7 +145,20 @@ class Case:
 
 BEHIND = also("tikv0", Probe.PROGRESS, ProgressSeen(2, ("tikv2",), ("tikv1",)))
 PENDING = saying(Probe.PENDING_PEER, CountSeen(1, (2,), stores=(2,)))
+UNREACHED = Exit(None, None, False, NOW - 5, by=EndedBy.UNREACHED, error="it refuses connections")
+TIFLASH = StoreSeen(9, "h9:3930", "Disconnected", NOW - 40, 0, 1, is_tiflash=True)
 CASES = [
+    # attached members and pods
+    Case("pd-down", ("pd1",), (gone("pd1"),), "refuses", ends=(with_member(end("pd1"), exit=UNREACHED),)),
+    Case("store-down", ("tikv1",), (gone("tikv1"),), "refuses", ends=(with_member(end("tikv1"), exit=UNREACHED),)),
+    Case("tiflash-down", ("tiflash-9",), (saying(Probe.STORES, replace(stores_seen(), tiflash=(TIFLASH,))),), "h9"),
+    Case(
+        "crash-loop",
+        ("tikv1",),
+        (gone("tikv1"),),
+        "after 4 starts",
+        ends=(with_member(end("tikv1", code=1), is_in_crash_loop=True, starts=4),),
+    ),
     # what PD does not know
     Case("link-cut", ("tikv1",), (BEHIND, also("tikv1", Probe.LINKS, LinksSeen(("tikv0", "tikv2"))))),
     Case("replica-behind", ("tikv1",), (BEHIND,), "tikv1 is behind its leader tikv0 in region 2"),

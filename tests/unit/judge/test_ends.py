@@ -29,6 +29,9 @@ def pd(*lines: str, code: int = 1, **more: Any) -> EndedMember:
 STAMP = "[2026/09/20 08:15:30.123 +00:00]"
 # (what ended, the cause's name, what its text holds)
 WORDS: list[tuple[EndedMember, str, str]] = [
+    (pd(by=EndedBy.NO_IMAGE, error="ErrImagePull"), "missing-image", "pd1 has no image: ErrImagePull"),
+    (pd(by=EndedBy.UNBOUND, error="no such class"), "unbound-claim", "pd1 has no volume: no such class"),
+    (pd(by=EndedBy.UNSCHEDULABLE, error="Insufficient memory"), "unschedulable", "fits no node: Insufficient memory"),
     (
         tikv(by=EndedBy.KEEPER_LOST, code=None),
         "keeper-lost",

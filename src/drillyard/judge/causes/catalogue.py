@@ -51,14 +51,8 @@ OF_VERIFY: Mapping[str, str] = {
     **{rule.name: rule.meaning for rule in END_RULES},
     **{rule.name: rule.meaning for rule in STATE_RULES if rule.name not in {one.name for one in END_RULES}},
 }
-NO_DIAGNOSIS = (
-    "pd-down",
-    "tiflash-down",
-    "missing-image",
-    "unbound-claim",
-    "unschedulable",
-    "crash-loop",
-)  # of a drill
+# No drill brings these about, so an operator is not offered them.
+NO_DIAGNOSIS = ("pd-down", "tiflash-down", "missing-image", "unbound-claim", "unschedulable", "crash-loop")
 CAUSES: Mapping[str, str] = {
     **{name: meaning for name, meaning in OF_VERIFY.items() if name not in NO_DIAGNOSIS},
     **WIDER,

@@ -85,6 +85,7 @@ END_RULES: tuple[EndRule, ...] = (
         UNTOUCHED,
         "set a default StorageClass; or `drillyard down --delete-data{option}`, then `up` with STORAGE_CLASS",
         EndedBy.UNBOUND,
+        is_emptied=True,
     ),
     EndRule(
         "unschedulable",
