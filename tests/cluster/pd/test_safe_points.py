@@ -7,7 +7,7 @@ import pytest
 from drillyard.emulator.placement import etcd_keys
 from drillyard.emulator.placement.etcd.store import EtcdStore
 from drillyard.emulator.placement.etcd_keys import NO_KEYSPACE
-from drillyard.emulator.placement.safe_points import FOREVER_S, NotAllowed, SafePoints, ServiceSafePoint
+from drillyard.emulator.placement.safe_points import FOREVER_S, BadSafePoint, SafePoints, ServiceSafePoint
 
 CLUSTER = 7
 
@@ -33,14 +33,14 @@ def test_the_txn_safe_point_stops_at_the_first_barrier(points: SafePoints) -> No
 
 def test_nothing_moves_back_or_past_the_other(points: SafePoints) -> None:
     points.advance_txn(80, now_s=0)
-    with pytest.raises(NotAllowed, match="to a smaller value, current value: 80, given: 79"):
+    with pytest.raises(BadSafePoint, match="to a smaller value, current value: 80, given: 79"):
         points.advance_txn(79, now_s=0)
-    with pytest.raises(NotAllowed, match="exceeds the txn safe point, current value: 0, given: 81"):
+    with pytest.raises(BadSafePoint, match="exceeds the txn safe point, current value: 0, given: 81"):
         points.advance_gc(81)
     assert (points.advance_gc(70).old, points.gc) == (0, 70)
-    with pytest.raises(NotAllowed, match="GC safe point to a smaller value, current value: 70, given: 69"):
+    with pytest.raises(BadSafePoint, match="GC safe point to a smaller value, current value: 70, given: 69"):
         points.advance_gc(69)
-    with pytest.raises(NotAllowed, match="ts 79 which is already behind the txn safe point 80"):
+    with pytest.raises(BadSafePoint, match="ts 79 which is already behind the txn safe point 80"):
         points.set_barrier(ServiceSafePoint("backup", 100, 79))
 
 
@@ -70,7 +70,7 @@ def test_a_global_barrier_stops_every_keyspace() -> None:
     all_others, own = SafePoints(store, CLUSTER), SafePoints(store, CLUSTER, 3)
     own.advance_txn(20, now_s=0)
     with pytest.raises(
-        NotAllowed, match=r"ts 19 which is already behind the txn safe point 20 of keyspace \{ id: 3 \}"
+        BadSafePoint, match=r"ts 19 which is already behind the txn safe point 20 of keyspace \{ id: 3 \}"
     ):
         all_others.set_global_barrier(ServiceSafePoint("volume", FOREVER_S, 19))
     all_others.set_global_barrier(ServiceSafePoint("volume", FOREVER_S, 25))

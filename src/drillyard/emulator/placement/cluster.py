@@ -32,7 +32,7 @@ from drillyard.emulator.placement.published import (
     publish_bound,
     records_of,
 )
-from drillyard.emulator.placement.safe_points import NotAllowed, SafePoints, ServiceSafePoint
+from drillyard.emulator.placement.safe_points import BadSafePoint, SafePoints, ServiceSafePoint
 from drillyard.emulator.placement.stores import StoreRecords, parse_version
 from drillyard.wire import drillpb, metapb, pdpb
 
@@ -314,7 +314,7 @@ class ClusterState:
     def _gc(self, command: drillpb.PdGcCommand) -> CommandOutcome:
         try:
             return CommandOutcome(answer=self.safe_points(command.keyspace_id).apply(command))
-        except NotAllowed as error:
+        except BadSafePoint as error:
             return refuse(str(error))
 
     def _setting(self, setting: drillpb.PdSetting) -> CommandOutcome:

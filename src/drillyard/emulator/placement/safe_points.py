@@ -58,7 +58,7 @@ class SafePointAdvance(Struct, frozen=True):
     blocker: str = ""  # what stopped it before it was as far as asked
 
 
-class NotAllowed(Exception):
+class BadSafePoint(Exception):
     """A change that the rules between the points do not allow, in PD's words."""
 
 
@@ -72,7 +72,7 @@ class SafePoints:
         self._services = etcd_keys.barriers(cluster_id, keyspace_id)
 
     def apply(self, command: drillpb.PdGcCommand) -> SafePointAdvance | ServiceSafePoint | None:
-        """Raises `NotAllowed` before anything was changed."""
+        """Raises `BadSafePoint` before anything was changed."""
         match command.WhichOneof("kind"):
             case "advance_txn":
                 return self.advance_txn(command.advance_txn, command.now_s)
@@ -161,7 +161,7 @@ class SafePoints:
         """As far as the target, or as what stops it."""
         known = self.txn
         if target < known:
-            raise NotAllowed(
+            raise BadSafePoint(
                 "[PD:gc:ErrDecreasingTxnSafePoint]trying to update txn safe point to a smaller value, "
                 f"current value: {known}, given: {target}"
             )
@@ -190,12 +190,12 @@ class SafePoints:
     def advance_gc(self, target: int) -> SafePointAdvance:
         known, limit = self.gc, self.txn
         if target < known:
-            raise NotAllowed(
+            raise BadSafePoint(
                 "[PD:gc:ErrDecreasingGCSafePoint]trying to update GC safe point to a smaller value, "
                 f"current value: {known}, given: {target}"
             )
         if target > limit:
-            raise NotAllowed(
+            raise BadSafePoint(
                 "[PD:gc:ErrGCSafePointExceedsTxnSafePoint]trying to update GC safe point to a too large value that "
                 f"exceeds the txn safe point, current value: {known}, given: {target}, current txn safe point: {limit}"
             )
@@ -204,7 +204,7 @@ class SafePoints:
 
     def set_barrier(self, barrier: ServiceSafePoint) -> ServiceSafePoint:
         if barrier.safe_point < (limit := self.txn):
-            raise NotAllowed(
+            raise BadSafePoint(
                 "[PD:gc:ErrGCBarrierTSBehindTxnSafePoint]trying to set a GC barrier on ts "
                 f"{barrier.safe_point} which is already behind the txn safe point {limit}"
             )
@@ -240,7 +240,7 @@ class SafePoints:
     def set_global_barrier(self, barrier: ServiceSafePoint) -> ServiceSafePoint:
         owner, limit = max(self._txn_safe_points(), key=lambda each: each[1])
         if barrier.safe_point < limit:
-            raise NotAllowed(
+            raise BadSafePoint(
                 f"[PD:gc:ErrGlobalGCBarrierTSBehindTxnSafePoint]trying to set a global GC barrier on ts "
                 f"{barrier.safe_point} which is already behind the txn safe point {limit} of keyspace {owner}"
             )

@@ -22,7 +22,7 @@ NO_STORES: dict[str, Any] = {"stores": []}
 
 
 @dataclass(slots=True)
-class Found:
+class Discovered:
     """What some addresses said: one PD of the cluster with its list, or why there is none."""
 
     pd: str = ""
@@ -34,9 +34,9 @@ class Found:
 
 async def discover(
     addresses: Sequence[str], cluster_id: int | None, *, waits_for_all: bool = False, dial: Dial = calls.directly
-) -> Found:
+) -> Discovered:
     """The first PD that answers for this cluster counts; with None, for any."""
-    found, asking = Found(), [asyncio.ensure_future(_members_at(address, dial)) for address in addresses]
+    found, asking = Discovered(), [asyncio.ensure_future(_members_at(address, dial)) for address in addresses]
     try:
         for answer in asyncio.as_completed(asking):
             try:

@@ -171,7 +171,7 @@ class AttachedRuntime:
             environment.monotonic(), plan.attachment.cluster_id, tuple(members), listed.tiflash, found.is_any_foreign
         )
 
-    async def _discover(self, plan: AttachedPlan) -> asking.Found:
+    async def _discover(self, plan: AttachedPlan) -> asking.Discovered:
         """An address that the user gave is asked only when no member answers, because it may have left the cluster."""
         attachment, members = plan.attachment, [one.addresses["client"] for one in plan.members if one.role is Role.PD]
         _secure(attachment, (*members, *attachment.pd))
@@ -183,7 +183,7 @@ class AttachedRuntime:
             try:
                 _ = replace(plan, members=found.listed.members).topology
             except TopologyError:
-                return asking.Found(is_any_foreign=found.is_any_foreign)
+                return asking.Discovered(is_any_foreign=found.is_any_foreign)
             self._remember(plan, found.listed)
         return found
 

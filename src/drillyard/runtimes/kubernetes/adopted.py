@@ -61,7 +61,7 @@ async def find(api: Api, cluster: str) -> Adoption:
 
 async def _members(
     api: Api, adoption: Adoption, pods: dict[str, Object], cluster_id: int | None
-) -> tuple[dict[str, KnownMember], asking.Found]:
+) -> tuple[dict[str, KnownMember], asking.Discovered]:
     """By their pods. One that PD lists and that has no pod now stays; a pod that PD does not list is no member yet."""
     port = PORTS[Role.PD, Purpose.CLIENT]
     pds = {f"{name}:{port}": name for name, pod in pods.items() if _role_of(pod) is Role.PD}

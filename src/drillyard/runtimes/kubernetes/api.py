@@ -18,7 +18,7 @@ from typing import Any
 from drillyard.errors import MissingPermission, Misuse, RuntimeRefusal
 from drillyard.inputs.limits import quoted
 from drillyard.runtimes.kubernetes.manifests import Object
-from drillyard.runtimes.kubernetes.plans import Place
+from drillyard.runtimes.kubernetes.plans import KubePlace
 
 try:
     import httpx2
@@ -72,7 +72,7 @@ def _reading(kubeconfig: str) -> Iterator[None]:
 class Api:
     """It has one HTTP client for each event loop, which ends with that loop."""
 
-    def __init__(self, place: Place) -> None:
+    def __init__(self, place: KubePlace) -> None:
         self.place = place
         self._clients: dict[asyncio.AbstractEventLoop, tuple[httpx2.AsyncClient, AsyncGenerator[None, None]]] = {}
 

@@ -29,7 +29,7 @@ FORMAT = 1
 NAME = re.compile(r"[a-z0-9]([a-z0-9.-]{0,61}[a-z0-9])?")  # of an object
 
 
-class Place(Struct, frozen=True):
+class KubePlace(Struct, frozen=True):
     kubeconfig: str
     context: str
     namespace: str
@@ -48,7 +48,7 @@ class KubernetesPlan(Struct, frozen=True):
     """A `contract.StoredPlan`. It has either `asked` or `adoption`."""
 
     directory: Path
-    place: Place
+    place: KubePlace
     asked: Topology | None = None
     settings: PodSettings = PodSettings()
     adoption: Adoption | None = None
@@ -122,7 +122,7 @@ def load(directory: Path) -> KubernetesPlan | None:
         try:
             plan = KubernetesPlan(
                 directory,
-                msgspec.convert(content["place"], Place),
+                msgspec.convert(content["place"], KubePlace),
                 content["asked"] and topology_in(content["asked"]),
                 msgspec.convert(content["settings"], PodSettings, str_keys=True),
                 msgspec.convert(content["adoption"], Adoption | None),

@@ -32,7 +32,7 @@ from drillyard.runtimes.kubernetes.api import Api, KubernetesRefused, kubeconfig
 from drillyard.runtimes.kubernetes.forwarding import forwarding
 from drillyard.runtimes.kubernetes.members import Pods
 from drillyard.runtimes.kubernetes.namespace import CLAIMS, Namespace
-from drillyard.runtimes.kubernetes.plans import KubernetesPlan, Place
+from drillyard.runtimes.kubernetes.plans import KubePlace, KubernetesPlan
 from drillyard.runtimes.kubernetes.resizing import PodResizing
 from drillyard.runtimes.registry import KUBERNETES
 from drillyard.system.locks import command_lock
@@ -49,8 +49,8 @@ def create(home: Home) -> KubernetesRuntime:
 class KubernetesRuntime:
     def __init__(self, home: Home) -> None:
         self.home = home
-        self._namespaces: dict[tuple[str, Place], Namespace] = {}
-        self._adopted: dict[tuple[str, Place], adopted.Adopted] = {}
+        self._namespaces: dict[tuple[str, KubePlace], Namespace] = {}
+        self._adopted: dict[tuple[str, KubePlace], adopted.Adopted] = {}
 
     def remembered(self, name: str) -> KubernetesPlan | None:
         return plans.load(self.home.directory(name))
@@ -270,6 +270,6 @@ class KubernetesRuntime:
         return replace(report, kept=(*report.kept, *kept))
 
 
-def _place(context: str | None, namespace: str) -> Place:
+def _place(context: str | None, namespace: str) -> KubePlace:
     named = context or os.environ.get(CONTEXT, "")
-    return Place(kubeconfig_with(named), named, namespace)
+    return KubePlace(kubeconfig_with(named), named, namespace)
