@@ -124,6 +124,7 @@ def test_members_faults_load_and_clients(node, shell, tmp_path):
     assert yard("diagnose").code == exits.OK
 
     yard("put", "cart", "3 bolts")
+    (tmp_path / "hosts").touch()
     with shell.begin("connect", "--forward", "--write-hosts", str(tmp_path / "hosts"), "--name", "work") as forwarding:
         try:
             assert "hosts" in forwarding.stdout.readline()
@@ -199,7 +200,8 @@ def test_the_listed_permissions_are_needed_and_enough(node, shell):
     assert (document["exit_code"], document["error"]["cause"]["name"]) == (exits.COULD_NOT_START, "missing-permission")
     assert shell("list", "--json").document["deployments"] == []
     rules = [
-        {"apiGroups": ["", "apps", "policy"], "resources": [one], "verbs": verbs} for one, verbs in PERMISSIONS.items()
+        {"apiGroups": ["", "apps", "batch", "policy"], "resources": [one], "verbs": verbs}
+        for one, verbs in PERMISSIONS.items()
     ]
     role = {"apiVersion": "rbac.authorization.k8s.io/v1", "kind": "ClusterRole", "metadata": {"name": "visitor"}}
     node.kubectl("apply", "-f", "-", given=json.dumps(role | {"rules": rules}))
