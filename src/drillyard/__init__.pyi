@@ -20,6 +20,7 @@ from drillyard.errors import ExecutableUnusable as ExecutableUnusable
 from drillyard.errors import KeeperFailed as KeeperFailed
 from drillyard.errors import NoSuchDeployment as NoSuchDeployment
 from drillyard.errors import NoSuchMember as NoSuchMember
+from drillyard.errors import NotAllowed as NotAllowed
 from drillyard.errors import NotSupported as NotSupported
 from drillyard.errors import OtherRelease as OtherRelease
 from drillyard.errors import PlanDiffers as PlanDiffers
@@ -93,6 +94,7 @@ from drillyard.load.control import LoadEnd as LoadEnd
 from drillyard.load.control import Running as Running
 from drillyard.load.plan import LoadPlan as LoadPlan
 from drillyard.load.properties import Core as Core
+from drillyard.model.deployment import TiFlashStore as TiFlashStore
 from drillyard.model.tape import ActionEvent as ActionEvent
 from drillyard.model.tape import ClaimEvent as ClaimEvent
 from drillyard.model.tape import CrashEvent as CrashEvent
