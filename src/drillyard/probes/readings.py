@@ -41,7 +41,8 @@ async def in_turns(questions: Iterable[Coroutine[Any, Any, T]]) -> list[T]:
             async with room:
                 return await question
 
-    return await asyncio.gather(*(asked if len(asked) <= MOST_AT_ONCE else map(in_turn, asked)))
+    turns = asked if len(asked) <= MOST_AT_ONCE else [in_turn(question) for question in asked]
+    return await asyncio.gather(*turns)
 
 
 def check_running(seen: Observation, member: str) -> None:
