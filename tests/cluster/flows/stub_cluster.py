@@ -354,6 +354,9 @@ class StubRuntime:
             (directory / part).mkdir(parents=True, exist_ok=True)
         self._members = {member.name: self._member(member.name, member.role) for member in topology.members}
 
+    def is_attached(self, name: str) -> bool:
+        return False
+
     def remembered(self, name: str) -> None:
         """There is no plan from an earlier start."""
 
