@@ -62,6 +62,7 @@ def cause(yard):
     return yard("verify", "--json").document["error"]["cause"]
 
 
+@pytest.mark.alone
 def test_data_survives_all_pods_and_down_until_it_is_deleted(node, shell):
     yard, namespace = named(shell, "life"), "drillyard-life"
     report = up(node, yard, "--json").document["report"]
@@ -71,7 +72,9 @@ def test_data_survives_all_pods_and_down_until_it_is_deleted(node, shell):
     assert yard("put", "cart", "3 bolts").code == exits.OK
 
     assert yard("kill", "tikv1", "--json").document["member"]["exit"]["signal"] == "SIGKILL"
-    assert (cause(yard)["name"], "Welcome to TiKV" in yard("logs", "tikv1", "--tail", "999").out) == ("stopped", True)
+    assert "Welcome to TiKV" in yard("logs", "tikv1", "--tail", "999").out  # also while its next container starts
+    assert cause(yard)["name"] == "stopped"
+    assert "Welcome to TiKV" in yard("logs", "tikv1", "--tail", "999").out
     assert yard("start", "tikv1").code == exits.OK
     ready(yard)
 

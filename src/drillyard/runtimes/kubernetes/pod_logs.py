@@ -35,8 +35,11 @@ async def _text(
     status = records.status_of(pod, container)
     is_ended = of_end or records.hold_of(pod, container) is not None
     is_previous = is_ended and "running" in status.get("state", {}) and bool(status.get("lastState"))
-    command = f"kubectl --context {place.context} -n {place.namespace} logs {name}{' --previous' * is_previous}"
-    return command, await namespace.api.log(name, container, lines, is_previous=is_previous) if lines else b""
+    text = await namespace.api.log(name, container, lines, is_previous=is_previous) if lines else b""
+    if lines and is_ended and not is_previous and not text:  # the next container runs before the pod's status says so
+        text = await namespace.api.log(name, container, lines, is_previous=True)
+        is_previous = bool(text)
+    return f"kubectl --context {place.context} -n {place.namespace} logs {name}{' --previous' * is_previous}", text
 
 
 async def tail(namespace: Namespace, member: str, lines: int, *, of_end: bool) -> LogTail:
