@@ -13,7 +13,11 @@ from drillyard.runtimes.contract import UpRequest
 
 pytestmark = pytest.mark.timeout(1800)
 ONCALL, HARD = catalogue.names("oncall"), catalogue.names("oncall-hard")
-TRAPS_SHOWN_BY_THEIR_EFFECT = ("oom-loop", "pd-quota-full", "pd-all-gone", "merge-left-off")
+TRAPS_SHOWN_BY_THEIR_EFFECT = (
+    "oom-loop",
+    "pd-all-gone",
+    *(pytest.param(name, marks=pytest.mark.long) for name in ("pd-quota-full", "merge-left-off")),
+)
 WITHOUT_REQUEST = [name for name in ONCALL if catalogue.load(name, 1).page.key != "request"]
 
 
