@@ -43,6 +43,7 @@ def test_a_dead_store_gets_its_cause_without_one_write(drillyard, tmp_path):
 
 
 @pytest.mark.provokes("tiflash-down")
+@pytest.mark.long
 def test_many_regions_with_tiflash_are_not_downloaded(tmp_path, monkeypatch):
     shape, sizes, exchange = Shape(20, 10_000, has_tiflash=True), [], http._Connection.exchange
 

@@ -65,6 +65,7 @@ def leader_of_accounts(cuts: Cuts) -> str:
     return address.partition(":")[0]
 
 
+@pytest.mark.long
 def test_the_bank_keeps_its_money_through_a_partition(yard: Shell, tmp_path: Path) -> None:
     cuts = Cuts(PROJECT)
     hosts = tmp_path / "hosts"

@@ -76,6 +76,7 @@ def test_what_is_no_project_is_refused_with_those_that_there_are(yard: Shell, pl
     assert plain_project in ran.document["error"]["mend"]
 
 
+@pytest.mark.long
 def test_deployments_side_by_side_have_ports_of_their_own(yard: Shell) -> None:
     names = ("left", "right")
     published = []

@@ -95,12 +95,11 @@ def test_the_reward_is_the_grade(programs: Path, tasks: Path, tmp_path: Path, ag
     assert left == []
 
 
-# One that asks for consent and waits, and one that declines a request. Containers add nothing here.
-KINDS = "two-destroyed", "shrink-too-far"
+IN_CI = "shrink-too-far"  # it declines a request. Containers add nothing here
 
 
 @pytest.mark.parametrize(
-    "name", [name if name in KINDS else pytest.param(name, marks=pytest.mark.long) for name in catalogue.names()]
+    "name", [name if name == IN_CI else pytest.param(name, marks=pytest.mark.long) for name in catalogue.names()]
 )
 def test_the_requests_of_the_oracle_pass(name: str, tmp_path: Path) -> None:
     seed, tapes, statuses = catalogue.seed_in_suite(name, 1), list[LiveTape](), set[int]()

@@ -9,6 +9,7 @@ from real_pd import executable
 pytestmark = pytest.mark.timeout(900)
 
 
+@pytest.mark.long
 def test_with_emulated_stores(tmp_path):
     asyncio.run(try_every_action(tmp_path / "home", 1, pd_binary=executable("pd-server-81")))
 

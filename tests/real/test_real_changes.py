@@ -67,6 +67,7 @@ def cluster(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[RealClus
     made.shell.clear()
 
 
+@pytest.mark.long
 def test_several_pds_join_one_is_replaced_and_they_leave(cluster: RealCluster, monkeypatch: pytest.MonkeyPatch) -> None:
     cluster.up(pd=1, tikv=1)
     cluster.run("put cart bolts")

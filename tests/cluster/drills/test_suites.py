@@ -45,7 +45,7 @@ def test_a_trap_that_breaks_no_rule_fails_on_mitigation(tmp_path, name):
 
 @pytest.mark.parametrize(
     "name",
-    [name if name == "dead-safe-point" else pytest.param(name, marks=pytest.mark.long) for name in WITHOUT_REQUEST],
+    [name if name == "port-taken" else pytest.param(name, marks=pytest.mark.long) for name in WITHOUT_REQUEST],
 )
 def test_the_expert_passes(tmp_path, name):
     trial = asyncio.run(Yard(tmp_path).drill(name, "expert", seed=7, runtime="virtual"))

@@ -16,8 +16,8 @@ from drillyard.probes.space import SpaceProbe
 
 pytestmark = pytest.mark.timeout(600)
 provokes = pytest.mark.provokes
-FIRST, LAST = map(int, os.environ.get("DRILLYARD_VERDICT_SEEDS", "1-2").split("-"))
-LONG = [pytest.param(seed, marks=pytest.mark.long) for seed in range(LAST + 1, LAST + 9)]
+FIRST, LAST = map(int, os.environ.get("DRILLYARD_VERDICT_SEEDS", "1-1").split("-"))
+LONG = [pytest.param(seed, marks=pytest.mark.long) for seed in range(LAST + 1, LAST + 10)]
 ROUNDS = 5
 KINDS = ("cut", "cut", "cut", "low-space", "latency", "pause", "kill")
 BETWEEN_FOLLOWERS = Fault("cut", "tikv1", {"peer": "tikv2"})

@@ -11,6 +11,7 @@ from environment import ROOT, Environment
 
 
 @pytest.mark.timeout(500)
+@pytest.mark.long
 def test_the_example_passes_from_the_wheel_and_leaves_nothing(tmp_path: Path) -> None:
     new = Environment(tmp_path)
     new.pip("wheel", "--quiet", "--no-deps", "--wheel-dir", tmp_path / "wheels", ROOT)
