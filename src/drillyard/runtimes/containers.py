@@ -1,11 +1,14 @@
-"""What members have in containers of any runtime: images, ports, limits and settings. PURE."""
+"""What members have in containers of any runtime: images, ports, limits, settings and runs. PURE."""
 
 from __future__ import annotations
 
 from collections.abc import Mapping
 
+from drillyard.model.deployment import Deployment
+from drillyard.model.member import DeployedMember
 from drillyard.model.topology import Config, Member, Purpose, Role, Topology
 from drillyard.runtimes import store_settings
+from drillyard.runtimes.contract import Run, RunState
 
 VERSION = "v8.5.5"
 IMAGES: Mapping[Role, str] = {role: f"pingcap/{role.value}:{VERSION}" for role in Role}
@@ -22,3 +25,15 @@ GRACE_S = {Role.PD: 30, Role.TIKV: 20}  # three real PD that are stopped togethe
 def settings_of(topology: Topology, member: Member) -> Config:
     """The content of a container's configuration file. Without any it has no file."""
     return {**(store_settings.SMALL_MACHINE if member.role is Role.TIKV else {}), **topology.overrides_of(member)}
+
+
+def run_of(member: DeployedMember) -> Run:
+    name, run = (member.container.name, member.container.run) if member.container else ("", "")
+    return {"member": member.name, "container": name, "run": run}
+
+
+def state_of_run(deployment: Deployment, run: Run) -> RunState:
+    member = deployment.member(run["member"])
+    if not member.running or member.pending or run_of(member) != run:
+        return RunState.OVER
+    return RunState.PAUSED if member.paused else RunState.RUNNING

@@ -8,6 +8,7 @@ from drillyard.runtimes.compose import side
 from drillyard.runtimes.compose.docker import Docker
 from drillyard.runtimes.compose.programs import stops
 from drillyard.runtimes.compose.side import SideContainer
+from drillyard.runtimes.containers import run_of, state_of_run
 from drillyard.runtimes.contract import Run, RunState
 from drillyard.system.waiting import to_its_end
 
@@ -24,17 +25,13 @@ class ContainerRuns:
         self._stutters: dict[str, SideContainer] = {}  # by run
 
     def of(self, member: DeployedMember) -> Run:
-        name, run = (member.container.name, member.container.run) if member.container else ("", "")
-        return {"member": member.name, "container": name, "run": run}
+        return run_of(member)
 
     def title(self, run: Run) -> str:
         return f"container {run['container']}"
 
     def state(self, deployment: Deployment, run: Run) -> RunState:
-        member = deployment.member(run["member"])
-        if not member.running or self.of(member) != run:
-            return RunState.OVER
-        return RunState.PAUSED if member.paused else RunState.RUNNING
+        return state_of_run(deployment, run)
 
     async def send(self, deployment: Deployment, run: Run, operation: Operation) -> bool:
         state = self.state(deployment, run)

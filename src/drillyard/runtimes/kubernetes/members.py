@@ -14,6 +14,7 @@ from drillyard.errors import NotSupported, RuntimeRefusal, WrongState
 from drillyard.model.deployment import Deployment, Operation, name_option
 from drillyard.model.member import Ability, DeployedMember, EndedBy
 from drillyard.runtimes import placeholder
+from drillyard.runtimes.containers import run_of, state_of_run
 from drillyard.runtimes.contract import Run, RunState
 from drillyard.runtimes.kubernetes import manifests, records
 from drillyard.runtimes.kubernetes.api import KubernetesRefused
@@ -131,17 +132,13 @@ class Pods:
     # ---- runs ----
 
     def of(self, member: DeployedMember) -> Run:
-        name, run = (member.container.name, member.container.run) if member.container else ("", "")
-        return {"member": member.name, "container": name, "run": run}
+        return run_of(member)
 
     def title(self, run: Run) -> str:
         return f"the server of {run['container']}"
 
     def state(self, deployment: Deployment, run: Run) -> RunState:
-        member = deployment.member(run["member"])
-        if not member.running or member.pending or self.of(member) != run:
-            return RunState.OVER
-        return RunState.PAUSED if member.paused else RunState.RUNNING
+        return state_of_run(deployment, run)
 
     async def send(self, deployment: Deployment, run: Run, operation: Operation) -> bool:
         is_over = self.state(deployment, run) is RunState.OVER
