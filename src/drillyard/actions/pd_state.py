@@ -22,10 +22,14 @@ MOST_CHARACTERS = 100_000  # of an answer
 MOST_BYTES = 20 * MOST_CHARACTERS  # that are read of it; PD indents
 _PATH = re.compile(r"(/(?!\.\.?(/|\?|$))[\w.~%,:<>-]*)+(\?[\w.~%,:<>=&+-]*)?", re.ASCII)
 # PD would load a file, call another address, or run for long.
-_NOT_STATE = re.compile(r"/(plugin|debug|metric|pd/api)\b|%", re.IGNORECASE)
+_NOT_STATE = re.compile(r"/(plugin|debug|metric|pd/api(?!/v2/keyspaces))\b|%", re.IGNORECASE)
 _OF_ADDRESSES = ("metric-storage", "dashboard-address")  # settings by which PD would call any address
 
-ApiPath = Annotated[str, "under /pd/api/v1; <tikv1> stands for the id of that store"]
+ApiPath = Annotated[
+    str,
+    "under /pd/api/v1, or a whole one under /pd/api/v2/keyspaces or /resource-manager/api/v1/config; <tikv1> stands "
+    "for the id of that store",
+]
 
 
 # ---- any request ----

@@ -73,7 +73,7 @@ class PdApi:
         self._requests.close()
 
     async def request(self, method: str, path: str, body: object = None) -> Any:
-        """Any request under /pd/api/v1 that is safe to repeat, with PD's own JSON."""
+        """Any request that is safe to repeat, with PD's own JSON."""
         return await self._requests.send(PdRequest(method, path, body))
 
     async def request_once(self, method: str, path: str, body: object = None) -> Any:

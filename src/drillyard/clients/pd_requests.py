@@ -24,6 +24,8 @@ from drillyard.clients.http import Headers, HttpAnswer, HttpClient
 from drillyard.system.waiting import Clock, Deadline
 
 API = "/pd/api/v1"
+RESOURCES = "/resource-manager/api/v1/config"  # it confirms a change in plain text
+KEYSPACES = "/pd/api/v2/keyspaces"
 CALLER = "drillyard"  # our name in PD's audit log
 _NAMED = (("X-Caller-ID", CALLER), ("component", CALLER))  # as PD reads it since 7.6, and before
 ANSWER_S = 5.0
@@ -53,13 +55,17 @@ class PdRefusal(CallFailed):
 @dataclass(frozen=True, slots=True)
 class PdRequest:
     method: str
-    path: str  # under /pd/api/v1
+    path: str  # under /pd/api/v1, or a whole one under RESOURCES or KEYSPACES
     body: object = None
     once: bool = False
     headers: Headers = ()
     timeout_s: float | None = None  # for one answer, instead of the usual time
     is_to_all: bool = False
     head_bytes: int = 0  # of a list of regions only so much is read
+
+    @property
+    def whole_path(self) -> str:
+        return self.path if self.path.startswith((RESOURCES, KEYSPACES)) else API + self.path
 
 
 class PdRequests(Protocol):
@@ -80,7 +86,7 @@ class ToMember:
         assert request.method == "GET", "probes change nothing"
         timeout_s = request.timeout_s or self._timeout_s
         answer = await self._http.get(
-            API + request.path, timeout_s=timeout_s, headers=request.headers, head_bytes=request.head_bytes
+            request.whole_path, timeout_s=timeout_s, headers=request.headers, head_bytes=request.head_bytes
         )
         return _json_of(self._http.address, answer)
 
@@ -141,8 +147,10 @@ async def _send(address: str, dial: Dial, request: PdRequest) -> Any:
     client = HttpClient(address, dial)
     try:
         timeout_s = request.timeout_s or ANSWER_S
-        sent = request.method, API + request.path, request.body
+        sent = request.method, request.whole_path, request.body
         answer = await client.send(*sent, timeout_s=timeout_s, headers=_NAMED, head_bytes=request.head_bytes)
+        if answer.status == 200 and request.method != "GET" and request.path.startswith(RESOURCES):
+            return answer.text
         return _json_of(address, answer)
     finally:
         client.close()

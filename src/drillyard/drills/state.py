@@ -17,6 +17,7 @@ from urllib.parse import quote
 
 from drillyard.access import ClusterAccess
 from drillyard.clients import bodies
+from drillyard.clients.pd_requests import KEYSPACES, RESOURCES
 from drillyard.clients.timestamps import physical_ms
 from drillyard.drills.grading.states import ABSENT
 from drillyard.errors import DrillyardError
@@ -36,17 +37,30 @@ _PARTS = {
     "config": "config",
     "scheduler": "schedulers",
     "scheduler-config": "balancing",
+    "checker": "checkers",
     "rule": "rules",
+    "rule-group": "rules",
     "region-label": "rules",
     "safe-point": "safe-points",
     "resource-group": "groups",
+    "resource-controller": "groups",
+    "keyspace": "keyspaces",
+    "service-middleware": "middleware",
 }
 _OFTEN = ("members", "stores", "pd")
-_SECTIONS = ("schedule", "replication", "pd-server", "label-property", "replication-mode", "keyspace")
+_SECTIONS = (
+    "schedule",
+    "replication",
+    "pd-server",
+    "label-property",
+    "replication-mode",
+    "keyspace",
+    "cluster-version",
+)
 # PD changes these itself; the last one, in 8.1, when another member leads.
 _BY_PD = ("schedule.schedulers-", "schedule.store-limit.", "pd-server.dashboard-address", "pd-server.flow-round-by-")
 _BALANCERS = {"balance-leader-scheduler", "balance-hot-region-scheduler"}  # those with settings that can be changed
-_GROUPS = "/resource-manager/api/v1/config/groups"
+_CHECKERS = ("learner", "replica", "rule", "split", "merge", "joint-state")
 # The grade needs these even if they never change.
 _FIRST = ("config.replication.max-replicas", *(f"config.{name}" for name in WEAKER))
 
@@ -75,6 +89,7 @@ class StateReader:
             stores = [one for one in members if one.role is Role.TIKV and one.running and not one.paused]
             parts: dict[str, Ask] = {"config": self._config, "schedulers": self._schedulers, "rules": self._rules}
             parts |= {"balancing": self._balancing, "safe-points": self._safe_points, "groups": self._groups}
+            parts |= {"checkers": self._checkers, "keyspaces": self._keyspaces, "middleware": self._middleware}
             parts |= {one.name: partial(self._config_of, one) for one in stores}
             self._readings += 1
             if is_whole:
@@ -195,12 +210,20 @@ class StateReader:
             for one in listed
         }
 
+    async def _checkers(self) -> Part:
+        pd = self._cluster.pd
+        paused = {name: bodies.field(await pd.request("GET", f"/checker/{name}"), "paused") for name in _CHECKERS}
+        return {f"checker.{name}": "paused" if is_paused else "on" for name, is_paused in paused.items()}
+
     async def _rules(self) -> Part:
         pd, found = self._cluster.pd, dict[str, str]()
         if str(await pd.setting("replication.enable-placement-rules")).lower() == "true":
             for rule in bodies.items(await pd.request("GET", "/config/rules")):
                 kept = {key: value for key, value in rule.items() if key not in ("version", "create_timestamp")}
                 found[f"rule.{rule['group_id']}.{rule['id']}"] = _text(kept)
+            for group in bodies.items(await pd.request("GET", "/config/rule_groups")):
+                if len(group) > 1:  # PD lists the group of any rule, with its id alone
+                    found[f"rule-group.{group['id']}"] = _text(group)
         for rule in bodies.items(await pd.request("GET", "/config/region-label/rules")):
             found[f"region-label.{rule['id']}"] = _text(rule)
         return found
@@ -219,10 +242,19 @@ class StateReader:
         return found | {"safe-point": _text(bodies.field(listed, "gc_safe_point"))}
 
     async def _groups(self) -> Part:
-        leader = self._cluster.member(await self._cluster.pd.leader())
-        groups = bodies.items((await self._cluster.ask(leader, "GET", _GROUPS)).success())
+        pd = self._cluster.pd
+        groups = bodies.items(await pd.request("GET", f"{RESOURCES}/groups"))
         settings = dict(_flat({f"resource-group.{one['name']}": one for one in groups}))
+        settings |= _flat(await pd.request("GET", f"{RESOURCES}/controller"), "resource-controller.")
         return {key: value for key, value in settings.items() if ".state." not in key}  # its tokens of the moment
+
+    async def _keyspaces(self) -> Part:
+        listed = bodies.items(bodies.field(await self._cluster.pd.request("GET", KEYSPACES), "keyspaces"))
+        settings = {one["name"]: {"state": one["state"], "config": one.get("config") or {}} for one in listed}
+        return dict(_flat(settings, "keyspace."))
+
+    async def _middleware(self) -> Part:
+        return dict(_flat(await self._cluster.pd.request("GET", "/service-middleware/config"), "service-middleware."))
 
     async def _config_of(self, store: DeployedMember) -> Part:
         return settings_of(store.name, (await self._cluster.ask(store, "GET", "/config")).json())

@@ -1,12 +1,14 @@
 """The shipped servers on virtual time."""
 
 import asyncio
+import json
 
 import pytest
 from worlds import on_virtual_cluster
 
 from drillyard.actions.executor import ActionExecutor
 from drillyard.actions.requests import Outcome, Policy
+from drillyard.drills.state import StateReader
 from drillyard.errors import Misuse, WrongState
 from drillyard.faces.api import Wanted, Yard
 from drillyard.faults import inject
@@ -170,3 +172,28 @@ def test_no_action_points_a_member_outside_its_deployment(tmp_path):
         return [call for call in calls if (await executor.call(*call)).outcome is Outcome.DONE]
 
     assert on_virtual_cluster(tmp_path, steps) == []
+
+
+def test_what_pd_send_changes_in_pd_is_in_the_state_of_a_trial(tmp_path):
+    resources = "/resource-manager/api/v1/config"
+    group = {"name": "batch", "mode": 1, "r_u_settings": {"r_u": {"settings": {"fill_rate": 50}}}}
+    changes = {
+        "checker.merge": ("/checker/merge", {"delay": 3600}),
+        "rule-group.mine": ("/config/rule_group", {"id": "mine", "index": 5, "override": True}),
+        "config.cluster-version": ("/config/cluster-version", {"cluster-version": "7.5.0"}),
+        "resource-group.batch.r_u_settings.r_u.settings.fill_rate": (f"{resources}/group", group),
+        "resource-controller.ltb-max-wait-duration": (f"{resources}/controller", {"ltb-max-wait-duration": "1m"}),
+        "keyspace.shop.state": ("/pd/api/v2/keyspaces", {"name": "shop"}),
+        "service-middleware.audit.enable-audit": ("/service-middleware/config", {"enable-audit": "false"}),
+    }
+
+    async def steps(cluster):
+        executor, reader = ActionExecutor(cluster, Policy.ALL), StateReader(cluster)
+        await reader.read(is_whole=True)
+        for path, body in changes.values():
+            answer = await executor.call("pd-send", {"method": "POST", "path": path, "body": json.dumps(body)})
+            assert answer.outcome is Outcome.DONE, answer.why
+        assert (await executor.call("pd-get", {"path": "/pd/api/v2/keyspaces/shop"})).value["state"] == "ENABLED"
+        return (await reader.read(is_whole=True)).was
+
+    assert set(changes) <= set(on_virtual_cluster(tmp_path, steps))

@@ -28,7 +28,8 @@ FACTS = (
 )
 SETTINGS = (
     *("member", "store", "pd-member", "member-config", "config-file"),
-    *("config", "scheduler", "scheduler-config", "rule", "region-label", "safe-point", "resource-group"),
+    *("config", "scheduler", "scheduler-config", "checker", "rule", "rule-group", "region-label", "safe-point"),
+    *("resource-group", "resource-controller", "keyspace", "service-middleware"),
 )
 _BOUND = re.compile(r"(>=|<=) ?(\d+)")
 
