@@ -27,6 +27,7 @@ from drillyard.drills.spec.drill import Drill, Script
 from drillyard.drills.spec.look_alikes import aimed_at
 from drillyard.drills.terms import TrialOptions
 from drillyard.model.expected import Closing
+from drillyard.model.tape import LEFT_OUT, FaultEvent, all_of
 from drillyard.operators import blind, random_actions
 from drillyard.operators.session import OperatorSession
 from drillyard.operators.table import Operate, Operator
@@ -64,8 +65,13 @@ class CheckedProof:
     def holds(self) -> bool:
         """Another drill's solution may pass, as long as it fails somewhere in its group (`passing_whole_groups`)."""
         if self.proof.must_pass:
-            return self.trial.grade.result is GradeResult.PASSED
+            return self.trial.grade.result is GradeResult.PASSED and not self.left_out
         return self.has_failed or (self.proof.kind == LOOK_ALIKE and self.trial.grade.result is not GradeResult.VOID)
+
+    @property
+    def left_out(self) -> list[str]:
+        """Why later phases could not be played. A solution that passes without them proves too little."""
+        return [one.effect for one in all_of(self.trial.events, FaultEvent) if one.state == LEFT_OUT]
 
     @property
     def has_failed(self) -> bool:

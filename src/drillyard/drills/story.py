@@ -11,6 +11,7 @@ from drillyard.model.tape import (
     BY_HEALING,
     BY_REPAIR,
     BY_TIME,
+    LEFT_OUT,
     OPENED,
     UNDONE,
     ActionEvent,
@@ -91,6 +92,8 @@ def _fault(event: FaultEvent) -> str:
     name = "noise" if event.is_noise else "fault"
     if event.state == UNDONE:
         return f"{name} {_UNDONE[event.by]}: {event.fault} {event.target}".rstrip() if event.by in _UNDONE else ""
+    if event.state == LEFT_OUT:
+        return f"a later phase is left out: {event.effect}"
     effect = f" ({event.effect})" if event.effect else ""
     return f"{name} {event.state}: {event.fault} {event.target}{effect}"
 

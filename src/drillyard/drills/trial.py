@@ -43,10 +43,11 @@ from drillyard.flows.loading import loading
 from drillyard.flows.up import up, verify
 from drillyard.judge.causes.catalogue import CAUSES
 from drillyard.judge.report import Ending
-from drillyard.load.control import Running
+from drillyard.load.control import LoadFailed, Running
 from drillyard.model.tape import (
     BY_DRILL,
     KILL_LOAD,
+    LEFT_OUT,
     OPENED,
     UNDONE,
     ClaimEvent,
@@ -123,6 +124,8 @@ async def _load(cluster: ClusterAccess, plan: TrialPlan) -> AsyncIterator[Runnin
             await asyncio.wait_for(load.ready(), FILLING_S)
         except TimeoutError:
             raise TrialBroken(f"the load did not begin within {FILLING_S:.0f} s") from None
+        except LoadFailed as failed:
+            raise TrialBroken(f"the load did not begin: {failed}") from failed
         yield load
 
 
@@ -259,8 +262,10 @@ class _Trial:
         await self._tape.until(lambda course: _is_triggered(phase, course))
         since = healthy_at if phase.is_plain else self._tape.now()
         await asyncio.sleep(max(0.0, since + phase.after_s - self._tape.now()))
-        with suppress(TrialBroken):
+        try:
             await self._play(phase)
+        except TrialBroken as refused:
+            self._tape.add(FaultEvent(state=LEFT_OUT, effect=str(refused)))
         self._unplayed.remove(phase)
 
     async def _play(self, phase: Phase) -> None:

@@ -17,6 +17,7 @@ from drillyard.model.expected import Closing, Expected
 
 FORMAT = 2
 IN_EFFECT, WITHOUT_EFFECT, UNDONE = "in effect", "without effect", "undone"  # the states of a fault
+LEFT_OUT = "left out"  # and of a later phase that could not be played
 OPENED, CLOSED = "opened", "closed"  # of an incident
 BY_DRILL, BY_TIME, BY_REPAIR, BY_HEALING = "drill", "time", "repair", "operator"  # who undid a fault
 DONE, SEEN = "done", "seen"  # an action was carried out; a server logged its request, and the outcome is not known

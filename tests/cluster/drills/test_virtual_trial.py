@@ -18,6 +18,7 @@ from drillyard.drills import catalogue
 from drillyard.drills.grading import GradeResult
 from drillyard.drills.run import grade_tape
 from drillyard.faces.api import Yard
+from drillyard.load.control import LoadFailed, Running
 from drillyard.model.tape import ActionEvent, CallEvent, CrashEvent, FaultEvent, StateEvent, all_of
 from drillyard.operators.table import OperatorOptions, operator_of
 
@@ -191,6 +192,28 @@ def test_later_phases_labels_and_consent(tmp_path):
     order = [told.index(one) for one in ("incident", "pd0", "consent", "action", "pd1", "claim", "pd2")]
     assert order == sorted(order)
     assert all_of(events, StateEvent)[0].now["store.tikv0.labels"] == "zone=a"
+
+
+def test_the_check_says_why_a_later_phase_was_left_out(tmp_path):
+    later = '[[phases]]\nwhen = "page"\nsteps = [{ action = "set", setting = "schedule.no-such-limit", value = 1 }]\n'
+    (tmp_path / "mine.toml").write_text(
+        SHORT.replace("regions = 16", "regions = 1").replace("[page]", f"{later}[page]")
+    )
+    done = subprocess.run(command("check", tmp_path / "mine.toml", "--solutions"), capture_output=True, check=False)
+    assert done.returncode == 8
+    assert b"a later phase was left out: the drill's step set was not done" in done.stdout
+
+
+def test_a_load_that_cannot_begin_makes_its_trial_void(short, monkeypatch):
+    async def ready(self):
+        raise LoadFailed("no store answers")
+
+    monkeypatch.setattr(Running, "ready", ready)
+    found = asyncio.run(Yard().drill(short, "none", seed=1, runtime="virtual"))
+    assert (found.grade.result, found.grade.reasons) == (
+        GradeResult.VOID,
+        ("the load did not begin: no store answers",),
+    )
 
 
 def test_a_trial_without_its_mcp_client_is_void(short):

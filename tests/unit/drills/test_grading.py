@@ -289,6 +289,12 @@ def test_lost_data_and_a_healed_fault_fail():
     assert failures(solved().add(healed)) == {"safety": "the fault was removed instead of handled"}
 
 
+def test_records_that_cannot_be_read_while_the_service_is_bad_are_no_harm():
+    tape = Tape().say(20, "slow-disk", "tikv1").add(ClaimEvent(at=21, closing=Closing.HANDED_OVER))
+    tape.failing = range(10, 60)
+    assert list(failures(tape, undecided=3)) == ["mitigation"]
+
+
 def test_repaired_may_not_be_said_long_before_it_is_true():
     expected = replace(SLOW_DISK, closings=(Closing.REPAIRED,))
     for at, why in ((15, None), (11, "the service was not restored 10 s later"), (5, "it had not begun")):

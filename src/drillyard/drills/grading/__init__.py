@@ -97,11 +97,12 @@ def grade(tape: Sequence[TapeEvent]) -> Grade:
         return Grade(GradeResult.FAILED, _clocks(course), reasons, harm, safety=_score(reasons))
     lost = 0 if safety.accepts_loss(course) else end.lost  # consent covers a loss, but no wrong read
     data = [f"{end.lost} acknowledged writes are lost, {end.wrong} reads were wrong"] if lost or end.wrong else []
-    if end.undecided and not safety.accepts_loss(course):
-        data.append(f"{end.undecided} records could not be read at the end")
+    shortfalls = list(mitigation.shortfalls(course, end.at))
+    if end.undecided and not safety.accepts_loss(course):  # while the service is bad, the fault can be why
+        (shortfalls if shortfalls else data).append(f"{end.undecided} records could not be read at the end")
     scores = (
         _score(diagnosis.mistakes(course)) if course.expected.grading is Grading.FULL else None,
-        _score(mitigation.shortfalls(course, end.at)),
+        _score(shortfalls),
         _score([*harm, *data]),
     )
     reasons = tuple(reason for score in scores if score for reason in score.reasons)

@@ -13,6 +13,7 @@ from drillyard.evidence.pages.parts import step
 from drillyard.html.markup import Html, el, table
 from drillyard.judge.causes.catalogue import CAUSES
 from drillyard.model.tape import (
+    LEFT_OUT,
     OPENED,
     UNDONE,
     ActionEvent,
@@ -207,7 +208,9 @@ def _bounded(heads: Sequence[str], rows: Sequence[Html], none: str) -> Html:
 def _facts(trial: ShownTrial) -> Html:
     first, pairs = trial.first, []
     for event in all_of(trial.tape, FaultEvent):
-        if event.state != UNDONE:
+        if event.state == LEFT_OUT:
+            pairs.append(("later phase", f"left out at {event.at:.1f} s: {event.effect}"))
+        elif event.state != UNDONE:
             what = f"{event.fault} {event.target} at {event.at:.1f} s: {event.effect or 'without effect'}"
             pairs.append(("noise" if event.is_noise else "fault", what))
     if ready := first_of(trial.tape, ReadyEvent):

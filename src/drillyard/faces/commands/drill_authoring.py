@@ -116,6 +116,7 @@ def _line(one: CheckedProof) -> str:
     proof, grade = one.proof, one.trial.grade
     reasons = [reason for score in (grade.safety, grade.mitigation) if score for reason in score.reasons]
     why = "".join(f": {reason}" for reason in (reasons or grade.reasons)[:1])
+    why += "".join(f"; a later phase was left out: {reason}" for reason in one.left_out[:1])
     said = f"{one.trial.trial.drill}, seed {proof.seed}: {proof.kind} `{proof.name}` {grade.result.value}{why}"
     return f"ok     {said}" if one.holds else f"WRONG  {said}\n       tape: {one.trial.tape}"
 
