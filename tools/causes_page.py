@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import re
 
+from drillyard.flows import survey
 from drillyard.judge.causes import concerns, ends, search
 from drillyard.judge.causes.catalogue import OF_DUPLICATE_ADDRESS, OF_THE_SETUP, OF_VERIFY, WIDER, WITH_OPEN_GATES
 from drillyard.judge.causes.cause import Cause
@@ -43,12 +44,17 @@ missing. In the order of precedence:
 OPEN_GATES = f"""\
 ## Concerns
 
-Some trouble closes no gate. Where PD's state and the stores' metrics decide it, `verify` and `watch` print a line
-`concern:` with its name and the fix, and `Cluster.concerns()` returns it. It does not change the exit code. There are
-none where only a relay reaches the containers. `safe-point-held` is `safe-point-dead` or `safe-point-live`: one look
-cannot tell.
+Some trouble closes no gate, or lies behind the cause of a closed one. Where PD's state or the stores' metrics, locks
+and directories decide it, `verify` and `watch` print a line `concern:` with its name and the fix, and
+`Cluster.concerns()` returns it:
 
 {", ".join(f"`{name}`" for name in concerns.NAMES)}.
+
+- A concern changes no exit code, and is not sent to a webhook, Alertmanager or `--metrics`.
+- There are none where only a relay reaches the containers. Locks are searched while all members run, in at most
+  {survey.MOST_SEARCHED} regions, and never in an attached cluster.
+- `safe-point-held` is `safe-point-dead` or `safe-point-live`: one look cannot tell.
+- The other causes below need what only clients, hosts or people know. So does the slow disk of a PD.
 
 ## Causes in drills
 
@@ -56,7 +62,7 @@ In a [drill](drills.md), each cause above can be the diagnosis, but those of att
 these, which need not close a gate:
 """
 
-BEHIND = "\n`verify` reports these two as `duplicate-store-address`:\n"
+BEHIND = "\nThese two are behind `duplicate-store-address`:\n"
 AS_DIAGNOSIS = "\nThese have a wider meaning as a diagnosis:\n"
 
 # A symptom, as somebody would tell it, and the causes to look at. Every cause is led to by one.

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from collections import defaultdict
 from collections.abc import Awaitable
 from contextlib import suppress
 from typing import Any
@@ -12,20 +13,25 @@ from drillyard.clients import bodies
 from drillyard.clients.pd_api import EVICTION
 from drillyard.clients.timestamps import physical_ms
 from drillyard.errors import DrillyardError
+from drillyard.flows.explain import last_words
 from drillyard.inputs.documents import dotted
 from drillyard.judge.causes.cause import Cause
-from drillyard.judge.causes.concerns import Survey, SurveyedStore, concerns_of
+from drillyard.judge.causes.concerns import OLD_S, Survey, SurveyedStore, SurveyedTransaction, concerns_of
+from drillyard.judge.causes.ends import refused_store_id
+from drillyard.judge.exits import EndedMember
 from drillyard.judge.metric_pages import samples, values_of
 from drillyard.model.deployment import name_option
 from drillyard.model.member import DeployedMember
 from drillyard.model.observation import store_at
 from drillyard.model.topology import Role
+from drillyard.runtimes.data_dirs import directories_of
 from drillyard.runtimes.trials import is_in_trial
 from drillyard.watch.metric_history import MOST_SCRAPED
 
 WITHIN_S = 2.0
 CHECKS = ("miss-peer", "down-peer", "empty-region")
 BUSIEST = 16
+MOST_SEARCHED = 128  # regions, for locks
 
 
 async def concerns(cluster: ClusterAccess) -> tuple[Cause, ...]:
@@ -42,6 +48,8 @@ async def concerns(cluster: ClusterAccess) -> tuple[Cause, ...]:
         "gc": pd.read_quickly("/gc/safepoint"),
         "written": pd.read_quickly(f"/regions/writeflow?limit={BUSIEST}"),
         "schedulers": pd.schedulers(),
+        "transactions": _transactions(cluster),
+        "refused": _refused(cluster),
         **{check: pd.region_check(check, 0) for check in CHECKS},
         **{one.name: _metrics(cluster, one) for one in stores[:MOST_SCRAPED] if one.running and not one.paused},
     }
@@ -59,6 +67,37 @@ async def _answer(question: Awaitable[Any]) -> Any:
 
 async def _metrics(cluster: ClusterAccess, store: DeployedMember) -> str:
     return (await cluster.ask(store, "GET", "/metrics")).body.decode(errors="replace")
+
+
+async def _transactions(cluster: ClusterAccess) -> tuple[SurveyedTransaction, ...]:
+    """Every region is asked, so only a small cluster of our own is searched, and only while all its members run."""
+    deployment = cluster.deployment
+    is_whole = all(one.running and not one.paused for one in deployment.members)
+    if deployment.is_attached or not is_whole or await cluster.pd.region_count() > MOST_SEARCHED:
+        return ()
+    from drillyard.clients.old_locks import old_locks
+
+    async with cluster.transactions(WITHIN_S) as client:
+        locks = await old_locks(client, OLD_S)
+        now_ms = physical_ms(await client.timestamps.get(client.until()))
+    ttls: dict[int, list[float]] = defaultdict(list)
+    for lock in locks:
+        ttls[lock.lock_version].append(lock.lock_ttl / 1000)
+    return tuple(SurveyedTransaction((now_ms - physical_ms(start)) / 1000, tuple(own)) for start, own in ttls.items())
+
+
+async def _refused(cluster: ClusterAccess) -> dict[str, str]:
+    """The stores that ended because PD knows their address by another id. Each with another directory of its own that
+    has files, if there is one."""
+    deployment, found = cluster.deployment, {}
+    for store in deployment.of_role(Role.TIKV):
+        if store.running or not store.files or store.exit is None or store.exit.asked:
+            continue
+        if refused_store_id(EndedMember(store, (await last_words(cluster, store, 0.0)).lines)) is not None:
+            others = (path for path in directories_of(deployment, store.name) if path != store.data_dir)
+            paths = (path.relative_to(deployment.directory) for path in others if any(path.iterdir()))
+            found[store.name] = str(next(paths, ""))
+    return found
 
 
 def _level0_files(page: str) -> int:
@@ -100,4 +139,6 @@ def _survey(cluster: ClusterAccess, found: dict[str, Any]) -> Survey:
         gc and bool(gc["gc_safe_point"]),
         {one["service_id"]: now - physical_ms(one["safe_point"]) / 1000 for one in services if one["expired_at"] > now},
         name_option(cluster.name),
+        found["transactions"] or (),
+        found["refused"] or {},
     )

@@ -9,6 +9,7 @@ from worlds import on_virtual_cluster
 from drillyard.faults import inject
 from drillyard.faults.fault import Fault, FaultRefused
 from drillyard.flows.hosts import memory_limit_of
+from drillyard.flows.survey import concerns
 from drillyard.flows.up import verify
 from drillyard.model.topology import Profile, Topology
 
@@ -124,3 +125,22 @@ def test_a_job_fills_etcd(tmp_path):
     for name in PDS:
         topology = topology.with_config(name, {"quota-backend-bytes": "2MiB"})
     on_virtual_cluster(tmp_path, steps, topology)
+
+
+def test_concerns_tell_faults_apart_that_look_alike(tmp_path):
+    faults = {
+        "locks-left": Fault("lock-left", "usertable:"),
+        "long-transaction": Fault("batch", "usertable:", {"ttl_s": 20}),
+        "wrong-data-dir": Fault("wrong-data-dir", "tikv0"),
+        "data-lost": Fault("wipe", "tikv1"),
+    }
+
+    async def steps(cluster):
+        for name, fault in faults.items():
+            async with inject.during(cluster, fault, force=True):
+                await asyncio.sleep(16)
+                assert [one.name for one in await concerns(cluster)] == [name]
+            assert await is_ready(cluster)
+            assert await concerns(cluster) == ()
+
+    on_virtual_cluster(tmp_path, steps)

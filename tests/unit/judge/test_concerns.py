@@ -3,7 +3,7 @@ from dataclasses import replace
 import pytest
 
 from drillyard.judge.causes.catalogue import CAUSES
-from drillyard.judge.causes.concerns import NAMES, Survey, SurveyedStore, concerns_of
+from drillyard.judge.causes.concerns import NAMES, Survey, SurveyedStore, SurveyedTransaction, concerns_of
 
 SETTINGS = {
     "schedule.replica-schedule-limit": 64,
@@ -19,6 +19,10 @@ def survey(first=None, settings=None, zones="", **more):
     stores = [SurveyedStore(f"tikv{n}", leaders=4, labels={"zone": zones[n]} if zones else {}) for n in range(4)]
     stores[0] = replace(stores[0], **(first or {}))
     return Survey(tuple(stores), SETTINGS | (settings or {}), **more)
+
+
+def locked(*ttls_s):
+    return survey(transactions=(SurveyedTransaction(40, ttls_s),))
 
 
 ISOLATED = {"replication.location-labels": "zone", "replication.isolation-level": "zone"}
@@ -49,6 +53,10 @@ CASES = {  # with the concern, and nearly the same without it
         survey(FULL, has_safe_point=True, holders={"backup": 5}),
     ),
     "gc-off": (survey(FULL, has_safe_point=False), survey({"free": 0.1}, has_safe_point=False)),
+    "long-transaction": (locked(20, 55, 20), locked(20, 35, 20)),
+    "locks-left": (locked(600), locked(55)),
+    "wrong-data-dir": (survey(refused={"tikv0": "data/tikv0"}), survey()),
+    "data-lost": (survey(refused={"tikv0": ""}), survey()),
 }
 
 

@@ -28,7 +28,7 @@ WITH_OPEN_GATES = {  # the cluster can be ready; `concerns` finds some of them
     "locks-left": "A transaction of a client that is gone still locks keys. Its time to live does not grow.",
     "long-transaction": "A transaction of a client that still runs locks keys. The client renews its time to live.",
 }
-OF_DUPLICATE_ADDRESS = {  # `verify` sees only their symptom
+OF_DUPLICATE_ADDRESS = {  # the cause of the closed gate is their symptom
     "data-lost": "A store's disk is empty or gone: its old data is in none of its directories.",
     "wrong-data-dir": "A store was started with another data path. Its old directory is whole.",
 }

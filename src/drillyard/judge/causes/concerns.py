@@ -1,4 +1,4 @@
-"""Causes that need not close a gate: what PD's state and the stores' metrics decide without a doubt.
+"""Causes that need not close a gate: what PD's state and the stores' metrics, locks and directories decide.
 
 Rules: a limit or a weight alone is no concern, because it may be wanted; its effect has to be there, too. A part of
 the survey that did not answer decides nothing.
@@ -19,6 +19,7 @@ STALL_FILES = 20  # at level 0
 HOT_BYTES, HOT_TIMES = 16 << 10, 4  # in one report; times all other regions together
 LITTLE_FREE, MUCH_DATA = 0.3, 0.1  # of a store's capacity
 LONG_HOLD_S = 3600
+OLD_S, RENEWED_FOR_S = 15, 30  # of transactions: clients renew one every 10 s, for 20 s
 FEWER_SURVIVED = f"{KEPT}, but fewer failures are survived"
 
 
@@ -38,6 +39,12 @@ class SurveyedStore:
 
 
 @dataclass(frozen=True, slots=True)
+class SurveyedTransaction:
+    age_s: float
+    ttls_s: tuple[float, ...]  # of its locks, from its start. A renewal changes only the primary's
+
+
+@dataclass(frozen=True, slots=True)
 class Survey:
     stores: tuple[SurveyedStore, ...] = ()
     settings: Mapping[str, Any] = field(default_factory=dict)  # of PD, by their dotted names
@@ -47,6 +54,8 @@ class Survey:
     has_safe_point: bool | None = None
     holders: Mapping[str, float] = field(default_factory=dict)  # services with a safe point, and its age in seconds
     option: str = ""
+    transactions: tuple[SurveyedTransaction, ...] = ()  # that lock keys, and are at least OLD_S old
+    refused: Mapping[str, str] = field(default_factory=dict)  # stores with a new id, and another directory with files
 
     def set_command(self, setting: str, value: object) -> str:
         return f"`drillyard act set setting={setting} value={value}{self.option}`"
@@ -133,13 +142,38 @@ def _garbage(survey: Survey) -> Iterator[Cause]:
         yield Cause("gc-off", "space is short, and nobody has moved the GC safe point", KEPT, fix)
 
 
+def _locks(survey: Survey) -> Iterator[Cause]:
+    """A lock whose time is over stops nobody."""
+    blocking = [one for one in survey.transactions if max(one.ttls_s) > one.age_s]
+    renewed = [one for one in blocking if len(set(one.ttls_s)) > 1]
+    left = [one for one in blocking if len(one.ttls_s) > 1 or one.ttls_s[0] > one.age_s + RENEWED_FOR_S]
+    if renewed:
+        text = f"a transaction has locked keys for {max(one.age_s for one in renewed):.0f} s, and was renewed"
+        yield Cause("long-transaction", text, KEPT, f"let it commit; `drillyard act locks{survey.option}` shows it")
+    if ages := [one.age_s for one in left if one not in renewed]:
+        text = f"a transaction has locked keys for {max(ages):.0f} s, and was never renewed"
+        fix = f"if its client is gone: `drillyard act end-transactions primary=KEY --yes{survey.option}`"
+        yield Cause("locks-left", text, KEPT, f"{fix}; `drillyard act locks{survey.option}` shows the key")
+
+
+def _without_its_data(survey: Survey) -> Iterator[Cause]:
+    for name, other in survey.refused.items():
+        if other:
+            fix = f"`drillyard act set-data-dir member={name} path={other}{survey.option}`, then start it"
+            yield Cause("wrong-data-dir", f"{name} began as a new store, and {other} has files", KEPT, fix, (name,))
+        else:
+            text = f"{name} began as a new store, and none of its directories has other files"
+            yield Cause("data-lost", text, FEWER_SURVIVED, f"`drillyard replace {name}{survey.option}`", (name,))
+
+
 _RULES: tuple[Callable[[Survey], Iterator[Cause]], ...] = (
     *(_slow_disk, _write_stall, _repair_off, _no_store_fits, _labels_ignored),
-    *(_evicted, _leader_weight, _hot_region, _merge_off, _garbage),
+    *(_evicted, _leader_weight, _hot_region, _merge_off, _garbage, _locks, _without_its_data),
 )
 NAMES = (
     *("slow-disk", "write-stall", "repair-off", "no-store-fits", "labels-ignored", "leaders-evicted"),
     *("leader-weight", "hot-region", "merge-off", "safe-point-held", "gc-off"),
+    *("long-transaction", "locks-left", "wrong-data-dir", "data-lost"),
 )
 
 
