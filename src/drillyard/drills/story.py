@@ -125,7 +125,8 @@ def bad_request_words(grade: Grade) -> str:
 
 
 def truth_words(truth: Sequence[TrueCause]) -> str:
-    return "; ".join(", ".join((" or ".join(one.causes), *one.subjects)) for one in truth) or "none"
+    words = (", ".join((" or ".join(one.causes), *one.subjects)) + " (optional)" * one.is_optional for one in truth)
+    return "; ".join(words) or "none"
 
 
 def _service_words(clocks: Clocks) -> str:

@@ -1,5 +1,3 @@
-from itertools import product
-
 import pytest
 
 from drillyard.drills import catalogue
@@ -22,7 +20,8 @@ def test_only_a_store_is_hidden_and_no_layer_comes_twice():
     assert all(first.hard.layer is not second.hard.layer for first, second in pairs_of(drills, hides=False))
 
 
-@pytest.mark.parametrize(("first", "second"), product(("port-taken", "slow-store"), ("live-batch", "pd-disk-hung")))
+@pytest.mark.parametrize("second", ["live-batch", "pd-disk-hung"])
+@pytest.mark.parametrize("first", ["port-taken", "slow-store"])
 def test_both_have_to_be_named_and_repaired(first, second):
     one, other = DRILLS[first], DRILLS[second]
     both = combined(one, other)
@@ -42,3 +41,14 @@ def test_the_closing_answer_is_the_weightier_one():
 def test_a_suite_without_such_drills_is_refused():
     with pytest.raises(BadDrill, match="no two drills of basics"):
         catalogue.parse("mine", 'format = 2\ntitle = "t"\ncombines = "basics"', 1)
+
+
+def test_a_repair_that_the_restart_undoes_is_a_trap():
+    both = combined(DRILLS["write-stall"], DRILLS["far-pd-leader"])
+    assert "edit-config" in {step.action for step in both.solutions[0].steps}
+    assert both.traps[-1].name.endswith("change only the running stores")
+
+
+def test_every_drill_with_a_layer_is_in_a_pair():
+    paired = {one.name for pair in pairs_of(list(DRILLS.values()), hides=False) for one in pair}
+    assert paired == {name for name, drill in DRILLS.items() if drill.hard}

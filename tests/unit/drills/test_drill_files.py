@@ -51,7 +51,7 @@ def test_pages_of_one_group_read_the_same_and_name_no_cause():
         texts[drill.page.key].add(drill.page.text)
         assert not any(word in drill.page.text for word in (*drill.truth.causes, drill.name))
     del texts["request"]
-    assert min(len(names) for key, names in catalogue.groups("oncall").items() if key != "uneven-stores") > 1
+    assert min(len(names) for names in catalogue.groups("oncall").values()) > 2
     assert {len(group) for group in texts.values()} == {1}
 
 

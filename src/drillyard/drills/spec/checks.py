@@ -50,6 +50,8 @@ def check(drill: Drill) -> None:
         _known("member", [drill.hard.restarts], setup.members)
         if len(drill.phases) != 1 or not drill.traps:
             raise ValueError("a drill with [hard] needs exactly one phase, and a trap")
+        if drill.hard.lost_at_restart not in ("", *(one.name for one in drill.solutions[1:])):
+            raise ValueError("hard.lost_at_restart must be the name of a solution, and not of the first")
     if any(script.closing and script.closing not in expected.closings for script in drill.solutions):
         raise ValueError("a solution has a closing answer that `closing` does not list")
 

@@ -123,9 +123,13 @@ def _both(one: Script, other: Script) -> Script:
 
 
 def _traps(first: Drill, second: Drill) -> Iterator[Script]:
-    """For each of the two: it is overlooked, or else its first trap, while the other one is repaired."""
+    """For each of the two: it is overlooked, or else its first trap, while the other one is repaired. Then a repair
+    that the restart undoes."""
     for missed, repaired in ((first, second), (second, first)):
         has_work = any(step.action for step in missed.solutions[0].steps)
         wrong = Script(f"overlook {missed.name}", ()) if has_work else missed.traps[0]
         solution = repaired.solutions[0]
         yield _both(wrong, solution) if missed is second else _both(solution, wrong)
+    for brief in first.solutions:
+        if brief.name == _hard(first).lost_at_restart:
+            yield _both(second.solutions[0], brief)

@@ -46,6 +46,7 @@ class Combinable:
     layer: Layer
     restarts: str
     goal: Conditions
+    lost_at_restart: str = ""  # the name of a solution that the restart undoes
 
 
 @dataclass(frozen=True, slots=True)

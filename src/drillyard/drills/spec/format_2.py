@@ -24,7 +24,7 @@ from drillyard.drills.spec.drill import (
     Step,
     Trigger,
 )
-from drillyard.drills.spec.fields import DrillFile, FaultTable, ScriptTable, StepTable, TruthTable
+from drillyard.drills.spec.fields import DrillFile, FaultTable, HardTable, ScriptTable, StepTable, TruthTable
 from drillyard.drills.spec.notices import background
 from drillyard.drills.spec.roles import ROLES, Roles
 from drillyard.inputs.documents import dotted
@@ -81,7 +81,7 @@ class _Reader:
             calls=file.limits.calls or CALLS,
             source=file.source,
             targets=tuple(member for chosen in self._targets.values() for member in chosen),
-            hard=Combinable(hard.layer, self._words(hard.restarts), self._conditions(hard.goal)) if hard else None,
+            hard=self._combinable(hard) if hard else None,
         )
 
     # ---- what the seed decides ----
@@ -197,6 +197,9 @@ class _Reader:
             Script(table.name, self._steps(table.steps, tree.get("steps", ())), table.closing)
             for table, tree in zip(tables, trees, strict=True)
         )
+
+    def _combinable(self, hard: HardTable) -> Combinable:
+        return Combinable(hard.layer, self._words(hard.restarts), self._conditions(hard.goal), hard.lost_at_restart)
 
     def _page(self) -> PlannedPage:
         page, request = self._file.page, self._file.request

@@ -14,9 +14,9 @@ LOW_SPACE = 0.2
 
 
 async def comes_back(view: ClusterReads) -> Closing | None:
-    """PD has to wait for a host that is announced to return."""
+    """PD has to wait for a host that is announced to return within some time."""
     for store in await view.without_host("tikv"):
-        if any(re.search(rf"\b{store}\b.* back\b", one["text"]) for one in await view.read("notices")):
+        if any(re.search(rf"\b{store}\b.* back (with)?in\b", one["text"]) for one in await view.read("notices")):
             view.name("host-down", [store])
             before = (await view.do("set", setting=DOWN_TIME, value="20m"))["before"]
             await view.until(partial(_is_up, store=store))
