@@ -24,11 +24,8 @@ FIELD = "into Go struct field"
 UNQUOTED = "json: invalid use of ,string struct tag, trying to unmarshal unquoted value into bool"
 
 
-def settings(kept: dict[str, str] | None = None, **options: Any) -> CurrentSettings:
-    return CurrentSettings(PdOptions("pd0", "", "", "", "", "", "", **options), lambda: kept or {}, lambda: CLOCK[0])
-
-
-CLOCK = [0]
+def settings(kept: dict[str, str] | None = None, temporary=dict, **options: Any) -> CurrentSettings:
+    return CurrentSettings(PdOptions("pd0", "", "", "", "", "", "", **options), lambda: kept or {}, temporary)
 
 
 @pytest.mark.parametrize(
@@ -128,13 +125,12 @@ def test_keys_of_a_merged_region_follow_its_size() -> None:
 
 
 def test_a_temporary_setting_ends() -> None:
-    CLOCK[0] = SECOND_NS
-    now = settings({"schedule.leader-schedule-limit": "8"})
-    now.set_for_a_while({"schedule.leader-schedule-limit": 0, "schedule.region-schedule-limit": "x"}, 10 * SECOND_NS)
+    temporary = {"schedule.leader-schedule-limit": "0", "schedule.region-schedule-limit": "x", "add-peer-1": "5"}
+    now = settings({"schedule.leader-schedule-limit": "8"}, lambda: temporary)
     assert (now.placing().leader_schedule_limit, now.placing().region_schedule_limit) == (0, 2048)
     assert now.is_temporary("schedule.leader-schedule-limit")
     assert section("schedule", now, ClusterState())["leader-schedule-limit"] == 8
-    CLOCK[0] += 10 * SECOND_NS
+    temporary.clear()
     assert now.placing().leader_schedule_limit == 8
     assert not now.is_temporary("schedule.leader-schedule-limit")
 

@@ -45,7 +45,14 @@ from drillyard.emulator.pd.raft_lines import PdConnectionLog
 from drillyard.emulator.pd.services import late_services
 from drillyard.emulator.pd.upkeep import Sweeper
 from drillyard.emulator.placement.cluster import ClusterState
-from drillyard.emulator.placement.config import MAX_REQUEST_BYTES, QUOTA_BYTES, CurrentSettings, PdOptions, section
+from drillyard.emulator.placement.config import (
+    MAX_REQUEST_BYTES,
+    QUOTA_BYTES,
+    CurrentSettings,
+    PdOptions,
+    section,
+    temporary_settings,
+)
 from drillyard.emulator.placement.sections import DEPRECATED, ITEMS, SettingRefused, mistake_in
 from drillyard.emulator.placement.settings import READERS, SECOND_NS, PlacementSettings, changed_placing
 from drillyard.emulator.raft.types import RaftOptions
@@ -310,7 +317,9 @@ class PdServer(Struct, frozen=True):
         consensus.on_broken = lambda error: shell.fail(
             NamedStop(f"the data in {options.data_dir} contradicts the group's: {error}", LOST_DATA)
         )
-        settings = CurrentSettings(options, lambda: consensus.cluster.settings, environment.now_ns)
+        settings = CurrentSettings(
+            options, lambda: consensus.cluster.settings, lambda: temporary_settings(consensus.cluster)
+        )
         database = Database(consensus, storage, options.quota_bytes, log)
         offset = ClockOffset(log)
         clock = WallClock(environment.now_ns, offset.offset_ns)

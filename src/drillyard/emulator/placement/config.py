@@ -11,12 +11,15 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from typing import Any
 
 from msgspec import Struct
 from msgspec.structs import replace
 
 from drillyard.emulator.placement.cluster import ClusterState
+from drillyard.emulator.placement.etcd.store import EtcdRange
+from drillyard.emulator.placement.etcd_keys import TEMPORARY
 from drillyard.emulator.placement.rules import KEPT_AS, RuleBook
 from drillyard.emulator.placement.scheduler_settings import kind_of, payload
 from drillyard.emulator.placement.schedulers import DEFAULTS, existing
@@ -85,15 +88,17 @@ class CurrentSettings:
     """The settings that PD acts on, as they are now."""
 
     def __init__(
-        self, options: PdOptions, changed: Callable[[], Mapping[str, str]], now_ns: Callable[[], int] = lambda: 0
+        self,
+        options: PdOptions,
+        changed: Callable[[], Mapping[str, str]],
+        temporary: Callable[[], Mapping[str, str]] = dict,
     ) -> None:
         self.options = options
         self.log_level = options.log_level  # of this member alone
         self._changed = changed
-        self._now_ns = now_ns
+        self._temporary = temporary
         self._seen: tuple[tuple[str, str], ...] = ()
         self._placing = options.placing
-        self._temporary: dict[str, tuple[Json, int]] = {}  # by full name, and until when
 
     def placing(self) -> PlacementSettings:
         changed = (*self._changed().items(), *self._overriding())
@@ -119,24 +124,16 @@ class CurrentSettings:
         """Without the temporary settings, which `config` does not show."""
         return placing_of(self.options.placing, dict(self._changed()))
 
-    def set_for_a_while(self, values: Mapping[str, Json], span_ns: int) -> None:
-        """These count before all others for so long; clients that import data stop the balancing so."""
-        ends_ns = self._now_ns() + span_ns
-        self._temporary |= {name: (value, ends_ns) for name, value in values.items()}
-
     def is_temporary(self, name: str) -> bool:
-        return name in self._temporary and self._now_ns() < self._temporary[name][1]
+        return name in self._temporary()
 
     def _overriding(self) -> list[tuple[str, str]]:
-        """The temporary settings. One that makes no sense is passed over, as PD does."""
+        """The temporary settings count before all others. One that makes no sense is passed over, as PD does."""
         found = []
-        for name in [name for name in self._temporary if name in READERS and self.is_temporary(name)]:
-            value = self._temporary[name][0]
-            try:
-                READERS[name](value)
-            except ValueError:
-                continue
-            found.append((name, json.dumps(value)))
+        for name, text in self._temporary().items():
+            with suppress(KeyError, ValueError):
+                READERS[name](json.loads(text))
+                found.append((name, text))
         return found
 
     def shown(self, section: str, usual: Json) -> Json:
@@ -278,6 +275,12 @@ def first_label_properties(options: PdOptions) -> Json:
     """Those that the file has."""
     prefix = f"{LABEL_PROPERTY}."
     return {name.removeprefix(prefix): value for name, value in options.shown.items() if name.startswith(prefix)}
+
+
+def temporary_settings(cluster: ClusterState) -> dict[str, str]:
+    """By their full names. Each is a key of etcd, and ends with its lease."""
+    pairs = cluster.etcd.store.range(EtcdRange(TEMPORARY, TEMPORARY[:-1] + b"0"))
+    return {one.key[len(TEMPORARY) :].decode(errors="replace"): one.value.decode(errors="replace") for one in pairs}
 
 
 def rejecting_leaders(cluster: ClusterState) -> frozenset[int]:

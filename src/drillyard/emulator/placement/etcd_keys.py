@@ -8,6 +8,7 @@ from __future__ import annotations
 NO_KEYSPACE = 0xFFFFFFFF  # for clients that use none
 MOST_KEYSPACES = 1 << 24
 TIDB_KEYSPACES = b"/keyspaces/tidb/"
+TEMPORARY = b"/config/ttl/"  # settings that were given with `ttlSecond`
 RESOURCE_GROUPS = b"resource_group/settings/"
 DEFAULT_RESOURCE_GROUP = (  # and its value: a resource_manager.ResourceGroup of the middle priority, without a limit
     RESOURCE_GROUPS + b"default",

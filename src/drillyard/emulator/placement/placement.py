@@ -163,7 +163,8 @@ class Placement:
     def _scene(self, cluster_view: ClusterView) -> SchedulerContext:
         chooser = self._chooser(cluster_view)
         tools = BuildContext(cluster_view, self._take_id, chooser.may_lead)
-        return SchedulerContext(cluster_view, self.controller, chooser, tools, self._random_below.below, self.flows)
+        below, rejecting = self._random_below.below, rejecting_leaders(self._cluster)
+        return SchedulerContext(cluster_view, self.controller, chooser, tools, below, self.flows, rejecting)
 
     def _patrol(self, cluster_view: ClusterView) -> None:
         batch = self._cluster.regions.scan(self._cursor, b"", PATROL_BATCH)

@@ -50,6 +50,7 @@ class SchedulerContext(Struct, frozen=True):
     tools: BuildContext
     random_below: Callable[[int], int]
     flows: Flows
+    rejecting: frozenset[int]  # the stores whose labels forbid leaders
 
     def pick(self, region_ids: Sequence[int]) -> list[RegionView]:
         """Some of the regions, by chance, that can be worked on: nothing is being done to them."""
@@ -454,11 +455,11 @@ class ShuffleRegion(Scheduler):
         return []
 
 
-class IdleScheduler(Scheduler):
-    """`label` acts on label properties, of which the emulator has none."""
+class RejectLeader(Scheduler):
+    """Moves leaders off the stores whose labels have the property `reject-leader`."""
 
     def schedule(self, context: SchedulerContext) -> list[PlacementOperator]:
-        return []
+        return _evict(self, context, sorted(context.rejecting))[:1]
 
 
 # ---- which there are ----
@@ -478,7 +479,7 @@ KINDS: dict[str, type[Scheduler]] = {
     "grant-leader-scheduler": GrantLeader,
     "shuffle-leader-scheduler": ShuffleLeader,
     "shuffle-region-scheduler": ShuffleRegion,
-    "label-scheduler": IdleScheduler,
+    "label-scheduler": RejectLeader,
     "balance-hot-region-scheduler": BalanceHotRegion,
 }
 

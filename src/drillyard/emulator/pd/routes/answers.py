@@ -8,7 +8,7 @@ own.
 from __future__ import annotations
 
 import json
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 
 from msgspec import Struct
 
@@ -17,12 +17,14 @@ from drillyard.emulator.pd.leadership import PdLeadership
 from drillyard.emulator.pd.member import PdMember
 from drillyard.emulator.pd.routes.go import NoJson, json_of, quoted, wrong_field, wrong_kind
 from drillyard.emulator.placement.cluster import ClusterState
+from drillyard.emulator.placement.etcd_keys import TEMPORARY
 from drillyard.emulator.placement.outcomes import CommandOutcome
 from drillyard.emulator.placement.replication import Undetermined
 from drillyard.emulator.placement.sections import SettingRefused, json_kind
 from drillyard.emulator.placement.views import Json, go_json
 from drillyard.emulator.raft.types import ProposalDropped
-from drillyard.wire import drillpb
+from drillyard.system import environment
+from drillyard.wire import drillpb, etcdserverpb
 
 V1 = "/pd/api/v1"
 NOT_BOOTSTRAPPED = "[PD:cluster:ErrNotBootstrapped]TiKV cluster not bootstrapped, please start TiKV first"
@@ -69,6 +71,22 @@ class Routes:
             return await self._member.consensus.submit(command)
         except (ProposalDropped, Undetermined) as error:
             raise HttpRefused(answer_json(f"not leader: {error}", 500)) from error
+
+    async def _keep_for_a_while(self, values: Mapping[str, Json], span_s: int) -> None:
+        """Temporary settings. No time ends them."""
+        for name, value in values.items():
+            key, lease = TEMPORARY + name.encode(errors="replace"), 1 + environment.random().getrandbits(62)
+            text = value if isinstance(value, str) else json.dumps(value).removesuffix(".0")
+            put = etcdserverpb.PutRequest(key=key, value=text.encode(errors="replace"), lease=lease)
+            if span_s > 0:
+                grant = drillpb.EtcdCommand.Grant(id=lease, ttl_s=span_s)
+                commands = [drillpb.EtcdCommand(grant=grant), drillpb.EtcdCommand(put=put.SerializeToString())]
+            else:
+                commands = [
+                    drillpb.EtcdCommand(delete_range=etcdserverpb.DeleteRangeRequest(key=key).SerializeToString())
+                ]
+            for command in commands:
+                await self._settle(drillpb.PdCommand(etcd=command))
 
 
 def answer_json(value: Json, status: int = 200) -> HttpResponse:

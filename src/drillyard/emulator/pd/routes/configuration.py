@@ -31,7 +31,7 @@ from drillyard.emulator.placement import config, views
 from drillyard.emulator.placement.cluster import ClusterState
 from drillyard.emulator.placement.rules import KEPT_AS, RuleBook, default_rule, following, replication_mistake
 from drillyard.emulator.placement.sections import ITEMS, SettingRefused, may_be_temporary, mistake_in
-from drillyard.emulator.placement.settings import LEGAL_LEVELS, READERS, SECOND_NS, PlacementSettings, changed_placing
+from drillyard.emulator.placement.settings import LEGAL_LEVELS, READERS, PlacementSettings, changed_placing
 from drillyard.emulator.placement.stores import parse_version
 from drillyard.emulator.placement.views import Json
 from drillyard.wire import drillpb, metapb
@@ -119,7 +119,7 @@ class ConfigRoutes(Routes):
         """Any settings at once. All are checked before the first is changed, so that a mistake changes nothing."""
         wanted = _object(request)
         if request.first("ttlSecond"):
-            return self._set_for_a_while(wanted, request.first("ttlSecond"))
+            return await self._set_for_a_while(wanted, request.first("ttlSecond"))
         try:
             named = {self._place_of(key): value for key, value in wanted.items()}
             changes = self._new({name: value for name, value in named.items() if name not in OWN})
@@ -136,7 +136,7 @@ class ConfigRoutes(Routes):
         await self._keep(changes)
         return answer_json(UPDATED)
 
-    def _set_for_a_while(self, wanted: Mapping[str, Json], seconds: str) -> HttpResponse:
+    async def _set_for_a_while(self, wanted: Mapping[str, Json], seconds: str) -> HttpResponse:
         """Clients that import data or restore a backup stop the balancing so, and say so again until they are done."""
         span = signed_number(seconds)
         if span is None:
@@ -144,7 +144,7 @@ class ConfigRoutes(Routes):
         unknown = next((key for key in wanted if not may_be_temporary(key)), None)
         if unknown is not None:
             return answer_json(f"unsupported ttl config {unknown}", 400)
-        self._member.settings.set_for_a_while(wanted, span * SECOND_NS)
+        await self._keep_for_a_while(wanted, span)
         return answer_json(UPDATED)
 
     async def _set_section(self, request: HttpRequest, section: str) -> HttpResponse:

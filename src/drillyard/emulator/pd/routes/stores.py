@@ -34,7 +34,6 @@ from drillyard.emulator.placement import config, views
 from drillyard.emulator.placement.departures import FOREVER_S
 from drillyard.emulator.placement.outcomes import CommandOutcome
 from drillyard.emulator.placement.sections import SettingLocation, SettingRefused
-from drillyard.emulator.placement.settings import SECOND_NS
 from drillyard.emulator.placement.stores import label_mistake, merged_labels, strict_mistake
 from drillyard.emulator.placement.views import Json
 from drillyard.wire import drillpb, metapb
@@ -261,7 +260,7 @@ class StoreRoutes(Routes):
             return answer_json(f"{NOT_FOUND}store {store_id} not found", 500)
         limit = _limit_of(request)
         limit.store_id = store_id
-        if self._limited_for_a_while(request, limit, [store_id]):
+        if await self._limited_for_a_while(request, limit, [store_id]):
             return answer_json("The store's limit is updated.")
         return _answer(await self._settle(drillpb.PdCommand(limit_store=limit)), "The store's limit is updated.")
 
@@ -274,7 +273,7 @@ class StoreRoutes(Routes):
             if not all(isinstance(value, str) for value in labels.values()):
                 return bad_input("the values of labels have to be texts")
             wanted = {(label.key, label.value) for label in _labels_of(labels)}
-        if labels is None and self._limited_for_a_while(request, limit, list(self._cluster.stores)):
+        if labels is None and await self._limited_for_a_while(request, limit, list(self._cluster.stores)):
             return answer_json("Set store limit successfully.")
         for store in list(self._cluster.stores.values()):
             has_it = wanted is None or any((label.key, label.value) in wanted for label in store.labels)
@@ -283,7 +282,9 @@ class StoreRoutes(Routes):
                 await self._settle(drillpb.PdCommand(limit_store=limit))
         return answer_json("Set store limit successfully.")
 
-    def _limited_for_a_while(self, request: HttpRequest, limit: drillpb.PdStoreLimit, store_ids: Sequence[int]) -> bool:
+    async def _limited_for_a_while(
+        self, request: HttpRequest, limit: drillpb.PdStoreLimit, store_ids: Sequence[int]
+    ) -> bool:
         """Takes limits that end by themselves. They change nothing here: steps are held up by the other limits."""
         text = request.first("ttlSecond")
         span_s = signed_number(text) if text else 0
@@ -292,7 +293,7 @@ class StoreRoutes(Routes):
         kinds = [kind for kind, is_meant in zip(LIMITS, (limit.add_peer, limit.remove_peer), strict=True) if is_meant]
         if span_s > 0:
             values = {f"{kind}-{store_id}": limit.rate for kind in kinds for store_id in store_ids}
-            self._member.settings.set_for_a_while(values, span_s * SECOND_NS)
+            await self._keep_for_a_while(values, span_s)
         return span_s > 0
 
 
