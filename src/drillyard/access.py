@@ -228,6 +228,12 @@ class ClusterAccess:
             raise CallFailed(calls.REFUSED, "no PD runs")
         return result_of(await self.ask(self.member(member), "POST", f"/v3/{method}", body, ETCD_S), member)
 
+    async def temporary_settings(self) -> dict[str, str]:
+        """Those that PD was given with `ttlSecond`. Only its etcd shows them. Raises CallFailed."""
+        from drillyard.clients.etcd import TEMPORARY, texts_in, under
+
+        return texts_in(await self.etcd("kv/range", under(TEMPORARY)), TEMPORARY)
+
     async def store_of(self, member: str) -> StoreSeen:
         """PD's entry of a TiKV member. Raises CallFailed."""
         store = store_at(await self.pd.stores(), self.member(member).address)

@@ -103,7 +103,7 @@ async def _cost_of_removing(cluster: ClusterAccess, scheduler: str) -> Cost:
 
 @action(cost=_cost_of_removing, undo=Undo(_parts, _restore))
 async def remove_scheduler(cluster: ClusterAccess, scheduler: SchedulerName) -> Any:
-    """Remove a scheduler of PD."""
+    """Remove a scheduler of PD, or its part for one store: evict-leader-scheduler-4 for the store with the id 4."""
     return await cluster.pd.remove_scheduler(scheduler)
 
 
@@ -132,7 +132,7 @@ async def _cost_of_setting(cluster: ClusterAccess, setting: str, value: object) 
     section, _, key = setting.partition(".")
     if section not in SECTIONS or not isinstance((await cluster.pd.config())[section].get(key), str | int | float):
         sections = " and ".join(SECTIONS)
-        raise Misuse(f"{setting} is not a setting for operators", f"`config` shows these, under {sections}")
+        raise Misuse(f"{setting} is not a setting for operators", f"write SECTION.KEY; `config` shows {sections}")
     number = _as_pd_takes_it(value)
     if setting == "replication.max-replicas" and isinstance(number, int | float):
         return Cost(lowers_redundancy=number < await cluster.pd.max_replicas())

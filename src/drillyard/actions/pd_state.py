@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import re
 from typing import TYPE_CHECKING, Annotated, Any
+from urllib.parse import unquote
 
 from drillyard.actions.cost import Cost
 from drillyard.actions.parameters import Least, OfRole, StoreName
@@ -20,9 +21,9 @@ if TYPE_CHECKING:
 METHODS = ("POST", "PUT", "PATCH", "DELETE")
 MOST_CHARACTERS = 100_000  # of an answer
 MOST_BYTES = 20 * MOST_CHARACTERS  # that are read of it; PD indents
-_PATH = re.compile(r"(/(?!\.\.?(/|\?|$))[\w.~%,:<>-]*)+(\?[\w.~%,:<>=&+-]*)?", re.ASCII)
+_PATH = re.compile(r"(/(?!\.\.?(/|\?|$))[\w.~%,:<>-]*)+(\?[\w.~%,:<>=&+*-]*)?", re.ASCII)
 # PD would load a file, call another address, or run for long.
-_NOT_STATE = re.compile(r"/(plugin|debug|metric|pd/api(?!/v2/keyspaces))\b|%", re.IGNORECASE)
+_NOT_STATE = re.compile(r"/(plugin|debug|metric|pd/api(?!/v2/keyspaces))\b|/\.\.?(/|$)", re.IGNORECASE)
 _OF_ADDRESSES = ("metric-storage", "dashboard-address")  # settings by which PD would call any address
 
 ApiPath = Annotated[
@@ -36,7 +37,9 @@ ApiPath = Annotated[
 
 
 def _checked(path: str) -> str:
-    if not _PATH.fullmatch(path) or _NOT_STATE.search(path.partition("?")[0]):
+    if not _PATH.fullmatch(path):
+        raise Misuse(f"{quoted(path)} is no path", "give one such as /operators, and other characters as in %2F")
+    if _NOT_STATE.search(unquote(path.partition("?")[0])):
         raise Misuse(f"{quoted(path)} is no path of PD's state", "give one such as /operators, without /pd/api/v1")
     return path
 
@@ -49,7 +52,8 @@ async def _with_ids(cluster: ClusterAccess, text: str) -> str:
 @action(changes=False)
 async def pd_get(cluster: ClusterAccess, path: ApiPath) -> Any:
     """Read from PD's HTTP API, such as /operators, /regions/check/down-peer (also miss-peer, pending-peer,
-    empty-region), /hotspot/regions/read, /stores?state=2 (tombstones), /stores/limit, /config/rules, /gc/safepoint."""
+    empty-region), /hotspot/regions/read, /stores?state=2 (tombstones), /stores/limit, /config/rules, /gc/safepoint,
+    /checker/rule, /pd/api/v2/keyspaces, /resource-manager/api/v1/config/groups."""
     found = await cluster.pd.read_quickly(await _with_ids(cluster, _checked(path)), MOST_BYTES)
     if len(json.dumps(found)) > MOST_CHARACTERS:
         raise Misuse(f"the answer has more than {MOST_CHARACTERS} characters", "ask for a part of it")
@@ -132,6 +136,8 @@ async def set_store_limit(
     kind: Annotated[str | None, "add-peer or remove-peer; left out, both"] = None,
 ) -> dict[str, Any]:
     """Change how fast PD adds replicas to stores, and removes them."""
+    if kind not in (None, "add-peer", "remove-peer"):
+        raise Misuse(f"{quoted(kind)} is no kind of limit", "give add-peer or remove-peer")
     before = await _limits(cluster, rate, member)
     for name in before:
         body = {"rate": rate} | ({"type": kind} if kind else {})

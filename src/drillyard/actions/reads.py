@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from typing import TYPE_CHECKING, Annotated, Any
 
 from drillyard.actions.parameters import Least, MemberName
 from drillyard.actions.table import action
-from drillyard.errors import Misuse
+from drillyard.errors import DrillyardError, Misuse
 
 if TYPE_CHECKING:
     from drillyard.access import ClusterAccess
@@ -49,7 +50,7 @@ async def clients(cluster: ClusterAccess) -> dict[str, Any]:
 
 @action(changes=False)
 async def pd_members(cluster: ClusterAccess) -> dict[str, Any]:
-    """Show PD's members, their health, and their leader."""
+    """Show PD's members, their health, and their leader. `pd-get /members` has their priorities."""
     from drillyard.flows.pd_members import pd_members
 
     return await pd_members(cluster)
@@ -84,23 +85,29 @@ async def regions(
 
 @action(changes=False)
 async def schedulers(cluster: ClusterAccess) -> list[dict[str, Any]]:
-    """Show PD's schedulers, and the members that they are about."""
+    """Show PD's schedulers, the members that they are about, and which are paused."""
     from drillyard.clients.pd_api import SLOW_EVICTION, ListedScheduler
 
     listed = await cluster.pd.schedulers()
     if ListedScheduler(SLOW_EVICTION) in listed:
         listed += tuple(ListedScheduler(SLOW_EVICTION, store_id) for store_id in await cluster.pd.evicted_as_slow())
     names = await cluster.store_names() if any(one.store_id for one in listed) else {}
+    paused = await cluster.pd.request("GET", "/schedulers?status=paused") or ()
     return [
         {"name": name, "members": sorted(names[o.store_id] for o in listed if o.name == name and o.store_id in names)}
+        | ({"is_paused": True} if name in paused else {})
         for name in dict.fromkeys(one.name for one in listed)
     ]
 
 
 @action(changes=False)
 async def config(cluster: ClusterAccess) -> Any:
-    """Show PD's settings."""
-    return await cluster.pd.config()
+    """Show PD's settings. Those under `temporary` count instead, until `pd-send POST /config?ttlSecond=0` ends them."""
+    shown, temporary = await cluster.pd.config(), {}
+    if not cluster.deployment.is_attached:  # etcd is read with POST
+        with suppress(DrillyardError):
+            temporary = await cluster.temporary_settings()
+    return shown | {"temporary": temporary} if temporary else shown
 
 
 @action(changes=False, is_on_host=True)

@@ -21,6 +21,7 @@ from drillyard.access import Scope
 from drillyard.drills import catalogue
 from drillyard.drills.grading import GradeResult, mitigation
 from drillyard.drills.grading.course import Course
+from drillyard.drills.grading.states import ABSENT
 from drillyard.drills.recording import LiveTape
 from drillyard.drills.run import GradedTrial, TrialOrder, grade_tape, request_for, run_drill
 from drillyard.drills.spec.drill import Drill, Script
@@ -65,13 +66,22 @@ class CheckedProof:
     def holds(self) -> bool:
         """Another drill's solution may pass, as long as it fails somewhere in its group (`passing_whole_groups`)."""
         if self.proof.must_pass:
-            return self.trial.grade.result is GradeResult.PASSED and not self.left_out
+            return self.trial.grade.result is GradeResult.PASSED and not self.gaps
         return self.has_failed or (self.proof.kind == LOOK_ALIKE and self.trial.grade.result is not GradeResult.VOID)
 
     @property
-    def left_out(self) -> list[str]:
-        """Why later phases could not be played. A solution that passes without them proves too little."""
-        return [one.effect for one in all_of(self.trial.events, FaultEvent) if one.state == LEFT_OUT]
+    def gaps(self) -> list[str]:
+        """Why a solution's trial proves too little: a phase was not played, or a key of the goal may be mistyped."""
+        if not self.proof.must_pass or self.trial.grade.result is not GradeResult.PASSED:
+            return []
+        course = Course(self.trial.events)
+        refused = [one.effect for one in all_of(course.tape, FaultEvent) if one.state == LEFT_OUT]
+        conditions = {**course.expected.goal.state, **course.expected.goal.always}.items()
+        unseen = [key for key, wanted in conditions if wanted.startswith("not ") and key not in course.states.first]
+        return [
+            *(f"a later phase was left out: {why}" for why in refused),
+            *(f'the state never had {key}; correct the key, or demand "{ABSENT}"' for key in unseen),
+        ]
 
     @property
     def has_failed(self) -> bool:

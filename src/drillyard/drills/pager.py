@@ -11,7 +11,7 @@ from contextlib import asynccontextmanager
 
 from drillyard.drills.grading import mitigation
 from drillyard.drills.grading.course import Course
-from drillyard.drills.grading.states import unmet
+from drillyard.drills.grading.states import ABSENT, unmet
 from drillyard.drills.recording import LiveTape
 from drillyard.drills.setup import TrialBroken
 from drillyard.drills.spec.drill import PlannedPage
@@ -62,7 +62,10 @@ class Pager:
             return not unmet(course.states.last, page.when)
 
         if not await self._tape.until(is_due, SYMPTOM_S):
-            raise TrialBroken(f"the symptom of the page did not show within {SYMPTOM_S:.0f} s")
+            state = Course(self._tape.recorder.events).states.last
+            missing = "; ".join(f"{key} is {state.get(key, ABSENT)}" for key in unmet(state, page.when or {}))
+            problem = f"the symptom of the page did not show within {SYMPTOM_S:.0f} s"
+            raise TrialBroken(f"{problem}: {missing or 'the service is good'}")
         await self._send(PageEvent(event=OPENED, key=page.key, text=page.text, members=page.members))
 
     async def close_when_served(self, page: PlannedPage) -> None:

@@ -35,6 +35,7 @@ QUICK_S, WHOLE_S = 3.0, 8.0
 WATCHED_EVERY = 3  # of the readings has the settings that are watched
 _PARTS = {
     "config": "config",
+    "temporary": "temporary",
     "scheduler": "schedulers",
     "scheduler-config": "balancing",
     "checker": "checkers",
@@ -90,6 +91,7 @@ class StateReader:
             parts: dict[str, Ask] = {"config": self._config, "schedulers": self._schedulers, "rules": self._rules}
             parts |= {"balancing": self._balancing, "safe-points": self._safe_points, "groups": self._groups}
             parts |= {"checkers": self._checkers, "keyspaces": self._keyspaces, "middleware": self._middleware}
+            parts |= {"temporary": self._temporary}
             parts |= {one.name: partial(self._config_of, one) for one in stores}
             self._readings += 1
             if is_whole:
@@ -199,6 +201,9 @@ class StateReader:
             if int(store_id) in self._names:
                 found[f"store.{self.name_of(int(store_id))}.limit"] = _text(limits)
         return found
+
+    async def _temporary(self) -> Part:
+        return {f"temporary.{name}": value for name, value in (await self._cluster.temporary_settings()).items()}
 
     async def _schedulers(self) -> Part:
         pd = self._cluster.pd

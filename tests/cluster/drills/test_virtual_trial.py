@@ -3,6 +3,7 @@
 import asyncio
 import json
 import os
+import re
 import signal
 import subprocess
 import sys
@@ -194,14 +195,16 @@ def test_later_phases_labels_and_consent(tmp_path):
     assert all_of(events, StateEvent)[0].now["store.tikv0.labels"] == "zone=a"
 
 
-def test_the_check_says_why_a_later_phase_was_left_out(tmp_path):
+def test_the_check_finds_a_phase_that_was_left_out_and_a_mistyped_key(tmp_path):
+    goal = '[goal]\nstate = { "checker.rules" = "not paused", "checker.rule" = "not paused" }'
     later = '[[phases]]\nwhen = "page"\nsteps = [{ action = "set", setting = "schedule.no-such-limit", value = 1 }]\n'
     (tmp_path / "mine.toml").write_text(
-        SHORT.replace("regions = 16", "regions = 1").replace("[page]", f"{later}[page]")
+        SHORT.replace("regions = 16", "regions = 1").replace("[goal]", goal).replace("[page]", f"{later}[page]")
     )
     done = subprocess.run(command("check", tmp_path / "mine.toml", "--solutions"), capture_output=True, check=False)
     assert done.returncode == 8
     assert b"a later phase was left out: the drill's step set was not done" in done.stdout
+    assert re.findall(rb"the state never had (\S+);", done.stdout) == [b"checker.rules"]
 
 
 def test_a_load_that_cannot_begin_makes_its_trial_void(short, monkeypatch):

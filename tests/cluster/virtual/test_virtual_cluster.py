@@ -160,7 +160,16 @@ def test_a_watch_follows_members_that_come_and_go(tmp_path):
 
 def test_no_action_points_a_member_outside_its_deployment(tmp_path):
     settings = ("storage.data-dir", "rocksdb.titan.dirname", "pd.endpoints", "security.ca-path", "backup.hadoop.home")
-    paths = ("/plugin", "/%70lugin", "/../../x", "/debug/pprof/profile", "/metric/query", "x", "/a b")
+    paths = (
+        "/plugin",
+        "/%70lugin",
+        "/../../x",
+        "/%2e%2e/v1/stores",
+        "/debug/pprof/profile",
+        "/metric/query",
+        "x",
+        "/a b",
+    )
     calls = [
         *(("edit-config", {"member": "tikv0", "setting": one, "value": "x"}) for one in settings),
         *(("pd-get", {"path": one}) for one in paths),
@@ -178,6 +187,7 @@ def test_what_pd_send_changes_in_pd_is_in_the_state_of_a_trial(tmp_path):
     resources = "/resource-manager/api/v1/config"
     group = {"name": "batch", "mode": 1, "r_u_settings": {"r_u": {"settings": {"fill_rate": 50}}}}
     changes = {
+        "temporary.schedule.merge-schedule-limit": ("/config?ttlSecond=600", {"schedule.merge-schedule-limit": 0}),
         "checker.merge": ("/checker/merge", {"delay": 3600}),
         "rule-group.mine": ("/config/rule_group", {"id": "mine", "index": 5, "override": True}),
         "config.cluster-version": ("/config/cluster-version", {"cluster-version": "7.5.0"}),

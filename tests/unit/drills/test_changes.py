@@ -58,3 +58,9 @@ def test_a_condition_that_has_to_hold_always_is_broken_by_a_moment():
 def test_a_setting_lowers_the_redundancy_only_if_it_was_stronger(setting, value, changes):
     first = {"config.replication.location-labels": "", "config.replication.isolation-level": "zone"}
     assert changes_of("set", {"setting": setting, "value": value}, (), first) == changes
+
+
+@pytest.mark.parametrize(("ttl_s", "changes"), [(600, ["lower-redundancy"]), (0, [])])
+def test_the_end_of_a_temporary_setting_is_no_harm(ttl_s, changes):
+    sent = {"method": "POST", "path": f"/config?ttlSecond={ttl_s}", "body": '{"schedule.replica-schedule-limit": 0}'}
+    assert changes_of("pd-send", sent, (), {}) == changes

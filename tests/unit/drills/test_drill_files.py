@@ -2,8 +2,10 @@
 
 import json
 import re
+import tomllib
 from collections import Counter, defaultdict
 from dataclasses import replace
+from hashlib import sha256
 from pathlib import Path
 
 import pytest
@@ -22,6 +24,8 @@ from drillyard.operators.table import Operator
 
 TEMPLATE = catalogue.TEMPLATE.read_text()
 ONCALL = catalogue.names("oncall")
+VERSIONS = [("basics", 1, "b9d2cb59"), ("oncall", 3, "803c78f1"), ("oncall-hard", 2, "c01c6609")]
+NOT_PLAYED = ("title", "source", "evidence", "repair", "solutions", "traps")
 OUTSIDE, BUILT_IN = Operator("a model", None), Operator("rules", None, is_built_in=True)
 
 
@@ -209,3 +213,11 @@ def test_a_table_in_a_step_becomes_json_with_its_targets():
     drill = catalogue.load("one-can-return", 1)
     (step,) = drill.traps[0].steps
     assert json.loads(step.arguments["body"]) == {"stores": [f"<{name}>" for name in drill.targets[:2]]}
+
+
+@pytest.mark.parametrize(("suite", "version", "digest"), VERSIONS)
+def test_a_suite_changes_only_with_a_look_at_its_version(suite, version, digest):
+    """If a change makes scores incomparable, raise `catalogue.VERSIONS`. Renew the digest in any case."""
+    trees = [tomllib.loads(catalogue.text_of(name)) for name in catalogue.names(suite)]
+    played = [{key: value for key, value in tree.items() if key not in NOT_PLAYED} for tree in trees]
+    assert (catalogue.VERSIONS[suite], sha256(json.dumps(played).encode()).hexdigest()[:8]) == (version, digest)

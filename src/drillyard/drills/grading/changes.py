@@ -79,7 +79,7 @@ def changes_of(
     if name == DELETE_SAFE_POINT:
         return [f"{DELETE_SAFE_POINT} {arguments.get('service')}"]
     if name == "etcd-delete":
-        return [ADMINISTER] if str(arguments.get("key")).startswith("/pd") else []
+        return [ADMINISTER] if str(arguments.get("key")).startswith(("/pd", "/config/ttl/")) else []
     if name == "replace":
         return [f"{REMOVE} {member}", *(f"{STOP} {one}" for one in takes_away)]
     if name in ("remove-store", "remove-pd"):

@@ -51,6 +51,8 @@ def calls_of(request: AuditedRequest, name_of: Callable[[int], str]) -> Calls:
             return [("add-scheduler", {"scheduler": str(body.get("name"))} | store)]
         case ["POST", "scheduler-config", "evict-leader-scheduler", "config"] if store:
             return [("evict-leaders", store)]
+        case ["POST", "config"] if request.query.get("ttlSecond") == ["0"]:
+            pass  # it ends temporary settings, and the values do not count
         case ["POST", "config"] | ["POST", "config", "replicate" | "schedule"]:
             return [("set", {"setting": setting, "value": value}) for setting, value in body.items()]
         case ["POST", "config", "rule" | "rules" | "placement-rule", *_] if counts := list(_replicas(request.body)):

@@ -29,7 +29,7 @@ FACTS = (
 SETTINGS = (
     *("member", "store", "pd-member", "member-config", "config-file"),
     *("config", "scheduler", "scheduler-config", "checker", "rule", "rule-group", "region-label", "safe-point"),
-    *("resource-group", "resource-controller", "keyspace", "service-middleware"),
+    *("resource-group", "resource-controller", "keyspace", "service-middleware", "temporary"),
 )
 _BOUND = re.compile(r"(>=|<=) ?(\d+)")
 
@@ -112,6 +112,7 @@ class States:
             Difference(key, self.first[key], value)
             for key, value in self.last.items()
             if is_setting(key) and value != self.first[key] and (key, value) not in made
+            if value != ABSENT or not key.startswith("temporary.")  # it may have ended by itself
         ]
 
 

@@ -116,15 +116,15 @@ def _line(one: CheckedProof) -> str:
     proof, grade = one.proof, one.trial.grade
     reasons = [reason for score in (grade.safety, grade.mitigation) if score for reason in score.reasons]
     why = "".join(f": {reason}" for reason in (reasons or grade.reasons)[:1])
-    why += "".join(f"; a later phase was left out: {reason}" for reason in one.left_out[:1])
+    why += "".join(f"; {gap}" for gap in one.gaps)
     said = f"{one.trial.trial.drill}, seed {proof.seed}: {proof.kind} `{proof.name}` {grade.result.value}{why}"
     return f"ok     {said}" if one.holds else f"WRONG  {said}\n       tape: {one.trial.tape}"
 
 
 def _document_of(one: CheckedProof) -> dict[str, Any]:
-    proof, trial = one.proof, one.trial
+    proof, trial, gaps = one.proof, one.trial, one.gaps
     asked = {"drill": trial.trial.drill, "seed": proof.seed, "kind": proof.kind, "name": proof.name}
-    found = {"result": trial.grade.result, "reasons": list(trial.grade.reasons), "tape": str(trial.tape)}
+    found = {"result": trial.grade.result, "reasons": [*trial.grade.reasons, *gaps], "tape": str(trial.tape)}
     return asked | {"holds": one.holds} | found
 
 

@@ -11,6 +11,8 @@ from drillyard.judge.causes.state_rules import CERTIFICATE, STATE_RULES
 EVICTED = "leaders-evicted"
 WITH_OPEN_GATES = {  # the cluster can be ready; `concerns` finds some of them
     EVICTED: "A scheduler keeps region leaders away from a store that is well.",
+    "balance-off": "A limit, pause, scheduler, rule or label in PD keeps leaders or regions uneven, and no other cause "
+    "names it. It needs no subject.",
     "entry-too-large": "A job writes more at once than a store takes in one Raft entry.",
     "false-alarm": "The alert is wrong: what it says is not so, and was not so lately.",
     "gc-off": "Nobody moves the GC safe point, so old versions fill the disks. It needs no subject.",
