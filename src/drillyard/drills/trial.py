@@ -114,7 +114,8 @@ async def _cluster(cluster: ClusterAccess, plan: TrialPlan) -> AsyncIterator[Non
                 yield
         finally:
             if runtime.home.is_owned(name) and runtime.remembered(name) is not None:
-                await to_its_end(operate.down(cluster, delete_data=True))
+                has_own_home = entry_named(plan.request.runtime).is_virtual  # it is removed, with any evidence
+                await to_its_end(operate.down(cluster, delete_data=True, saves_evidence=not has_own_home))
 
 
 @asynccontextmanager

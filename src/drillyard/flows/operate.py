@@ -55,7 +55,7 @@ def _fix(deployment: Deployment, operation: Operation, name: str) -> str:
     return ""
 
 
-async def down(cluster: ClusterAccess, *, delete_data: bool = False) -> DownReport:
+async def down(cluster: ClusterAccess, *, delete_data: bool = False, saves_evidence: bool = True) -> DownReport:
     """Stop everything and prove that nothing of it is left. Its faults are healed first, while that can be done."""
     name = cluster.name
     if cluster.runtime.is_attached(name):  # it is not even asked
@@ -64,7 +64,7 @@ async def down(cluster: ClusterAccess, *, delete_data: bool = False) -> DownRepo
         return DownReport(name, is_clean=not names, left=names, kept=tuple(map(str, kept)), is_detached=True)
     await heal_faults(cluster)
     try:
-        saved = await _save_unseen_end(cluster)
+        saved = await _save_unseen_end(cluster) if saves_evidence else ""
     except evidence.EvidenceLost as lost:
         saved, delete_data = f"{lost}; data and logs are kept", False
     await cluster.disconnect()  # a relay would keep the network
