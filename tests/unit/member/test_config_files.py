@@ -224,3 +224,11 @@ def test_tls_needs_all_of_its_files(tmp_path: Path) -> None:
         pd.options_of(urls)
     with pytest.raises(BadFlag, match="some URLs are http:// and some https://"):
         pd.options_of(urls[:1])
+
+
+@pytest.mark.parametrize(
+    ("line", "down_s"), [("", 600), ("hibernate-regions = false", 20), ('peer-stale-state-check-interval = "25s"', 50)]
+)
+def test_a_peer_that_may_hibernate_is_down_only_after_two_checks(tmp_path, line, down_s):
+    (tmp_path / "tikv.toml").write_text(f'[raftstore]\nmax-peer-down-duration = "20s"\n{line}')
+    assert tikv.configure([f"--config={tmp_path}/tikv.toml"]).settings.max_peer_down_s == down_s

@@ -177,7 +177,7 @@ class TikvConfig(Struct, frozen=True):
                 heartbeat_ticks=keys["raftstore.raft-heartbeat-ticks"],
             ),
             tick_ms=max(1, round(tick_s * 1000)),
-            max_peer_down_s=max(1, round(keys["raftstore.max-peer-down-duration"])),
+            max_peer_down_s=max(1, round(_peer_down_s(keys))),
             log_gc_ticks=max(1, round(keys["raftstore.raft-log-gc-tick-interval"] / tick_s)),
             log_gc_threshold=keys["raftstore.raft-log-gc-threshold"],
             log_gc_count_limit=keys["raftstore.raft-log-gc-count-limit"],
@@ -272,6 +272,12 @@ def _text_of(value: Any) -> str:
     if isinstance(value, float):
         return f'"{round(value * 1000)}ms"'
     return "" if value is None else str(value)
+
+
+def _peer_down_s(keys: Mapping[str, Any]) -> float:
+    """TiKV raises it without a word, so that a peer that hibernates is not reported."""
+    least_s = 2 * keys["raftstore.peer-stale-state-check-interval"] if keys["raftstore.hibernate-regions"] else 0.0
+    return float(max(keys["raftstore.max-peer-down-duration"], least_s))
 
 
 def split_limits(keys: Mapping[str, Any]) -> SplitLimits:
