@@ -73,7 +73,7 @@ class Routes:
             raise HttpRefused(answer_json(f"not leader: {error}", 500)) from error
 
     async def _keep_for_a_while(self, values: Mapping[str, Json], span_s: int) -> None:
-        """Temporary settings. No time ends them."""
+        """Keep temporary settings for so many seconds. With 0 seconds they are deleted."""
         for name, value in values.items():
             key, lease = TEMPORARY + name.encode(errors="replace"), 1 + environment.random().getrandbits(62)
             text = value if isinstance(value, str) else json.dumps(value).removesuffix(".0")
