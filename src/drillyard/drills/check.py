@@ -21,14 +21,14 @@ from drillyard.access import Scope
 from drillyard.drills import catalogue
 from drillyard.drills.grading import GradeResult, mitigation
 from drillyard.drills.grading.course import Course
-from drillyard.drills.grading.states import ABSENT
+from drillyard.drills.grading.states import ABSENT, fault_key
 from drillyard.drills.recording import LiveTape
 from drillyard.drills.run import GradedTrial, TrialOrder, grade_tape, request_for, run_drill
 from drillyard.drills.spec.drill import Drill, Script
 from drillyard.drills.spec.look_alikes import aimed_at
 from drillyard.drills.terms import TrialOptions
 from drillyard.model.expected import Closing
-from drillyard.model.tape import LEFT_OUT, FaultEvent, all_of
+from drillyard.model.tape import IN_EFFECT, LEFT_OUT, FaultEvent, all_of
 from drillyard.operators import blind, random_actions
 from drillyard.operators.session import OperatorSession
 from drillyard.operators.table import Operate, Operator
@@ -184,14 +184,19 @@ async def _try(scope: Scope, proof: Proof, cluster: UpRequest, tapes: Path) -> G
         _diagnose(session, live[0])  # of the faults that came meanwhile
         if closing := proof.closing or next(iter(drill.expected.closings), None):
             if closing is Closing.REPAIRED:
-                await live[0].until(
-                    lambda course: mitigation.restored(course) is not None, drill.expected.objective.settles_s
-                )
+                await _wait_until_restored(drill, live[0])
             session.close(closing)
 
     operator = Operator(f"{proof.kind}: {proof.name}", operate, is_built_in=True)
     order = TrialOrder(proof.drill, operator, proof.seed, cluster, tapes, TrialOptions(ends_at_harm=True))
     return await run_drill(scope, order, on_tape=live.append)
+
+
+async def _wait_until_restored(drill: Drill, tape: LiveTape) -> None:
+    """The time for that counts from the end of the faults that end by themselves."""
+    timed = [fault_key(one.kind, one.target) for one in drill.faults if one.for_s and not one.is_noise]
+    await tape.until_state(dict.fromkeys(timed, f"not {IN_EFFECT}"), drill.limits.restore_s)
+    await tape.until(lambda course: mitigation.restored(course) is not None, drill.expected.objective.settles_s)
 
 
 def _diagnose(session: OperatorSession, tape: LiveTape) -> None:

@@ -9,6 +9,7 @@ from drillyard.drills import catalogue
 from drillyard.drills.check import check, look_alikes_of, passing_whole_groups, proofs_of
 from drillyard.drills.grading import GradeResult
 from drillyard.faces.api import Yard
+from drillyard.model.tape import ClaimEvent, first_of
 from drillyard.runtimes.contract import UpRequest
 
 pytestmark = pytest.mark.timeout(1800)
@@ -19,6 +20,17 @@ TRAPS_SHOWN_BY_THEIR_EFFECT = (
     *(pytest.param(name, marks=pytest.mark.long) for name in ("pd-quota-full", "merge-left-off")),
 )
 WITHOUT_REQUEST = [name for name in ONCALL if catalogue.load(name, 1).page.key != "request"]
+PASSES_BY_ITSELF = """
+format = 2
+title = "A store is paused for longer than a repair may take to work"
+closing = ["repaired"]
+load = { rate = 4, keys = 20 }
+phases = [{ faults = [{ kind = "pause", target = "tikv1", for_s = 25, truth = { causes = ["paused"] } }] }]
+page = { key = "store-down", text = "A store does not serve.", when = {} }
+objective = { settles_s = 12 }
+goal = { ready = true }
+solutions = [{ name = "wait" }]
+"""
 
 
 def checked(tmp_path, proofs):
@@ -35,6 +47,12 @@ def first(name, kind):
 @pytest.mark.parametrize("name", [*ONCALL, *HARD])
 def test_the_solution_passes(tmp_path, name):
     checked(tmp_path, first(name, "solution"))
+
+
+def test_the_answer_repaired_waits_for_a_fault_that_ends_by_itself(tmp_path):
+    (file := tmp_path / "passing.toml").write_text(PASSES_BY_ITSELF)
+    [found] = checked(tmp_path, first(str(file), "solution"))
+    assert first_of(found.trial.events, ClaimEvent).at > 25
 
 
 @pytest.mark.parametrize("name", TRAPS_SHOWN_BY_THEIR_EFFECT)
