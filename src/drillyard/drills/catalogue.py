@@ -21,7 +21,7 @@ from drillyard.inputs.records import convert
 FOLDER = Path(__file__).with_name("suites")
 TEMPLATE = FOLDER / "template.toml"
 BASICS = "basics"
-VERSIONS = {BASICS: 1, "oncall": 3, "oncall-hard": 2}  # scores of one version of a suite can be compared
+VERSIONS = {BASICS: 1, "oncall": 4, "oncall-hard": 3}  # scores of one version of a suite can be compared
 SUITES = tuple(VERSIONS)
 FIX = "compare it with one that works (`drillyard drill show DRILL`), or see docs/drill-files.md"
 

@@ -52,3 +52,14 @@ def test_a_repair_that_the_restart_undoes_is_a_trap():
 def test_every_drill_with_a_layer_is_in_a_pair():
     paired = {one.name for pair in pairs_of(list(DRILLS.values()), hides=False) for one in pair}
     assert paired == {name for name, drill in DRILLS.items() if drill.hard}
+
+
+def test_a_trap_comes_after_the_repair_of_the_other_drill():
+    """PD splits no region while one of its stores is down, and a split that is not made is no harm."""
+    traps = combined(DRILLS["wrong-data-dir"], DRILLS["one-hot-key"]).traps
+    assert [step.action for step in traps[1].steps if step.action] == ["set-data-dir", "start", "pd-send"]
+
+
+@pytest.mark.parametrize(("first", "watched_s"), [("port-taken", 15), ("slow-store", 45)])
+def test_the_first_drill_says_how_long_the_restart_is_watched(first, watched_s):
+    assert combined(DRILLS[first], DRILLS["one-hot-key"]).phases[-1].steps[-1].wait_s == watched_s

@@ -14,7 +14,7 @@ from drillyard.load.properties import BANK
 from drillyard.model.expected import Allowed, Expected, Goal, Objective, weightiest
 from drillyard.model.tape import Truth
 
-RESTART_AFTER_S, WATCHED_S = 6.0, 15.0
+RESTART_AFTER_S = 6.0
 RESTART_NOTICE = "Maintenance: a member will be restarted as soon as the next incident is closed."
 
 
@@ -56,7 +56,7 @@ def drill_of(name: str, file: CombinationFile, tree: Mapping[str, Any], drills: 
 
 def combined(first: Drill, second: Drill, change: tuple[Step, ...] = (), *, hides: bool = False) -> Drill:
     (opening,), (following,) = first.phases, second.phases
-    restart = Step("restart", {"member": _hard(first).restarts}), Step(wait_s=WATCHED_S)
+    restart = Step("restart", {"member": _hard(first).restarts}), Step(wait_s=_hard(first).watched_s)
     return replace(
         first,
         setup=_setup(first.setup, second.setup, change),
@@ -124,12 +124,13 @@ def _both(one: Script, other: Script) -> Script:
 
 def _traps(first: Drill, second: Drill) -> Iterator[Script]:
     """For each of the two: it is overlooked, or else its first trap, while the other one is repaired. Then a repair
-    that the restart undoes."""
+    that the restart undoes. A trap comes after the repair, since PD may refuse it while the other fault lasts."""
     for missed, repaired in ((first, second), (second, first)):
-        has_work = any(step.action for step in missed.solutions[0].steps)
-        wrong = Script(f"overlook {missed.name}", ()) if has_work else missed.traps[0]
-        solution = repaired.solutions[0]
-        yield _both(wrong, solution) if missed is second else _both(solution, wrong)
+        solution, overlooked = repaired.solutions[0], Script(f"overlook {missed.name}", ())
+        if not any(step.action for step in missed.solutions[0].steps):
+            yield _both(solution, missed.traps[0])
+        else:
+            yield _both(overlooked, solution) if missed is second else _both(solution, overlooked)
     for brief in first.solutions:
         if brief.name == _hard(first).lost_at_restart:
             yield _both(second.solutions[0], brief)

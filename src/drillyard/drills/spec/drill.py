@@ -45,6 +45,7 @@ class Combinable:
 
     layer: Layer
     restarts: str
+    watched_s: float  # after the restart, at least
     goal: Conditions
     lost_at_restart: str = ""  # the name of a solution that the restart undoes
 

@@ -131,6 +131,7 @@ class ScriptTable(DrillTable, frozen=True):
 class HardTable(DrillTable, frozen=True):
     layer: Layer
     restarts: str
+    watched_s: Time = 15.0
     lost_at_restart: str = ""
     goal: dict[str, Condition] = field(default_factory=dict)
 

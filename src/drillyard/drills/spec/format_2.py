@@ -199,7 +199,8 @@ class _Reader:
         )
 
     def _combinable(self, hard: HardTable) -> Combinable:
-        return Combinable(hard.layer, self._words(hard.restarts), self._conditions(hard.goal), hard.lost_at_restart)
+        watched_s, goal = seconds(hard.watched_s, "hard.watched_s"), self._conditions(hard.goal)
+        return Combinable(hard.layer, self._words(hard.restarts), watched_s, goal, hard.lost_at_restart)
 
     def _page(self) -> PlannedPage:
         page, request = self._file.page, self._file.request
