@@ -24,7 +24,7 @@ from drillyard.operators.table import Operator
 
 TEMPLATE = catalogue.TEMPLATE.read_text()
 ONCALL = catalogue.names("oncall")
-VERSIONS = [("basics", 1, "b9d2cb59"), ("oncall", 4, "78fee187"), ("oncall-hard", 3, "c01c6609")]
+VERSIONS = [("basics", 1, "b9d2cb59"), ("oncall", 4, "ff9cd923"), ("oncall-hard", 3, "c01c6609")]
 NOT_PLAYED = ("title", "source", "evidence", "repair", "solutions", "traps")
 OUTSIDE, BUILT_IN = Operator("a model", None), Operator("rules", None, is_built_in=True)
 
