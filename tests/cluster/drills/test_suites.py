@@ -45,8 +45,8 @@ def first(name, kind):
 
 
 @pytest.mark.parametrize("name", [*ONCALL, *HARD])
-def test_the_solution_passes(tmp_path, name):
-    checked(tmp_path, first(name, "solution"))
+def test_every_solution_passes(tmp_path, name):
+    checked(tmp_path, [proof for proof in proofs_of(name, 1) if proof.must_pass])
 
 
 def test_the_answer_repaired_waits_for_a_fault_that_ends_by_itself(tmp_path):
