@@ -1,4 +1,4 @@
-"""JuiceFS's commands start again when PD had no leader at their start, and only then."""
+"""JuiceFS's commands start again when PD had no leader at their start, and only then. One that hangs is killed."""
 
 from __future__ import annotations
 
@@ -53,6 +53,24 @@ def test_a_pd_that_never_has_a_leader_is_a_failure(volume: juicefs.Volume, monke
     with pytest.raises(juicefs.JuiceFsFailed, match="get TSO failed"):
         asyncio.run(volume.run("sync"))
     assert starts(volume) == 1
+
+
+def slow_sync(volume: juicefs.Volume, script: str) -> None:
+    (volume.directory / "juicefs").write_text(f"#!/bin/sh\ncd {volume.directory}\nmkdir -p store found\n{script}\n")
+    asyncio.run(volume.run("sync"))
+
+
+@pytest.mark.parametrize("folder", ["store", "found"])
+def test_a_slow_command_goes_on_while_it_copies(volume: juicefs.Volume, monkeypatch, folder: str) -> None:
+    monkeypatch.setattr(juicefs, "COMMAND_S", 2.0)
+    slow_sync(volume, f"for n in $(seq 25); do touch {folder}/$n; sleep 0.1; done")
+    assert volume.files_copied() == 25
+
+
+def test_a_command_that_stops_copying_is_killed(volume: juicefs.Volume, monkeypatch) -> None:
+    monkeypatch.setattr(juicefs, "COMMAND_S", 0.5)
+    with pytest.raises(juicefs.JuiceFsFailed, match=r"sync: no progress for 0\.5 s"):
+        slow_sync(volume, "touch store/1; exec sleep 600")
 
 
 async def serve(volume: juicefs.Volume) -> None:

@@ -28,7 +28,8 @@ FILES = 12  # synced in each round
 LARGEST = 6 * 2**20  # more than one block of JuiceFS
 PAUSE_S = 3.0
 AGAIN_S = 0.5
-COMMAND_S = 120.0
+COMMAND_S = 120.0  # without progress
+STEP_S = 480.0  # with progress too
 READY_S = 60.0
 NOT_STARTED = "is not available: connect to addr"  # what JuiceFS prints when its client cannot start
 # By default a mount ends itself if it is not ready within 10 s. One that starts while a member is away needs longer.
@@ -66,6 +67,11 @@ class Volume:
     def expected(self) -> Path:
         return self.directory / "expected"
 
+    def files_copied(self) -> int:
+        """Blocks that JuiceFS has stored, and files that it has read back. It changes a directory in one transaction
+        after another, so on a busy machine a sync that works can take minutes."""
+        return sum(len(names) for part in ("store", "found") for _, _, names in os.walk(self.directory / part))
+
     def command(self, *words: str | Path) -> list[str | Path]:
         """Without the profiler, whose port all JuiceFS processes of a machine share."""
         return [programs.executable("juicefs"), "--no-agent", "--quiet", *words]
@@ -76,12 +82,12 @@ class Volume:
         """
         deadline = Deadline.after(self.clock, READY_S)
         while True:
-            ran = await programs.run(self.command(*words), COMMAND_S, {self.name: self.metadata})
+            ran = await programs.run(self.command(*words), COMMAND_S, {self.name: self.metadata}, self.files_copied)
             if NOT_STARTED not in ran.errors or not deadline.left_s:
                 break
             await asyncio.sleep(AGAIN_S)
         if ran.code != 0:
-            how = "no end in time" if ran.code is None else f"exit code {ran.code}"
+            how = f"no progress for {COMMAND_S:g} s" if ran.code is None else f"exit code {ran.code}"
             raise _failure(words[0], how, ran.errors or ran.out)
 
     async def format(self) -> None:
@@ -177,8 +183,10 @@ async def _use(clock: Clock, duration_s: float, steps: Mapping[str, Step]) -> tu
 
 async def _checked(name: str, act: Callable[[], Awaitable[str | None]], note: str = "") -> Check:
     try:
-        async with asyncio.timeout(2 * COMMAND_S):
+        async with asyncio.timeout(STEP_S):
             found = await act()
+    except TimeoutError:
+        return Check(name, False, "no end in time")
     except (JuiceFsFailed, OSError, http.client.HTTPException) as error:
         return Check(name, False, f"{type(error).__name__}: {error}")
     return Check(name, True, note=found or note)

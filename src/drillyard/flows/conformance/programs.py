@@ -12,7 +12,7 @@ import contextlib
 import os
 import shutil
 import sys
-from collections.abc import AsyncIterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -87,9 +87,14 @@ def package_version(name: str) -> str:
 
 
 async def run(
-    command: Sequence[str | Path], within_s: float = PROGRAM_S, variables: Mapping[str, str] | None = None
+    command: Sequence[str | Path],
+    within_s: float = PROGRAM_S,
+    variables: Mapping[str, str] | None = None,
+    progress: Callable[[], int] = lambda: 0,
 ) -> ProgramResult:
-    """Run it to its end; it is killed when its time is over or the run is interrupted."""
+    """Run it to its end; it is killed when its time is over or the run is interrupted. If the count of `progress` has
+    grown in that time, it gets the same time again."""
+    before = await asyncio.to_thread(progress)
     process = await asyncio.create_subprocess_exec(
         *map(str, command),
         env={**os.environ, **(variables or {})},
@@ -100,6 +105,9 @@ async def run(
     reading = asyncio.ensure_future(process.communicate())
     try:
         done, _ = await asyncio.wait([reading], timeout=within_s)
+        while not done and (now := await asyncio.to_thread(progress)) > before:
+            before = now
+            done, _ = await asyncio.wait([reading], timeout=within_s)
         code = process.returncode if done else None
         if not done:
             process.kill()
