@@ -51,7 +51,7 @@ services:
       retries: 10
       start_period: 30s
     mem_limit: ${PD_MEMORY:-512m}
-    stop_grace_period: 30s
+    stop_grace_period: 50s
     restart: on-failure
 
   pd1:
@@ -73,7 +73,7 @@ services:
       retries: 10
       start_period: 30s
     mem_limit: ${PD_MEMORY:-512m}
-    stop_grace_period: 30s
+    stop_grace_period: 50s
     restart: on-failure
 
   pd2:
@@ -95,7 +95,7 @@ services:
       retries: 10
       start_period: 30s
     mem_limit: ${PD_MEMORY:-512m}
-    stop_grace_period: 30s
+    stop_grace_period: 50s
     restart: on-failure
 
   tikv0:

@@ -19,7 +19,10 @@ PORTS: Mapping[tuple[Role, Purpose], int] = {  # inside a container everybody ha
     (Role.TIKV, Purpose.CLIENT): 20160,
     (Role.TIKV, Purpose.STATUS): 20180,
 }
-GRACE_S = {Role.PD: 30, Role.TIKV: 20}  # three real PD that are stopped together take 13 to 14 s
+# Real PDs that are stopped together mostly take up to 14 s. But one can win the election while it ends, and lose its
+# quorum while it loads the cluster. It then waits 10 s for each of up to four requests to etcd.
+REAL_PD_GRACE_S = 50
+GRACE_S = {Role.PD: REAL_PD_GRACE_S, Role.TIKV: 20}
 
 
 def settings_of(topology: Topology, member: Member) -> Config:

@@ -237,7 +237,7 @@ async def a_stop_proves_that_nothing_is_left_and_data_stays(subject: Subject) ->
     deployment = await subject.start()
     report = await subject.runtime.stop(NAME)
     assert report.is_clean
-    assert report.killed == ()  # each ended by itself when asked
+    assert report.killed == (), f"these did not end by themselves when asked: {report.killed}"
     assert set(report.stopped) == {m.name for m in deployment.members}
     subject.check_nothing_left(report, deployment)
     assert subject.has_data(deployment)

@@ -415,7 +415,7 @@ def test_an_end_that_a_policy_made_good_is_told_with_what_the_daemon_remembers(
     found = asyncio.run(runtime.deployment("default")).member("tikv0")
     assert found.exit == replace(expected, note="restarted by its policy")
     assert (found.running, found.restarts) == (True, 1)
-    assert "--since 1789892060.000" in fake.calls[-1], "from before the end that is looked for, and what led to it"
+    assert "--since 1789892040.000" in fake.calls[-1], "from before the end that is looked for, and what led to it"
 
 
 def test_nobodys_end_is_looked_for_while_no_policy_made_one_good(plan: ComposePlan, tmp_path: Path) -> None:
@@ -435,8 +435,8 @@ def test_an_end_that_nobody_watched_is_told_with_the_signal_that_the_daemon_reme
     runtime = ComposeRuntime(Home(tmp_path), fake.docker)
     found = asyncio.run(runtime.deployment("default")).member("tikv0")
     assert found.exit == Exit(0, None, False, 1789892130.0, "signal 15 through Docker", by=EndedBy.DOCKER)
-    assert down.STOP_S == 70.0
-    assert f"--since 1789892060.000 --until {THE_TIME}" in fake.calls[-1], "from before a `docker stop` of it began"
+    assert down.STOP_S == 90.0
+    assert f"--since 1789892040.000 --until {THE_TIME}" in fake.calls[-1], "from before a `docker stop` of it began"
     write(plan, ("stopping", "tikv0", {"by": "stop", "run": RUN}))
     asked = len(fake.calls)
     found = asyncio.run(runtime.deployment("default")).member("tikv0")

@@ -133,7 +133,7 @@ def test_every_member_has_its_image_its_limit_its_policy_and_its_health_check(na
     lines = blocks(default(), "services")[name]
     role = Role.PD if name.startswith("pd") else Role.TIKV
     image, memory, grace = {
-        Role.PD: ("image: ${PD_IMAGE:-pingcap/pd:v8.5.5}", "mem_limit: ${PD_MEMORY:-512m}", "30s"),
+        Role.PD: ("image: ${PD_IMAGE:-pingcap/pd:v8.5.5}", "mem_limit: ${PD_MEMORY:-512m}", "50s"),
         Role.TIKV: ("image: ${TIKV_IMAGE:-pingcap/tikv:v8.5.5}", "mem_limit: ${TIKV_MEMORY:-1536m}", "20s"),
     }[role]
     assert {image, memory, f"stop_grace_period: {grace}", "restart: on-failure"} <= set(lines)

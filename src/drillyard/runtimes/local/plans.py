@@ -27,6 +27,7 @@ from drillyard.model.topology import (
     render_config,
 )
 from drillyard.runtimes import data_dirs, store_settings
+from drillyard.runtimes.containers import REAL_PD_GRACE_S
 from drillyard.runtimes.local.sockets import relay_socket
 from drillyard.runtimes.local.spawn import RELAYED, SECRET_FILE
 from drillyard.runtimes.plan_files import read_plan, topology_in, topology_out, write_private
@@ -36,7 +37,7 @@ from drillyard.system import ports
 FILE = LOCAL.plan_file
 PLAN_FORMAT = 1
 SECRET_BYTES = 32
-GRACE_S = {Role.TIKV: 10.0, Role.PD: 20.0}  # real PDs that are stopped together take 13 to 14 s
+GRACE_S = {Role.TIKV: 10.0, Role.PD: 20.0}  # a real PD has REAL_PD_GRACE_S
 RANK = {Role.TIKV: 0, Role.PD: 1}  # stores are stopped before PD
 
 
@@ -118,6 +119,8 @@ class Plan:
 
     def grace_s(self, member: Member) -> float:
         """The time between SIGTERM and SIGKILL."""
+        if member.role is Role.PD and self.executables.pd.kind == REAL:
+            return REAL_PD_GRACE_S
         return GRACE_S[member.role] + store_settings.leader_wait_s(member.config)
 
     def argv(self, member: Member) -> tuple[str, ...]:
@@ -191,7 +194,9 @@ def longest_stop_s(directory: Path) -> float:
         plan = load(directory)
     except PlanUnreadable:
         plan = None
-    return sum(GRACE_S.values()) + (store_settings.longest_leader_wait_s(plan.topology) if plan else 0)
+    if plan is None:
+        return GRACE_S[Role.TIKV] + REAL_PD_GRACE_S
+    return sum(max(map(plan.grace_s, plan.topology.of_role(role)), default=0.0) for role in Role)
 
 
 def _plan_in(directory: Path, content: dict[str, Any]) -> Plan:
