@@ -44,13 +44,17 @@ def measured(yard: Shell, operation: str, member: str) -> dict[str, Any]:
 def test_members_are_killed_and_paused_and_what_that_costs_is_told(yard: Shell) -> None:
     up = yard("up", "--runtime", "compose", "--profile", "laptop", "--name", NAME, "--json")
     assert up.code == exits.OK, up
-    assert up.document["report"]["proven"].startswith("real PD ")
+    proven = [up.document["report"]["proven"]]
     left = {}
     for operation, undo, member in zip(("kill", "pause", "restart"), ("start", "resume", "verify"), TIKVS, strict=True):
         outage = measured(yard, operation, member)
         left[member] = [one["leader_moved"] for one in outage["regions"] if one["outage_s"] is not None]
         yard(undo, *([] if undo == "verify" else [member]), "--name", NAME)
-        assert yard("verify", "--wait", "--timeout", "100", "--name", NAME).code == exits.OK
+        verified = yard("verify", "--wait", "--timeout", "100", "--name", NAME, "--json")
+        assert verified.code == exits.OK, verified
+        proven.append(verified.document["report"]["proven"])
+    assert all(words.startswith("real PD") for words in proven), proven
+    assert any(words.startswith("real PD 8.1") for words in proven), "no gate waits for a version, but PD reports one"
     assert any(left.values()), "one of the three led a region"
 
     for kind in ("kill", "pause"):
