@@ -22,7 +22,8 @@ from drillyard.monitoring.queries import without_leader
 from ports import free_port
 from tls_files import security, write_certificate
 
-pytestmark = pytest.mark.timeout(300)
+# With TLS, `watch` and a scrape each second, the cluster needs more than one core.
+pytestmark = [pytest.mark.timeout(300), pytest.mark.alone]
 
 SCRIPT = Path(__file__).parents[2] / "scripts" / "prometheus"
 PATIENCE_S = 90
