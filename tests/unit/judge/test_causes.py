@@ -110,6 +110,7 @@ FOREIGN = PdMembersSeen(CLUSTER + 1, "pd0", members_seen().members)
 STRANGER = PdMembersSeen(CLUSTER, "pd9", (*members_seen().members, PdMemberSeen("pd9", ("http://127.0.0.1:1",))))
 WITHOUT_PD1 = replace(members_seen(), members=tuple(one for one in members_seen().members if one.name != "pd1"))
 SHORT = saying(Probe.MISS_PEER, CountSeen(1, (2,)))
+NO_HEARTBEAT_YET = store("tikv1", state="Down", last_heartbeat=0)
 UNSERVED = saying(Probe.DATA_PATH, DataPathSeen(2, "tikv0", "write", "something odd"))
 
 
@@ -277,6 +278,21 @@ CASES = [
     Case("store-offline", ("tikv1",), (store("tikv1", state="Offline"),)),
     Case("store-down", ("tikv1",), (store("tikv1", state="Down", last_heartbeat=NOW - 4000),), "4000 s ago"),
     Case("store-disconnected", ("tikv1",), (store("tikv1", state="Disconnected", last_heartbeat=NOW - 21),), "21 s"),
+    # before the first heartbeat of a run
+    Case("slow-start", ("tikv1",), (ran_since(NOW - 9, "tikv1"), NO_HEARTBEAT_YET), "9.0 s ago"),
+    Case(
+        "slow-start",
+        ("tikv1",),
+        (ran_since(NOW - 9, "tikv1"), store("tikv1", state="Disconnected", last_heartbeat=NOW - 90)),
+    ),
+    Case(
+        "slow-disk",
+        ("tikv1",),
+        (ran_since(NOW - 9, "tikv1"), NO_HEARTBEAT_YET),
+        logs={"tikv1": (line("slow fdatasync, took=2.5s"),)},
+    ),
+    Case("store-down", ("tikv1",), (ran_since(NOW - 31, "tikv1"), NO_HEARTBEAT_YET), "no heartbeat yet"),
+    Case("store-offline", ("tikv1",), (ran_since(JUST_NOW), store("tikv1", state="Offline", last_heartbeat=0))),
     Case(
         "disk-full",
         ("tikv2",),

@@ -6,6 +6,7 @@ from collections.abc import Callable
 
 from drillyard.judge.causes.cause import Found
 from drillyard.judge.causes.end_rules import DISK_FULL, OPEN_FILES, TOMBSTONE
+from drillyard.judge.causes.progress import STALL_S
 from drillyard.judge.facts import Facts
 from drillyard.judge.log_lines import find
 from drillyard.judge.readiness import PD_PROBES, Gate, has_too_few_replicas
@@ -34,6 +35,7 @@ _DISK_FULL = (
 _OWN_TOMBSTONE = rf"store heartbeat failed.*?(?P<found>{TOMBSTONE})"  # other lines are about other stores
 # etcd's line about a sync that took over a second, and the emulated members'.
 _SLOW_DISK = r"slow fdatasync.*|sync duration of .*"
+SILENT_STATES = ("Disconnected", "Down")
 QUOTA = r"database space exceeded"
 PATTERNS = (QUOTA, _DISK_FULL, OPEN_FILES, _SLOW_DISK, _OWN_TOMBSTONE)
 
@@ -86,6 +88,7 @@ def store_is(state: str) -> Callable[[Facts], Found | None]:
     def sign(facts: Facts) -> Found | None:
         stores = [(member, facts.store(member)) for member in facts.tikvs if facts.runs(member.name)]
         found = [(member.name, store) for member, store in stores if store is not None and store.state == state]
+        found = [(name, store) for name, store in found if not _is_starting(facts, name, store)]
         if not found:
             return None
         since = (f"{name}: {_last_heartbeat_text(facts, store)}" for name, store in found)
@@ -94,9 +97,15 @@ def store_is(state: str) -> Callable[[Facts], Found | None]:
     return sign
 
 
+def _is_starting(facts: Facts, name: str, store: StoreSeen) -> bool:
+    """Until the first heartbeat of a run, PD lists a new store as Down, and a restarted one as it was before."""
+    is_new = store.last_heartbeat < facts.process(name).began_at and facts.age_s(name) < STALL_S
+    return is_new and store.state in SILENT_STATES
+
+
 def tiflash_down(facts: Facts) -> Found | None:
     stores = (facts.observation.answer_once(Probe.STORES, StoresSeen) or StoresSeen(())).tiflash
-    down = [store for store in stores if store.state in ("Disconnected", "Down")]
+    down = [store for store in stores if store.state in SILENT_STATES]
     since = (f"{store.name} at {store.address}: {_last_heartbeat_text(facts, store)}" for store in down)
     return Found(tuple(store.name for store in down), ", ".join(since)) if down else None
 

@@ -313,7 +313,7 @@ STATE_RULES: tuple[StateRule, ...] = (
     ),
     StateRule(
         "slow-start",
-        "Members were started lately, and make progress.",
+        "Members were started lately, and make progress. PD lists a new store as Down until its first heartbeat.",
         progress.slow_start,
         "{who} {was} started {found} ago and {is} still starting",
         KEPT,
