@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import signal
+from collections.abc import AsyncIterator
 
 from shell import Shell
 from shell import drillyard as drillyard
@@ -13,27 +14,35 @@ from drillyard import SyncCluster
 from drillyard.access import Scope
 from drillyard.actions.executor import ActionExecutor
 from drillyard.actions.requests import Outcome, Policy
-from drillyard.judge.incidents import Change
+from drillyard.judge.incidents import Change, IncidentEvent
 from drillyard.model.deployment import Operation
 from drillyard.watch.watcher import Health, watching
 
 
-async def _bring_back(scope: Scope, name: str) -> list[tuple[str, str]]:
-    seen: list[tuple[str, str]] = []
+async def _until_one_store_may_fail(changes: AsyncIterator[IncidentEvent | Health]) -> None:
+    async for change in changes:
+        if isinstance(change, Health) and change.is_ready and change.tikv_may_fail == 1:
+            return
+    raise AssertionError("the watcher has ended")
+
+
+async def _bring_back(scope: Scope, name: str) -> list[Change]:
+    """What happened to the incident of the killed store. A busy machine brings others, in any order."""
+    seen: list[Change] = []
     async with asyncio.timeout(60), scope.access(name) as cluster, watching(cluster) as watcher:
         executor = ActionExecutor(cluster, Policy.SAFE)
-        async for change in watcher.changes():
-            if isinstance(change, Health):
-                if change.is_ready and seen[-1:] == [("closed", "store-down/tikv1")]:
-                    break
-                if not seen:
-                    seen.append(("health", str(change.tikv_may_fail)))
-                    await scope.runtime.act(name, "tikv1", Operation.KILL)
+        changes = watcher.changes()
+        await _until_one_store_may_fail(changes)
+        await scope.runtime.act(name, "tikv1", Operation.KILL)
+        while Change.CLOSED not in seen:
+            change = await anext(changes)
+            if isinstance(change, Health) or change.incident.key != "store-down/tikv1":
                 continue
-            seen.append((change.change, change.incident.key))
-            if change.change is Change.OPENED and change.incident.key == "store-down/tikv1":
+            seen.append(change.change)
+            if change.change is Change.OPENED:
                 answer = await executor.call("start", {"member": "tikv1"}, "it was killed")
                 assert (answer.outcome, answer.value) == (Outcome.DONE, {"state": "running"})
+        await _until_one_store_may_fail(changes)
         answer = await executor.call("evict-leaders", {"member": "tikv2"})
         assert answer.outcome is Outcome.DONE
         shown = (await executor.call("schedulers")).value
@@ -45,9 +54,7 @@ async def _bring_back(scope: Scope, name: str) -> list[tuple[str, str]]:
 
 def test_a_killed_store_is_an_incident_and_comes_back(fresh_tikv_cluster: SyncCluster) -> None:
     seen = asyncio.run(_bring_back(Scope.of(), fresh_tikv_cluster.name))
-    assert seen[0] == ("health", "1")
-    assert seen[1] == ("opened", "store-down/tikv1")
-    assert seen[-1] == ("closed", "store-down/tikv1")
+    assert seen == [Change.OPENED, Change.CLOSED]
 
 
 def test_an_interrupted_act_finishes_and_says_so(drillyard: Shell) -> None:
