@@ -293,17 +293,20 @@ class _Measurement:
         served |= {client for client in self._outage_clients.all if client.is_served}
         await asyncio.gather(*(client.read_last(FINISH_S) for client in self._outage_clients.all if client in served))
         written = [client for client in self._outage_clients.regions if client.history]
-        deletions = (self._delete(key, FINISH_S if one in served else 0.0) for one in written for key in one.keys)
+        deletions = (self._delete(one, key, FINISH_S if one in served else 0.0) for one in written for key in one.keys)
         left = await asyncio.gather(*deletions)
         self._keys_left = tuple(key for key in left if key is not None)
         deployment = await self._tools.cluster.refresh()
         self._row = next(row for row in member_rows(deployment) if row.name == self._order.member)
 
-    async def _delete(self, key: bytes, patience_s: float) -> bytes | None:
-        """The key, if it could not be deleted. Where nobody serves, one attempt says so."""
+    async def _delete(self, writer: RegionWriter, key: bytes, patience_s: float) -> bytes | None:
+        """The key, if it could not be deleted. Where nobody serves, one attempt says so.
+
+        PD is asked for the region only if the writer's store refuses: the operation may have taken PD away.
+        """
 
         async def check() -> bool | None:
-            return (await self._tools.cleaner.delete(key)).is_ok or None
+            return await writer.delete(key) or (await self._tools.cleaner.delete(key)).is_ok or None
 
         clock = self._tools.cluster.clock
         is_deleted = await until(check, Deadline.after(clock, patience_s)) if patience_s else await check()

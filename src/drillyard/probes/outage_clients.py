@@ -206,6 +206,21 @@ class RegionWriter(OutageClient[int]):
         """PD's newest word about the region that holds the key."""
         self._region = region
 
+    async def delete(self, key: bytes) -> bool:
+        """One attempt at the store that served last. It needs no PD."""
+        route = self._route(self._place) if self._place is not None else None
+        if route is None:
+            return False
+        request = kvrpcpb.RawDeleteRequest(key=key)
+        return (await self._stage.stores.attempt(services.TIKV.RawDelete, request, route, is_write=True))[0].is_ok
+
+    def _route(self, place: int) -> Route | None:
+        peer = next((peer for peer in self._region.peers if peer.store_id == place), None)
+        address = self._stage.addresses.get(place)
+        if peer is None or address is None:
+            return None
+        return Route(self._region.start_key, self._region.end_key, self._region, peer, address)
+
     def _places(self) -> Sequence[int]:
         return [peer.store_id for peer in self._region.peers]
 
@@ -214,11 +229,9 @@ class RegionWriter(OutageClient[int]):
         return self._stage.names.get(address, address or f"store {place}")
 
     async def _ask(self, act: AttemptKind, place: int, number: int) -> tuple[AttemptResult, int]:
-        peer = next((peer for peer in self._region.peers if peer.store_id == place), None)
-        address = self._stage.addresses.get(place)
-        if peer is None or address is None:
+        route = self._route(place)
+        if route is None:
             return AttemptResult.FAILED, number
-        route = Route(self._region.start_key, self._region.end_key, self._region, peer, address)
         if act is AttemptKind.READ:
             read = kvrpcpb.RawGetRequest(key=self.key)
             outcome, answer = await self._stage.stores.attempt(services.TIKV.RawGet, read, route, is_write=False)

@@ -53,6 +53,19 @@ def test_an_outage_is_measured_told_and_cleaned_up_after(drillyard: Shell) -> No
     assert keys_of_ours(up.document["report"]["pd_endpoints"]) == []
 
 
+def test_the_keys_are_deleted_also_when_pd_is_gone(drillyard: Shell) -> None:
+    up = drillyard("up", "--topology", str(drillyard.topology()), "--json")
+    assert up.code == exits.OK, up
+    leader = up.document["report"]["pd_leader"]
+    follower = "pd1" if leader == "pd0" else "pd0"
+    assert drillyard("kill", follower).code == exits.OK
+    outage = drillyard("kill", leader, "--measure", "--timeout", "10", "--json").document["outage"]
+    assert (outage["timestamps"]["is_served"], outage["keys_left"]) == (False, [])
+    assert [drillyard("start", member).code for member in (leader, follower)] == [exits.OK] * 2
+    assert drillyard("verify", "--wait").code == exits.OK
+    assert keys_of_ours(up.document["report"]["pd_endpoints"]) == []
+
+
 def test_a_lost_quorum_is_told_by_its_exit_code_and_an_interruption_by_what_is_known(drillyard: Shell) -> None:
     assert drillyard("up", "--topology", str(drillyard.topology())).code == exits.OK
     drillyard("kill", "tikv0")
