@@ -41,12 +41,19 @@ def inspect(container: str) -> dict[str, Any]:
 
 
 def objects_of(project: str) -> list[str]:
-    """Every container, network and volume of a project."""
+    """Every container, network and volume of a project that should have been removed."""
     label = f"label=com.docker.compose.project={project}"
-    found = docker("ps", "-aq", "--filter", label).split()
-    for what in ("network", "volume"):
-        found += docker(what, "ls", "-q", "--filter", label).split()
-    return found
+    containers = docker("ps", "-aq", "--filter", label).split()
+    networks = [one for one in docker("network", "ls", "-q", "--filter", label).split() if not is_stuck(one)]
+    return [*containers, *networks, *docker("volume", "ls", "-q", "--filter", label).split()]
+
+
+def is_stuck(network: str) -> bool:
+    """Whether it is empty and the daemon refuses to remove it all the same (moby/moby#42119). Nobody can, then."""
+    if inspect(network)["Containers"]:
+        return False
+    done = subprocess.run(["docker", "network", "rm", network], capture_output=True, text=True, check=False)
+    return "has active endpoints" in done.stderr
 
 
 def kill_project(project: str) -> None:
@@ -61,6 +68,9 @@ def remove_project(project: str) -> None:
         found = docker(*ls.split(), "--filter", label).split()
         if found:
             docker(*what.split(), *found, check=False)
+    unlabelled = [one for one in docker("volume", "ls", "-q").split() if one.startswith(f"{project}_")]
+    if unlabelled:  # a test made them itself
+        docker("volume", "rm", *unlabelled, check=False)
 
 
 @dataclass

@@ -574,6 +574,36 @@ def test_what_is_left_is_told_by_its_name(runtime: ComposeRuntime, plan: Compose
     assert report.left_objects == ("container drillyard-default-pd0-run-1", "network drillyard-default_default")
 
 
+def refuses_the_network(fake: FakeDocker, containers: dict[str, object]) -> None:
+    refusal = "error while removing network: network drillyard-default_default id fc68 has active endpoints"
+    fake.holds()
+    fake.says(f"{DOWN}*", err=f"failed to remove network drillyard-default_default: {refusal}", code=1)
+    fake.says("network ls *", "drillyard-default_default\n")
+    fake.says("network rm *", err=refusal, code=1)
+    fake.says("network inspect *", [{"Containers": containers}])
+    goes_down(fake, volumes="drillyard-default_pd0-data\n")
+
+
+def test_an_empty_network_that_docker_does_not_remove_is_kept_and_the_data_is_deleted(
+    runtime: ComposeRuntime, plan: ComposePlan, fake: FakeDocker
+) -> None:
+    refuses_the_network(fake, {})
+    report = asyncio.run(runtime.stop(delete_data=True))
+    assert (report.is_clean, report.data_deleted, runtime.names()) == (True, True, ())
+    assert "volume rm drillyard-default_pd0-data" in fake.calls
+    assert report.kept == (
+        "network drillyard-default_default (empty, but Docker removes it only after a restart of its daemon)",
+    )
+
+
+def test_a_network_with_a_container_of_somebody_else_is_left(
+    runtime: ComposeRuntime, plan: ComposePlan, fake: FakeDocker
+) -> None:
+    refuses_the_network(fake, {"4f8c": {"Name": "my-client"}})
+    report = asyncio.run(runtime.stop())
+    assert (report.is_clean, report.left_objects) == (False, ("network drillyard-default_default",))
+
+
 # --- what is kept ----------------------------------------------------------------------------------------------------
 
 

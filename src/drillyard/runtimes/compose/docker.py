@@ -47,6 +47,11 @@ class DockerRefused(StartRefused):
         return self._has_text("already in progress")
 
     @property
+    def has_endpoints(self) -> bool:
+        """A network cannot be removed, because the daemon counts containers in it."""
+        return self._has_text("has active endpoints")
+
+    @property
     def is_unknown_image(self) -> bool:
         return self._has_text("manifest unknown|not found|does not exist")
 

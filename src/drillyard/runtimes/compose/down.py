@@ -27,6 +27,7 @@ from drillyard.runtimes.home import remove_data
 from drillyard.system import ports
 
 STOP_S = 20.0 + sum(GRACE_S.values())
+STUCK = "empty, but Docker removes it only after a restart of its daemon"
 
 
 def stop_s(plan: ComposePlan | None) -> float:
@@ -45,8 +46,7 @@ async def take_down(docker: Docker, directory: Path, *, delete_data: bool) -> St
     await _stop_containers(docker, directory, plan, before)
     ended = await docker.containers(project)
     await _remove_side_containers(docker, directory.name)
-    volumes = ("--volumes",) if delete_data else ()  # those without a name too
-    await docker.compose("-p", project, "down", "--remove-orphans", *volumes, timeout_s=STOP_S)
+    stuck = await _remove_project(docker, project, delete_data=delete_data)
     left = await _volumes(docker, project, plan)
     if delete_data and left:
         await docker.run("volume", "rm", *left)
@@ -57,12 +57,39 @@ async def take_down(docker: Docker, directory: Path, *, delete_data: bool) -> St
     killed = [one for one in ended if one.exit_code == KILLED_CODE and not one.is_oom]
     forced = tuple(one.service for one in killed if one.service in ran)
     report = await _prove(docker, directory, project, plan, before)
-    report = replace(report, stopped=tuple(sorted(ran)), killed=forced)
+    objects = tuple(one for one in report.left_objects if one not in stuck)
+    report = replace(report, stopped=tuple(sorted(ran)), killed=forced, left_objects=objects)
     is_forgotten = plan is not None and plan.adopted  # it can be adopted again, and not be started by us
     if report.is_clean and (delete_data or is_forgotten):
         removed = await asyncio.to_thread(remove_data, directory, report)
-        return removed if delete_data else replace(report, left_paths=removed.left_paths)
-    return report
+        report = removed if delete_data else replace(report, left_paths=removed.left_paths)
+    return replace(report, kept=(*report.kept, *(f"{one} ({STUCK})" for one in stuck)))
+
+
+async def _remove_project(docker: Docker, project: str, *, delete_data: bool) -> list[str]:
+    """Remove what Compose made. Returns the empty networks that the daemon does not remove, as a report names them.
+
+    Docker can count a network's endpoints wrongly when containers start or end at the same time (moby/moby#42119). Only
+    a restart of the daemon corrects the count. The network still works, and the next `up` uses it.
+    """
+    volumes = ("--volumes",) if delete_data else ()  # those without a name too
+    try:
+        await docker.compose("-p", project, "down", "--remove-orphans", *volumes, timeout_s=STOP_S)
+    except DockerRefused as refused:
+        if not refused.has_endpoints:
+            raise
+        return [f"network {one}" for one in await docker.labelled("network", project) if await _is_stuck(docker, one)]
+    return []
+
+
+async def _is_stuck(docker: Docker, network: str) -> bool:
+    """Try once more to remove it: a container may just have been leaving it."""
+    try:
+        await docker.run("network", "rm", network)
+    except DockerRefused as refused:
+        if not (refused.has_endpoints or refused.is_gone):
+            raise
+    return any(not record.get("Containers") for record in await docker.inspect("network", network))
 
 
 async def _stop_containers(
