@@ -14,13 +14,12 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from suite import NAME, Subject
-
 from drillyard.model.deployment import Deployment, StopReport
 from drillyard.model.member import DeployedMember
 from drillyard.model.topology import Topology
 from drillyard.runtimes.compose.runtime import ComposeRuntime
 from drillyard.runtimes.contract import Images
+from tests.support.runtime_contract import NAME, Subject
 
 REAL_PD = Images(
     os.environ.get("DRILLYARD_TEST_PD_IMAGE", "drillyard/pd-source:local"),

@@ -5,9 +5,8 @@ import subprocess
 import sys
 from pathlib import Path
 
-from campaign_runs import until
-
-from tls_files import write_certificate
+from tests.support.campaign_runs import until
+from tests.support.tls_files import write_certificate
 
 ROOT = Path(__file__).parents[2]
 SCHEDULER = "192.0.2.1"

@@ -16,10 +16,7 @@ from collections.abc import Callable, Coroutine, Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
-from fake_stores import until
 from google.protobuf import json_format, text_format
-from normal_form import Names, in_order, is_unordered, normal, parts, unlike
-from pd_processes import PdProcesses
 from real_pd import RealPd
 
 from drillyard.wire import (
@@ -34,6 +31,9 @@ from drillyard.wire.method import Kind as RpcKind
 from drillyard.wire.pdpb_late_services import LATEPD
 from drillyard.wire.rpc import Channel, ClientStream, RpcError
 from drillyard.wire.services import PD
+from tests.support.fake_stores import until
+from tests.support.normal_form import Names, in_order, is_unordered, normal, parts, unlike
+from tests.support.pd_processes import PdProcesses
 from tools.fidelity_table import V1, Question, State, Table
 
 ANSWER_S = 20.0

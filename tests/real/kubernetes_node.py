@@ -9,7 +9,8 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from compose_subject import REAL_PD
-from shell import Shell
+
+from tests.support.shell import Shell
 
 ROOT = Path(__file__).parents[2]
 CACHE = Path(os.environ.get("DRILLYARD_CACHE") or ROOT / ".cache") / "kubernetes"

@@ -8,10 +8,10 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from compose_subject import inspect, kill_project, remove_project
-from shell import Shell
 
 from drillyard.runtimes.contract import Images
-from ports import free_ports
+from tests.support.ports import free_ports
+from tests.support.shell import Shell
 
 
 @contextmanager

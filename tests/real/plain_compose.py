@@ -22,9 +22,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from tikv_members import wait_until
-
-from ports import free_port
+from tests.support.ports import free_port
+from tests.support.tikv_members import wait_until
 
 SUBJECT = Path(__file__).parents[2] / "subjects" / "tikv"
 FILE = SUBJECT / "docker-compose.yaml"

@@ -15,9 +15,8 @@ import urllib.request
 from pathlib import Path
 from typing import Any
 
-from tikv_members import wait_until
-
-from ports import free_port
+from tests.support.ports import free_port
+from tests.support.tikv_members import wait_until
 
 BUILT = Path(os.environ.get("DRILLYARD_REAL_PD_DIR") or Path(__file__).parents[2] / ".cache" / "real-pd")
 

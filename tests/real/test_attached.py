@@ -7,13 +7,13 @@ from dataclasses import replace
 
 import pytest
 from real_pd import RealPd, executable
-from shell import Shell
-from shell import drillyard as drillyard
 
 from bench.fed_cluster import Shape, fed
 from drillyard.clients import http
 from drillyard.faces.api import Yard
-from sent_requests import Recorder, changes_in
+from tests.support.sent_requests import Recorder, changes_in
+from tests.support.shell import Shell
+from tests.support.shell import drillyard as drillyard
 
 pytestmark = pytest.mark.timeout(400)
 

@@ -17,7 +17,8 @@ import httpx
 import pytest
 from compose_subject import EMULATED
 from links import Cuts, containers
-from shell import Shell
+
+from tests.support.shell import Shell
 
 NAME = "bank"
 PROJECT = f"drillyard-{NAME}"

@@ -13,7 +13,8 @@ import pytest
 from compose_subject import REAL_PD
 from links import Cuts, containers
 from real_pd import executable
-from shell import Shell
+
+from tests.support.shell import Shell
 
 NAME = "cut"
 PROJECT = f"drillyard-{NAME}"

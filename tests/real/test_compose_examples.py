@@ -9,7 +9,8 @@ from pathlib import Path
 
 import pytest
 from compose_subject import REAL_PD, remove_project
-from examples import Example, clear_up, examples
+
+from tests.support.doc_examples import Example, clear_up, examples
 
 
 @pytest.fixture

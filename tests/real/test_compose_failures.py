@@ -18,10 +18,10 @@ from typing import Any
 
 import pytest
 from compose_subject import EMULATED, REAL_PD, docker, inspect, objects_of, remove_project
-from shell import Ran, Shell
 
 from drillyard.faces import exits
 from drillyard.runtimes.compose.docker import refusal_of
+from tests.support.shell import Ran, Shell
 
 NAME = "broken"
 PROJECT = f"drillyard-{NAME}"

@@ -31,8 +31,9 @@ from plain_compose import (
     interrupt,
     must,
 )
-from shell import Shell
-from tikv_members import wait_until
+
+from tests.support.shell import Shell
+from tests.support.tikv_members import wait_until
 
 MONITORING = FILE.with_name("monitoring.yaml")
 OLD_FILE = Path(__file__).with_name("compose-ba2a10a.yaml")

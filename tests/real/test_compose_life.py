@@ -11,10 +11,10 @@ from pathlib import Path
 
 import pytest
 from compose_subject import EMULATED, REAL_PD, docker, inspect, objects_of, remove_project
-from shell import Shell
 
 import drillyard
 from drillyard.faces import exits
+from tests.support.shell import Shell
 
 ROOT = Path(__file__).resolve().parents[2]
 FILE = ROOT / "subjects" / "tikv" / "docker-compose.yaml"

@@ -9,10 +9,10 @@ from typing import Any
 
 import pytest
 from compose_subject import REAL_PD, kill_project, remove_project
-from shell import Shell
 
 from drillyard.faces import exits
-from ports import free_ports
+from tests.support.ports import free_ports
+from tests.support.shell import Shell
 
 NAME = f"measured-{os.urandom(4).hex()}"
 TIKVS = ("tikv0", "tikv1", "tikv2")

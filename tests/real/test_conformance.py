@@ -11,7 +11,8 @@ from typing import Any
 
 import pytest
 from real_pd import BUILT
-from schema_check import problems
+
+from tests.support.schema_check import problems
 
 RUN_S = 1200  # members fail for three minutes
 # What a program cannot do on emulated members, by program and check, and why. One that can is taken out.

@@ -5,8 +5,9 @@ import signal
 from pathlib import Path
 
 import pytest
-from campaign_runs import WAITING, CampaignCommand, processes_in, until
 from dask_hosts import ADDRESS, DaskHosts, install
+
+from tests.support.campaign_runs import WAITING, CampaignCommand, processes_in, until
 
 HOURS_S = 4 * 3600
 

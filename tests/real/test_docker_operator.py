@@ -13,7 +13,7 @@ import pytest
 from compose_subject import EMULATED, remove_project
 
 from drillyard import GradeResult, OperatorOptions, Yard
-from ports import free_ports
+from tests.support.ports import free_ports
 
 ROOT = Path(__file__).parents[2]
 NAME = "docker-operator"

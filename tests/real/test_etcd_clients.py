@@ -7,10 +7,11 @@ import json
 import subprocess
 from collections.abc import Iterator
 
-import etcd_story
 import pytest
-from pd_processes import PdProcesses
 from real_pd import RealPd, executable
+
+from tests.support import etcd_story
+from tests.support.pd_processes import PdProcesses
 
 
 @pytest.fixture(scope="module")

@@ -11,9 +11,9 @@ from urllib.parse import urlsplit
 from urllib.request import url2pathname
 
 import pytest
-from shell import Shell
 
 from drillyard.faces import exits
+from tests.support.shell import Shell
 from tools.browser import Browser, browser
 
 MEMBERS = ("pd0", "pd1", "pd2", "tikv0", "tikv1", "tikv2")

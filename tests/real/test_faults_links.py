@@ -13,13 +13,13 @@ import pytest
 from compose_subject import EMULATED, REAL_PD, docker, remove_project
 from plain_compose import image_of_binary
 from real_pd import executable
-from tikv_members import wait_until
 
 import drillyard
 from drillyard.access import Scope
 from drillyard.clients.calls import CallFailed
 from drillyard.faults.guard_link import LOCK_FILE
-from ports import free_ports
+from tests.support.ports import free_ports
+from tests.support.tikv_members import wait_until
 
 NAME = "faults"
 PATIENCE_S = 90

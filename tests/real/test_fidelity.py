@@ -12,9 +12,9 @@ from pathlib import Path
 
 import pytest
 from differential import Compared, LeaderLost, emulated_side, real_side, tell
-from pd_processes import PdProcesses, fetch
 from real_pd import RealPd
 
+from tests.support.pd_processes import PdProcesses, fetch
 from tools import fidelity_table
 from tools.fidelity_table import Kind
 

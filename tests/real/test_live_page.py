@@ -12,11 +12,11 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from shell import PATIENCE_S, Shell
 
 from drillyard.drills.secrecy import Ticket, TrialNotice
 from drillyard.faces import exits
 from drillyard.judge.causes.catalogue import CAUSES
+from tests.support.shell import PATIENCE_S, Shell
 from tools.browser import Browser, browser
 
 HOSTILE = "<script>document.title='owned'</script><img src=x onerror=\"document.title='owned'\">"

@@ -9,13 +9,13 @@ from typing import Any
 
 import pytest
 from real_pd import executable
-from suite import SCENARIOS, LocalSubject, Subject, run, settled, until
 
 import drillyard
 from drillyard.faces.api import Cluster, Ending, Wanted, Yard
 from drillyard.model.topology import Topology
 from drillyard.runtimes.local.plans import Executable, Executables
 from drillyard.runtimes.local.runtime import LocalRuntime
+from tests.support.runtime_contract import SCENARIOS, LocalSubject, Subject, run, settled, until
 
 ANY_ONE = "tolerates 1 PD failure and 1 TiKV failure"
 

@@ -12,11 +12,11 @@ from pathlib import Path
 
 import pytest
 from compose_subject import docker
-from program_run import ProgramRun, kill_during, wait_until
 
 import drillyard
 from drillyard.access import Scope
 from drillyard.model.tape import Kind
+from tests.support.program_run import ProgramRun, kill_during, wait_until
 
 ROOT = Path(__file__).parents[2]
 PD_CTL = Path(os.environ.get("DRILLYARD_REAL_PD_DIR", ROOT / ".cache" / "real-pd")) / "pd-ctl"

@@ -12,12 +12,12 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from pd_processes import CONFIG, EMULATED, PdProcesses, until
 from real_pd import executable
 
 from drillyard.wire import metapb, pdpb
 from drillyard.wire.rpc import Channel
 from drillyard.wire.services import PD
+from tests.support.pd_processes import CONFIG, EMULATED, PdProcesses, until
 
 V1 = "/pd/api/v1"
 NO_SPACE = "etcdserver: mvcc: database space exceeded"

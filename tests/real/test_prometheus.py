@@ -14,13 +14,13 @@ from typing import Any
 
 import pytest
 from real_pd import executable
-from shell import Shell
 
 from drillyard.faces import exits
 from drillyard.monitoring.panels import ANNOTATIONS, CLUSTER, WATCHER
 from drillyard.monitoring.queries import without_leader
-from ports import free_port
-from tls_files import security, write_certificate
+from tests.support.ports import free_port
+from tests.support.shell import Shell
+from tests.support.tls_files import security, write_certificate
 
 # With TLS, `watch` and a scrape each second, the cluster needs more than one core.
 pytestmark = [pytest.mark.timeout(300), pytest.mark.alone]

@@ -3,8 +3,9 @@
 import asyncio
 
 import pytest
-from every_action import try_every_action
 from real_pd import executable
+
+from tests.support.every_action import try_every_action
 
 pytestmark = pytest.mark.timeout(900)
 

@@ -20,7 +20,7 @@ from drillyard.watch import alertmanager
 from drillyard.watch.alertmanager import Alertmanager
 from drillyard.watch.receiver import Receiver
 from drillyard.watch.webhook import Webhook
-from ports import free_port
+from tests.support.ports import free_port
 
 SCRIPT = Path(__file__).parents[2] / "scripts" / "prometheus"
 PATIENCE_S = 50

@@ -12,12 +12,12 @@ from typing import Any
 
 import pytest
 from real_pd import executable
-from shell import Shell
-from tikv_members import wait_until
 
 from drillyard.clients.pd_api import EVICTION
 from drillyard.faces.api import Yard
 from drillyard.flows import pd_joining
+from tests.support.shell import Shell
+from tests.support.tikv_members import wait_until
 
 pytestmark = pytest.mark.timeout(600)
 

@@ -10,7 +10,8 @@ from pathlib import Path
 import pytest
 from real_pd import RealPd, voters_of
 from tikv import RawClient, TiKVError
-from tikv_members import TikvProcess, wait_until
+
+from tests.support.tikv_members import TikvProcess, wait_until
 
 
 @pytest.fixture(scope="module")

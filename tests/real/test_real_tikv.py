@@ -13,12 +13,12 @@ from typing import Any
 
 import pytest
 from real_pd import executable
-from shell import CLI, Shell
-from tikv_members import wait_until
 
 from drillyard.clients.tikv import RawClient
 from drillyard.faces import exits
 from drillyard.wire import kvrpcpb, services
+from tests.support.shell import CLI, Shell
+from tests.support.tikv_members import wait_until
 
 pytestmark = pytest.mark.timeout(600)
 PATIENCE_S = 100

@@ -7,7 +7,6 @@ import json
 import subprocess
 from pathlib import Path
 
-import lost_stores as lost
 import pytest
 from real_pd import executable
 
@@ -15,6 +14,7 @@ import drillyard
 from drillyard.access import ClusterAccess, Scope
 from drillyard.inputs.topology_file import parse_topology
 from drillyard.model.topology import Role
+from tests.support import lost_stores as lost
 
 pytestmark = pytest.mark.timeout(600)
 

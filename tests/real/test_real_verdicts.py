@@ -6,11 +6,11 @@ import random
 
 import pytest
 from real_pd import executable
-from verdict_proofs import many_regions, random_faults
 
 import drillyard
 from drillyard.faces.api import NotReady
 from drillyard.inputs.topology_file import parse_topology
+from tests.support.verdict_proofs import many_regions, random_faults
 
 pytestmark = pytest.mark.timeout(900)
 

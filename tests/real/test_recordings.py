@@ -6,10 +6,10 @@ import subprocess
 from pathlib import Path
 
 import pytest
-from recordings import SETS, load
-from replaying import replay
 
 from drillyard.emulator.version import EMULATED_VERSION
+from tests.support.recordings import SETS, load
+from tests.support.replaying import replay
 
 
 @pytest.mark.timeout(900)

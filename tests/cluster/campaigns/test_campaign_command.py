@@ -7,8 +7,9 @@ from pathlib import Path
 
 import psutil
 import pytest
-from campaign_runs import CampaignCommand, processes_in, until
-from shell import Shell
+
+from tests.support.campaign_runs import CampaignCommand, processes_in, until
+from tests.support.shell import Shell
 
 ON_CALL = f"exec:{sys.executable} {Path(__file__).parents[3] / 'examples' / 'on_call.py'}"
 WAITING = f"exec:{sys.executable} waiting.py"

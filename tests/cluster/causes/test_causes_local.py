@@ -30,12 +30,12 @@ from broken_members import (
     STARVED,
     broken,
 )
-from shell import Ran, Shell
-from tikv_members import wait_until
 
 from drillyard.faces import exits
 from drillyard.model.topology import Role
-from ports import free_port
+from tests.support.ports import free_port
+from tests.support.shell import Ran, Shell
+from tests.support.tikv_members import wait_until
 
 provokes = pytest.mark.provokes
 pytestmark = pytest.mark.timeout(300)  # see cause_of_up

@@ -11,8 +11,9 @@ from collections.abc import Callable
 
 import httpx
 import pytest
-from shell import Shell
-from tikv_members import wait_until
+
+from tests.support.shell import Shell
+from tests.support.tikv_members import wait_until
 
 NAME = "other"
 

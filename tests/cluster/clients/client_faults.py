@@ -5,9 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import dataclass
 
-from client_cluster import ClientCluster
-
 from drillyard.faces.api import SyncCluster
+from tests.support.client_cluster import ClientCluster
 
 
 @dataclass(frozen=True, slots=True)

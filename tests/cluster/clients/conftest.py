@@ -6,7 +6,8 @@ import importlib.util
 from collections.abc import Iterator
 
 import pytest
-from client_cluster import ClientCluster, started
+
+from tests.support.client_cluster import ClientCluster, started
 
 # tikv-client is a compiled extension for few machines; tikv-python runs everywhere.
 collect_ignore = (

@@ -6,11 +6,11 @@ import asyncio
 import time
 
 import pytest
-from client_cluster import SERVED_S, ClientCluster
 from client_faults import FAULTS, Fault
 
 from drillyard.clients.calls import CallFailed
 from drillyard.clients.pd import PdClient
+from tests.support.client_cluster import SERVED_S, ClientCluster
 
 PD_FAULTS = [fault for fault in FAULTS if fault.name.startswith("PD")]
 

@@ -10,13 +10,13 @@ from collections.abc import Callable
 from functools import partial
 
 import pytest
-from client_cluster import READY_S, SERVED_S, ClientCluster
 from client_faults import FAULTS, Fault
 from client_histories import History, load
 
-from attempts import served
 from drillyard.clients.tikv import RawClient
 from drillyard.judge.consistency import ClientOperation, ClientOperationKind, HistoryVerdict, Outcome, check
+from tests.support.attempts import served
+from tests.support.client_cluster import READY_S, SERVED_S, ClientCluster
 
 
 def judge(history: History, at_least: int = 500) -> None:

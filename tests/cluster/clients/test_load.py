@@ -2,10 +2,9 @@
 
 from __future__ import annotations
 
-from client_cluster import ClientCluster
-from load_actions import check_a_call_that_fails, check_every_action
-
 from bench.load import Client
+from tests.support.client_cluster import ClientCluster
+from tests.support.load_actions import check_a_call_that_fails, check_every_action
 
 
 def test_the_load_of_tikv_client(cluster: ClientCluster) -> None:

@@ -14,11 +14,11 @@ from typing import Any
 import grpc
 import pytest
 import tikv
-from client_cluster import ClientCluster, eventually
 from tikv_client import asynchronous as tikv_client
 
 from drillyard.wire import keys, kvrpcpb, metapb
 from drillyard.wire.services import TIKV
+from tests.support.client_cluster import ClientCluster, eventually
 
 SMALL = {
     "coprocessor.region-split-size": "32KiB",

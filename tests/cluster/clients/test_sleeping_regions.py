@@ -8,10 +8,9 @@ import urllib.request
 from functools import partial
 from typing import Any
 
-from client_cluster import ClientCluster, eventually
-
-from attempts import served
 from drillyard.clients.tikv import RawClient
+from tests.support.attempts import served
+from tests.support.client_cluster import ClientCluster, eventually
 
 KEYS = [b"sleeping-%02d" % number for number in range(12)]
 

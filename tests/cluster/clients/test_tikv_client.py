@@ -10,9 +10,10 @@ import time
 from collections.abc import Awaitable, Callable
 
 import pytest
-from client_cluster import SERVED_S, ClientCluster
 from client_faults import FAULTS, Fault
 from tikv_client import asynchronous as tikv_client
+
+from tests.support.client_cluster import SERVED_S, ClientCluster
 
 CALL_S = 5.0  # a call may hang on a member that is paused
 

@@ -7,11 +7,11 @@ import asyncio
 import pytest
 import tikv_client as blocking
 from bank import Bank, Tally
-from client_cluster import ClientCluster
 from client_faults import FAULTS
 from tikv_client import asynchronous as tikv_client
 
 from drillyard.wire import keys
+from tests.support.client_cluster import ClientCluster
 
 BANK_FAULTS = [fault for fault in FAULTS if fault.name != "PD leader paused"]  # this client waits for ever then
 

@@ -6,7 +6,8 @@ import asyncio
 
 import pytest
 import tikv
-from client_cluster import ClientCluster
+
+from tests.support.client_cluster import ClientCluster
 
 PAIRS = {b"py-%03d" % i: b"value %d" % i for i in range(700)}  # more than one of its pages and batches
 

@@ -6,7 +6,6 @@ import asyncio
 from collections.abc import Awaitable, Callable
 
 import pytest
-from client_cluster import ClientCluster
 
 from drillyard.clients.calls import CallFailed
 from drillyard.clients.old_locks import end_transactions, old_locks
@@ -14,6 +13,7 @@ from drillyard.clients.region_requests import MaybeDone, NotDone, RequestEffect
 from drillyard.clients.tikv import AttemptResult
 from drillyard.clients.txn import Transaction, TxnClient
 from drillyard.wire import kvrpcpb
+from tests.support.client_cluster import ClientCluster
 
 TTL_MS = 300
 Case = Callable[[TxnClient], Awaitable[None]]

@@ -6,10 +6,10 @@ import os
 import subprocess
 import sys
 
-from client_cluster import ClientCluster
 from test_txn_client import played, read, written
 
 from drillyard.clients.txn import TxnClient
+from tests.support.client_cluster import ClientCluster
 
 
 def test_both_clients_read_each_other(cluster: ClientCluster) -> None:

@@ -17,7 +17,7 @@ from pathlib import Path
 import pytest
 
 from drillyard.drills import catalogue
-from ports import free_ports
+from tests.support.ports import free_ports
 
 RELEASE = Path(__file__).parent / "release_0_1_0"
 SECOND = Path(__file__).parent / "release_ba2a10a"

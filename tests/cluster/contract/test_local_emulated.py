@@ -7,11 +7,11 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from suite import SCENARIOS, LocalSubject, Subject, run, settled
 
 from drillyard.model.topology import Topology
 from drillyard.runtimes.local.plans import Executables
 from drillyard.runtimes.local.runtime import LocalRuntime
+from tests.support.runtime_contract import SCENARIOS, LocalSubject, Subject, run, settled
 
 
 @pytest.mark.parametrize("scenario", SCENARIOS, ids=lambda scenario: scenario.__name__)

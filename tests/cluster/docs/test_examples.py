@@ -12,7 +12,8 @@ import os
 from pathlib import Path
 
 import pytest
-from examples import Example, clear_up, examples
+
+from tests.support.doc_examples import Example, clear_up, examples
 
 
 @pytest.mark.timeout(300)

@@ -16,12 +16,12 @@ from typing import IO, Any
 import httpx
 import psutil
 import pytest
-from shell import CLI, PATIENCE_S, Shell
 
 from drillyard.errors import Misuse
 from drillyard.faces import exits
 from drillyard.faces.api import Yard
 from drillyard.load import feed
+from tests.support.shell import CLI, PATIENCE_S, Shell
 
 DRILL = """
 format = 2

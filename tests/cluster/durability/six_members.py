@@ -17,7 +17,7 @@ from pathlib import Path
 from drillyard.clients.calls import CallFailed
 from drillyard.clients.http import HttpClient
 from drillyard.clients.tikv import RawClient
-from ports import free_ports
+from tests.support.ports import free_ports
 
 RUNNER = Path(__file__).with_name("recorded_member.py")
 PD_CONFIG = 'tick-interval = "100ms"\nelection-interval = "1s"\n'

@@ -2,4 +2,4 @@
 
 from __future__ import annotations
 
-from shell import drillyard as drillyard
+from tests.support.shell import drillyard as drillyard

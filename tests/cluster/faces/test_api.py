@@ -6,13 +6,13 @@ import asyncio
 from pathlib import Path
 
 import pytest
-from shell import Shell
 
 import drillyard
 from drillyard.clients.tikv import RawClient
 from drillyard.errors import Misuse, NoSuchMember
 from drillyard.faces.api import NotReady, Wanted, Yard
 from drillyard.model.topology import TopologyError
+from tests.support.shell import Shell
 
 
 @pytest.fixture

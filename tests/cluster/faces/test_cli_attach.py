@@ -7,14 +7,14 @@ from contextlib import contextmanager
 
 import pytest
 from mcp import Client, StdioServerParameters
-from shell import CLI, Shell
 from test_cli_web import state_when
 
 from drillyard.actions.table import actions
 from drillyard.faces import exits
-from ports import free_port
-from sent_requests import Recorder, changes_in
-from tls_files import security, write_certificate
+from tests.support.ports import free_port
+from tests.support.sent_requests import Recorder, changes_in
+from tests.support.shell import CLI, Shell
+from tests.support.tls_files import security, write_certificate
 
 pytestmark = pytest.mark.timeout(400)
 PROD = ("--name", "prod")

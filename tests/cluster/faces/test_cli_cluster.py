@@ -13,10 +13,9 @@ import time
 from pathlib import Path
 from typing import Any
 
-from shell import PATIENCE_S, Shell
-
 from drillyard.clients.tikv import RawClient
 from drillyard.faces import exits
+from tests.support.shell import PATIENCE_S, Shell
 
 GATES = ["processes", "pd-quorum", "timestamps", "stores-up", "replicated", "data-path"]
 

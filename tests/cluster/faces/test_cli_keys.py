@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-from shell import Shell
-
 from drillyard.faces import exits
+from tests.support.shell import Shell
 
 
 def test_keys_from_the_command_line(drillyard: Shell) -> None:

@@ -5,11 +5,10 @@ from __future__ import annotations
 import asyncio
 import signal
 
-from shell import PATIENCE_S, Shell
-
-from attempts import served
 from drillyard.clients.tikv import RawClient
 from drillyard.faces import exits
+from tests.support.attempts import served
+from tests.support.shell import PATIENCE_S, Shell
 
 OURS = b"drillyard/probe/"
 

@@ -5,9 +5,8 @@ from __future__ import annotations
 import json
 from pathlib import Path
 
-from shell import Shell
-
 from drillyard.faces import exits
+from tests.support.shell import Shell
 
 
 def test_files_for_grafana_are_written(drillyard: Shell, tmp_path: Path) -> None:

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import pytest
-from shell import Shell
 
 from drillyard.flows.simulate import SimulationOrder, SimulationReport, _take, lines_of
+from tests.support.shell import Shell
 
 
 def test_seeds_are_simulated_and_judged(drillyard: Shell) -> None:

@@ -14,9 +14,9 @@ from http.server import BaseHTTPRequestHandler, HTTPServer
 from typing import Any
 
 import pytest
-from shell import PATIENCE_S, Shell
 
 from drillyard.faces import exits
+from tests.support.shell import PATIENCE_S, Shell
 
 Alerts = queue.Queue[dict[str, Any]]
 

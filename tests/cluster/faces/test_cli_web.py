@@ -10,9 +10,8 @@ import urllib.request
 from collections.abc import Callable
 from typing import Any
 
-from shell import PATIENCE_S, Shell
-
 from drillyard.faces import exits
+from tests.support.shell import PATIENCE_S, Shell
 
 
 def state_when(address: str, is_so: Callable[[dict[str, Any]], object]) -> dict[str, Any]:

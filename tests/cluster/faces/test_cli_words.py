@@ -12,8 +12,6 @@ from pathlib import Path
 
 import click
 import pytest
-from schema_check import SCHEMA, problems
-from shell import Shell
 
 from drillyard.faces import api, cli, exits
 from drillyard.faces.api.wanted import WantedOptions
@@ -21,6 +19,8 @@ from drillyard.faces.commands import keys
 from drillyard.faces.console import is_read, show_members
 from drillyard.faces.options import WANTED
 from drillyard.judge.report import Ending, MemberRow
+from tests.support.schema_check import SCHEMA, problems
+from tests.support.shell import Shell
 
 SOURCE = Path(exits.__file__).parent
 DOCS = Path(__file__).parents[3] / "docs"

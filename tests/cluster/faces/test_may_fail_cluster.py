@@ -4,9 +4,8 @@ from __future__ import annotations
 
 import time
 
-from shell import PATIENCE_S, Shell
-
 from drillyard.faces import exits
+from tests.support.shell import PATIENCE_S, Shell
 
 ANY_ONE = ["tolerates 1 PD failure and 1 TiKV failure"]
 

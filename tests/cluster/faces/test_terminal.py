@@ -9,9 +9,9 @@ import re
 import subprocess
 
 import pytest
-from shell import CLI, PATIENCE_S, Shell
 
 from drillyard.faces import exits
+from tests.support.shell import CLI, PATIENCE_S, Shell
 
 
 def on_terminal(shell: Shell, *words: str) -> tuple[int, str]:

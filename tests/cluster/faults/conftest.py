@@ -10,12 +10,12 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from client_cluster import ClientCluster, started
 
 from drillyard.access import Scope
 from drillyard.faults import inject
 from drillyard.faults.fault import Fault, Injected
 from drillyard.runtimes.local.controls import secret_headers
+from tests.support.client_cluster import ClientCluster, started
 
 
 class Faults:

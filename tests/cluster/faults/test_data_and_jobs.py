@@ -10,7 +10,6 @@ from typing import TYPE_CHECKING, Any
 
 import psutil
 import pytest
-from client_cluster import eventually
 
 from drillyard.actions.executor import ActionExecutor
 from drillyard.actions.requests import Answer, Outcome, Policy
@@ -20,6 +19,7 @@ from drillyard.faults.ledger import UndoneBy, opened
 from drillyard.flows.loading import loading
 from drillyard.load.plan import LoadPlan
 from drillyard.runtimes.local import plans
+from tests.support.client_cluster import eventually
 
 if TYPE_CHECKING:
     from pathlib import Path

@@ -12,8 +12,9 @@ from typing import TYPE_CHECKING
 
 import psutil
 import pytest
-from client_cluster import eventually
-from shell import Shell
+
+from tests.support.client_cluster import eventually
+from tests.support.shell import Shell
 
 if TYPE_CHECKING:
     from conftest import Faults

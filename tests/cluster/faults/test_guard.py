@@ -6,8 +6,6 @@ import asyncio
 from collections.abc import Iterator
 
 import pytest
-from shell import Shell
-from tikv_members import wait_until
 
 from drillyard.access import Scope
 from drillyard.errors import OtherRelease
@@ -15,6 +13,8 @@ from drillyard.faults import guard_link, inject
 from drillyard.faults.fault import Fault, FaultFailed
 from drillyard.faults.ledger import FaultState, Intent, UndoneBy, opened
 from drillyard.system import locks
+from tests.support.shell import Shell
+from tests.support.tikv_members import wait_until
 
 PAUSE = Fault("pause", "tikv0")
 

@@ -10,8 +10,6 @@ from typing import TYPE_CHECKING
 import httpx
 import psutil
 import pytest
-from client_cluster import eventually
-from tikv_members import call
 
 from drillyard.actions.executor import ActionExecutor
 from drillyard.actions.requests import Answer, Outcome
@@ -21,6 +19,8 @@ from drillyard.judge.audit_lines import AuditedRequest, request_in
 from drillyard.runtimes.local.spawn import SECRET_FILE
 from drillyard.wire import controls, kvrpcpb, metapb
 from drillyard.wire.services import TIKV
+from tests.support.client_cluster import eventually
+from tests.support.tikv_members import call
 
 if TYPE_CHECKING:
     from conftest import Faults

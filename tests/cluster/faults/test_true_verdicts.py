@@ -7,12 +7,12 @@ import random
 from dataclasses import replace
 
 import pytest
-from verdict_proofs import PDS, FalseVerdict, many_regions, random_faults
 
 from drillyard.faults.fault import Fault
 from drillyard.model.observation import LinksSeen
 from drillyard.probes.links import LinkProbe
 from drillyard.probes.space import SpaceProbe
+from tests.support.verdict_proofs import PDS, FalseVerdict, many_regions, random_faults
 
 pytestmark = pytest.mark.timeout(600)
 provokes = pytest.mark.provokes

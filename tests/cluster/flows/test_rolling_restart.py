@@ -10,10 +10,10 @@ from pathlib import Path
 import pytest
 
 import drillyard
-from attempts import served
 from drillyard.clients.tikv import RawClient
 from drillyard.errors import WrongState
 from drillyard.runtimes import journal
+from tests.support.attempts import served
 
 
 async def write_until(done: asyncio.Event, endpoints: tuple[str, ...]) -> list[bytes]:

@@ -12,14 +12,14 @@ from contextlib import ExitStack, closing
 from pathlib import Path
 
 import pytest
-from shell import Shell
-from shell import drillyard as drillyard
-from tikv_members import wait_until
 
 from drillyard.drills.run import grade_tape
 from drillyard.faults import ledger
 from drillyard.load import feed, history
 from drillyard.model.tape import IN_EFFECT, Kind
+from tests.support.shell import Shell
+from tests.support.shell import drillyard as drillyard
+from tests.support.tikv_members import wait_until
 
 LOADS = feed.KEPT + 1
 ROUNDS = 2

@@ -5,7 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 import pytest
-from client_cluster import ClientCluster, started
+
+from tests.support.client_cluster import ClientCluster, started
 
 
 @pytest.fixture(scope="module")

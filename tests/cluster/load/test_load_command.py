@@ -8,8 +8,8 @@ import subprocess
 import sys
 from pathlib import Path
 
-from client_cluster import ClientCluster
-from schema_check import problems
+from tests.support.client_cluster import ClientCluster
+from tests.support.schema_check import problems
 
 COMMAND = Path(sys.executable).with_name("drillyard")
 

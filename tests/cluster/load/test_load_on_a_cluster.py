@@ -13,13 +13,13 @@ from functools import partial
 from pathlib import Path
 
 import pytest
-from client_cluster import ClientCluster, eventually
 
-import attempts
 from drillyard import load
 from drillyard.clients.region_requests import NotDone, RegionRequests
 from drillyard.clients.tikv import RawClient
 from drillyard.load import BadPlan, LoadEnd, LoadPlan, history
+from tests.support import attempts
+from tests.support.client_cluster import ClientCluster, eventually
 
 MOVING_S = 30.0
 

@@ -7,15 +7,15 @@ from dataclasses import replace
 from functools import partial
 
 import pytest
-from client_cluster import READY_S, settled
 
-import attempts
 import drillyard
 from drillyard import load
 from drillyard.clients.tikv import RawClient
 from drillyard.load import BadPlan, LoadPlan
 from drillyard.load.distributions import fnv64
 from drillyard.model.topology import Topology
+from tests.support import attempts
+from tests.support.client_cluster import READY_S, settled
 
 ENTRY_BYTES = 512 << 10  # less than one request of the fill
 VERSIONS = {

@@ -3,7 +3,8 @@
 import asyncio
 
 import pytest
-from every_action import try_every_action
+
+from tests.support.every_action import try_every_action
 
 
 @pytest.mark.timeout(600)

@@ -9,7 +9,6 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from program_run import EXAMPLES, TASK, ProgramRun, kill_during, wait_until
 
 from drillyard.errors import Misuse
 from drillyard.model.tape import Kind
@@ -17,6 +16,7 @@ from drillyard.operators import supervisor
 from drillyard.operators.table import OperatorOptions, operator_of
 from drillyard.system import http_server
 from drillyard.system.processes import identity
+from tests.support.program_run import EXAMPLES, TASK, ProgramRun, kill_during, wait_until
 
 STUBBORN = "trap '' TERM; sleep 100 & echo $$ $! $DRILLYARD_TASK_FILE; wait"
 THROUGH_STDIO = """

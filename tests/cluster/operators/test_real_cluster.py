@@ -6,10 +6,6 @@ import asyncio
 import signal
 from collections.abc import AsyncIterator
 
-from shell import Shell
-from shell import drillyard as drillyard
-from tikv_members import wait_until
-
 from drillyard import SyncCluster
 from drillyard.access import Scope
 from drillyard.actions.executor import ActionExecutor
@@ -17,6 +13,9 @@ from drillyard.actions.requests import Outcome, Policy
 from drillyard.judge.incidents import Change, IncidentEvent
 from drillyard.model.deployment import Operation
 from drillyard.watch.watcher import Health, watching
+from tests.support.shell import Shell
+from tests.support.shell import drillyard as drillyard
+from tests.support.tikv_members import wait_until
 
 
 async def _until_one_store_may_fail(changes: AsyncIterator[IncidentEvent | Health]) -> None:

@@ -8,8 +8,9 @@ from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
-from fake_stores import FakeStores, until
-from pd_processes import PdProcesses
+
+from tests.support.fake_stores import FakeStores, until
+from tests.support.pd_processes import PdProcesses
 
 V1 = "/pd/api/v1"
 

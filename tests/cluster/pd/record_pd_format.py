@@ -1,6 +1,6 @@
 """Records the data directory of one PD member as the version writes it that runs this: what later versions must open.
 
-    python tests/cluster/pd/record_pd_format.py FILE.tar.xz  with this directory, `tests` and that `src` on PYTHONPATH
+    python tests/cluster/pd/record_pd_format.py FILE.tar.xz  with the repository and that `src` on PYTHONPATH
 
 It is made when the number of the on-disk format is raised, of the version before, and kept under recorded/.
 """
@@ -13,11 +13,10 @@ import tarfile
 import tempfile
 from pathlib import Path
 
-from fake_stores import FakeStores
-from pd_processes import PdProcesses
-
 from drillyard.wire import pdpb
 from drillyard.wire.services import PD
+from tests.support.fake_stores import FakeStores
+from tests.support.pd_processes import PdProcesses
 
 PORTS = (23790, 23800)  # the member's id is made of the address that the others reach it by
 FOREVER_S = (1 << 63) - 1

@@ -8,7 +8,6 @@ from typing import Any, cast
 
 import pytest
 from alert_rules import NEVER, RULES
-from pd_processes import PdProcesses, until
 from promql import History, fires
 
 from drillyard.emulator.host.metrics import Registry
@@ -20,6 +19,7 @@ from drillyard.emulator.placement.coordinator import Coordinator
 from drillyard.emulator.placement.events import Events
 from drillyard.emulator.tikv.raft_metrics import RaftMetrics, RegionMetrics
 from drillyard.wire import drillpb, metapb, pdpb
+from tests.support.pd_processes import PdProcesses, until
 
 SECOND = 10**9
 GIB = 1 << 30

@@ -9,10 +9,10 @@ from http.client import HTTPResponse
 from pathlib import Path
 from typing import Any
 
-from pd_processes import PdProcesses
 from test_etcd_members import Members, run
 
 from drillyard.wire.etcdserverpb_services import KV
+from tests.support.pd_processes import PdProcesses
 
 
 def post(servers: PdProcesses, path: str, body: bytes) -> HTTPResponse:

@@ -7,12 +7,11 @@ import time
 from collections.abc import Callable, Coroutine
 from typing import Any
 
-from fake_stores import until
-from pd_processes import PdProcesses
-
 from drillyard.wire import etcdserverpb as pb
 from drillyard.wire.etcdserverpb_services import KV, LEASE, MAINTENANCE, WATCH
 from drillyard.wire.rpc import Channel, RpcError
+from tests.support.fake_stores import until
+from tests.support.pd_processes import PdProcesses
 
 DIGITS = {"key": b"0", "range_end": b":"}  # PD has keys of its own, which change with its leader
 

@@ -5,9 +5,10 @@ from __future__ import annotations
 import asyncio
 from pathlib import Path
 
-import etcd_story
 import pytest
-from pd_processes import PdProcesses
+
+from tests.support import etcd_story
+from tests.support.pd_processes import PdProcesses
 
 
 @pytest.mark.parametrize("whom", ["the only member", "a member that does not lead"])

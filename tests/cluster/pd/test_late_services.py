@@ -7,7 +7,6 @@ from collections.abc import Callable, Coroutine
 from typing import Any
 
 import pytest
-from pd_processes import PdProcesses
 
 from drillyard.wire import keyspacepb, meta_storagepb, pdpb, resource_manager
 from drillyard.wire import pdpb_late as pb
@@ -18,6 +17,7 @@ from drillyard.wire.pdpb_late_services import LATEPD
 from drillyard.wire.resource_manager_services import RESOURCEMANAGER
 from drillyard.wire.rpc import Channel, RpcError, Status
 from drillyard.wire.services import HEALTH, PD
+from tests.support.pd_processes import PdProcesses
 
 SAFE_POINT = b"/tidb/store/gcworker/saved_safe_point"
 LATE = 1 << 62  # after every timestamp of the test

@@ -16,7 +16,6 @@ from pathlib import Path
 from typing import cast
 
 import pytest
-from fake_stores import until
 
 from drillyard.emulator.host.logs import Logger
 from drillyard.emulator.host.peers import Transport
@@ -27,6 +26,7 @@ from drillyard.emulator.placement.etcd.store import KeyValue
 from drillyard.emulator.placement.replication import SnapshotPolicy, Undetermined
 from drillyard.emulator.raft.types import ProposalDropped, RaftNotLeader, RaftOptions
 from drillyard.wire import drillpb, etcdserverpb
+from tests.support.fake_stores import until
 
 MEMBERS = (1, 2, 3)
 SMALL = StorageOptions(memtable_bytes=1 << 20, reserve_bytes=0, low_water_bytes=0)

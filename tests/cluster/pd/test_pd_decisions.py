@@ -5,7 +5,8 @@ from __future__ import annotations
 from typing import Any
 
 import pytest
-from pd_processes import PdProcesses
+
+from tests.support.pd_processes import PdProcesses
 
 V1 = "/pd/api/v1"
 RULE = {

@@ -8,8 +8,9 @@ import socket
 from typing import Any
 
 import pytest
-from fake_stores import PdClient
-from pd_processes import PdProcesses
+
+from tests.support.fake_stores import PdClient
+from tests.support.pd_processes import PdProcesses
 
 V1 = "/pd/api/v1"
 JSON = "application/json; charset=UTF-8"

@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-from pd_processes import PdProcesses
-
-from log_forms import wait_for_forms
+from tests.support.log_forms import wait_for_forms
+from tests.support.pd_processes import PdProcesses
 
 LEADER_KILLED = """
 INFO "peer became active" peer-id

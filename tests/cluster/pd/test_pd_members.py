@@ -12,13 +12,13 @@ from typing import Any
 
 import grpc
 import pytest
-from fake_stores import FakeStores, PdClient, until
-from pd_processes import PdProcesses
 
 from drillyard.emulator.host.storage import Batch, Storage
 from drillyard.wire import drillpb, metapb, pdpb
 from drillyard.wire.rpc import Channel, RpcError, Status
 from drillyard.wire.services import HEALTH, MEMBERS, PD
+from tests.support.fake_stores import FakeStores, PdClient, until
+from tests.support.pd_processes import PdProcesses
 
 V1 = "/pd/api/v1"
 

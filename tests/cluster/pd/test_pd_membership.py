@@ -11,7 +11,8 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from pd_processes import CONFIG, PdProcesses, until
+
+from tests.support.pd_processes import CONFIG, PdProcesses, until
 
 V1 = "/pd/api/v1"
 

@@ -7,13 +7,13 @@ from collections.abc import Iterator
 from typing import Any
 
 import pytest
-from fake_stores import PdClient
-from pd_processes import PdProcesses
 from tikv_client import asynchronous as tikv_client
-from tikv_members import TikvProcess, wait_until
 
 from drillyard.wire import pdpb
 from drillyard.wire.services import PD
+from tests.support.fake_stores import PdClient
+from tests.support.pd_processes import PdProcesses
+from tests.support.tikv_members import TikvProcess, wait_until
 
 V1 = "/pd/api/v1"
 OPERATORS, SCHEDULERS = f"{V1}/operators", f"{V1}/schedulers"

@@ -7,10 +7,10 @@ import tarfile
 from pathlib import Path
 
 import pytest
-from pd_processes import PdProcesses, until
 from record_pd_format import COLLECTED, FOREVER_S, PORTS
 
 from drillyard.emulator.version import ON_DISK_FORMAT
+from tests.support.pd_processes import PdProcesses, until
 
 RECORDED = Path(__file__).with_name("recorded")
 

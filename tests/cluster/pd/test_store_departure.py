@@ -9,9 +9,9 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from pd_processes import PdProcesses, until
 
-from ports import free_ports
+from tests.support.pd_processes import PdProcesses, until
+from tests.support.ports import free_ports
 
 V1 = "/pd/api/v1"
 CONFIG = '[raftstore]\npd-store-heartbeat-tick-interval = "500ms"\nraft-base-tick-interval = "100ms"\n'

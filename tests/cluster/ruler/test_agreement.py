@@ -11,11 +11,11 @@ import statistics
 from collections.abc import Iterator
 
 import pytest
-from client_cluster import ClientCluster, started
 
 from bench.independent import Independent
 from drillyard.flows.measure import OutageReport
 from drillyard.judge.report import Ending
+from tests.support.client_cluster import ClientCluster, started
 
 AGREED_S = 0.05
 ROUNDS = {"kill": 8, "pause": 4}

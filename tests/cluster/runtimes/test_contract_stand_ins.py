@@ -7,10 +7,10 @@ from typing import Any
 
 import pytest
 from standins import STAND_INS
-from suite import SCENARIOS, LocalSubject, Subject, run, settled
 
 from drillyard.model.topology import Topology
 from drillyard.runtimes.local.runtime import LocalRuntime
+from tests.support.runtime_contract import SCENARIOS, LocalSubject, Subject, run, settled
 
 
 @pytest.mark.parametrize("scenario", SCENARIOS, ids=lambda scenario: scenario.__name__)

@@ -7,9 +7,9 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from shell import Shell
 
 from drillyard.faces import exits
+from tests.support.shell import Shell
 
 TOO_MANY = 1_073_741_500  # twice as many are above the highest limit of Linux, also for root
 

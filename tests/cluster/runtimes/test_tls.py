@@ -17,7 +17,7 @@ from drillyard.judge.report import Ending
 from drillyard.model.topology import Role
 from drillyard.wire import kvrpcpb, pdpb, services, tls
 from drillyard.wire.method import Method
-from tls_files import security, write_certificate
+from tests.support.tls_files import security, write_certificate
 
 ANSWER_S = 20.0
 

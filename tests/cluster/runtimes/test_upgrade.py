@@ -9,9 +9,6 @@ import sys
 from pathlib import Path
 
 import pytest
-from shell import Shell
-from shell import drillyard as drillyard
-from tikv_members import wait_until
 
 from drillyard.errors import PlanDiffers
 from drillyard.faces import exits
@@ -21,6 +18,9 @@ from drillyard.runtimes.local import keeper_link
 from drillyard.runtimes.local.runtime import LocalRuntime
 from drillyard.runtimes.local.sockets import keeper_socket
 from drillyard.system import release
+from tests.support.shell import Shell
+from tests.support.shell import drillyard as drillyard
+from tests.support.tikv_members import wait_until
 
 REFUSED = (
     "start tikv2",

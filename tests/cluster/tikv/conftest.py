@@ -6,7 +6,8 @@ from pathlib import Path
 import pytest
 from fake_pd import FakePd
 from tikv_cluster import Cluster
-from tikv_members import TikvProcess
+
+from tests.support.tikv_members import TikvProcess
 
 
 class SteadyProcess(TikvProcess):

@@ -1,6 +1,6 @@
 """Records the data directory of one store as the version writes it that runs this: what later versions must open.
 
-    python tests/cluster/tikv/record_format.py FILE.tar.xz  with this directory and the version's `src` on PYTHONPATH
+    python tests/cluster/tikv/record_format.py FILE.tar.xz  with the repository and the version's `src` on PYTHONPATH
 
 It is made when the number of the on-disk format is raised, of the version before, and kept under recorded/.
 """
@@ -14,10 +14,10 @@ from pathlib import Path
 
 from fake_pd import FakePd
 from tikv_cluster import Cluster
-from tikv_members import TikvProcess, wait_until
 
 from drillyard.wire import kvrpcpb
 from drillyard.wire.services import TIKV
+from tests.support.tikv_members import TikvProcess, wait_until
 
 PAIRS = {b"k%03d" % number: b"value %d" % number for number in range(200)}
 DELETED = b"k100"
@@ -25,7 +25,7 @@ LEFT_OUT = ("drillyard.reserve", "drillyard.lock", "LOG")  # space, a pid, and t
 
 
 def record(file: Path) -> None:
-    from tikv_members import call
+    from tests.support.tikv_members import call
 
     with tempfile.TemporaryDirectory() as home, FakePd() as pd:
         member = TikvProcess(Path(home), pd.endpoints).start()

@@ -10,11 +10,11 @@ from typing import Any
 import pytest
 from fake_pd import FakePd
 from tikv_cluster import Cluster
-from tikv_members import TikvProcess, call, wait_until
 
 from drillyard.clients.tikv import RawClient
 from drillyard.wire import kvrpcpb
 from drillyard.wire.services import TIKV
+from tests.support.tikv_members import TikvProcess, call, wait_until
 
 V2 = kvrpcpb.APIVersion.V2
 

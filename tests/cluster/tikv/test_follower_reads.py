@@ -8,10 +8,10 @@ from typing import Any
 
 import pytest
 from tikv_cluster import Cluster
-from tikv_members import call, kind_of
 
 from drillyard.wire import kvrpcpb, metapb
 from drillyard.wire.services import TIKV
+from tests.support.tikv_members import call, kind_of
 
 
 def followers(cluster: Cluster) -> list[tuple[str, kvrpcpb.Context]]:

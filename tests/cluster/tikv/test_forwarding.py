@@ -15,7 +15,7 @@ from drillyard.wire import kvrpcpb, tikvpb
 from drillyard.wire.method import Method
 from drillyard.wire.rpc import ServerStream, protocol_factory
 from drillyard.wire.services import TIKV
-from ports import free_port
+from tests.support.ports import free_port
 
 WAIT_S = 30.0
 

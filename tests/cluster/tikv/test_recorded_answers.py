@@ -7,8 +7,9 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from recordings import RECORDED, SETS, differing_fields, load
-from replaying import replay
+
+from tests.support.recordings import RECORDED, SETS, differing_fields, load
+from tests.support.replaying import replay
 
 LISTED = tomllib.loads((RECORDED / "differences.toml").read_text())
 MOST_IN_1000 = 5

@@ -7,10 +7,10 @@ from typing import Any
 
 from test_follower_reads import followers
 from tikv_cluster import Cluster
-from tikv_members import call, kind_of, wait_until
 
 from drillyard.wire import kvrpcpb
 from drillyard.wire.services import TIKV
+from tests.support.tikv_members import call, kind_of, wait_until
 
 
 def now_ts(cluster: Cluster) -> int:

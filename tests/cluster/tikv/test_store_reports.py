@@ -8,11 +8,11 @@ import contextlib
 import pytest
 from test_stale_reads import now_ts, read, stale, write
 from tikv_cluster import Cluster
-from tikv_members import TikvProcess, call, wait_until
 
 from drillyard.wire import kvrpcpb, tikvpb
 from drillyard.wire.rpc import Channel
 from drillyard.wire.services import TIKV
+from tests.support.tikv_members import TikvProcess, call, wait_until
 
 
 def test_the_resolved_timestamp_waits_for_locks_and_for_a_quorum(

@@ -8,10 +8,10 @@ from pathlib import Path
 
 import pytest
 from tikv_cluster import Cluster
-from tikv_members import TikvProcess, wait_until
 
 from drillyard.wire.controls import SECRET_FILE_VARIABLE, SECRET_HEADER
-from log_forms import wait_for_forms
+from tests.support.log_forms import wait_for_forms
+from tests.support.tikv_members import TikvProcess, wait_until
 
 VOTE_FIELDS = '"msg type" term msg_index msg_term from vote log_index log_term raft_id region_id'
 LEADER_KILLED = f"""

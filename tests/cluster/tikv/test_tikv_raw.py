@@ -10,11 +10,11 @@ import grpc
 import pytest
 from tikv import RawClient
 from tikv_cluster import Cluster
-from tikv_members import call, kind_of, wait_until
 
 from drillyard.emulator.store.checksum import Crc64
 from drillyard.wire import health, kvrpcpb, metapb, pdpb, tikvpb
 from drillyard.wire.services import HEALTH, TIKV
+from tests.support.tikv_members import call, kind_of, wait_until
 
 NO_TTL = "ttl is not enabled, but get put request with ttl"
 

@@ -7,10 +7,10 @@ import signal
 import psutil
 import pytest
 from tikv_cluster import Cluster
-from tikv_members import Place, TikvProcess, call, wait_until
 
 from drillyard.wire import kvrpcpb
 from drillyard.wire.services import TIKV
+from tests.support.tikv_members import Place, TikvProcess, call, wait_until
 
 VALUE = b"x" * (512 << 10)
 WRITES = 160  # 80 MiB: more than a log keeps for a peer that is silent, and than a queue to it holds

@@ -12,12 +12,12 @@ from typing import Any
 import pytest
 from fake_pd import FakePd
 from tikv_cluster import Cluster
-from tikv_members import TikvProcess, call, wait_until
 
 from drillyard.emulator.store import expiry
 from drillyard.emulator.store.checksum import Crc64
 from drillyard.wire import kvrpcpb
 from drillyard.wire.services import TIKV
+from tests.support.tikv_members import TikvProcess, call, wait_until
 
 LONG_S = 1000
 SHORT_S = 1

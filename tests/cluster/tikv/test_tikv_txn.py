@@ -10,10 +10,10 @@ from typing import Any
 
 import pytest
 from tikv_cluster import Cluster
-from tikv_members import Place, call, kind_of, wait_until
 
 from drillyard.wire import kvrpcpb
 from drillyard.wire.services import TIKV
+from tests.support.tikv_members import Place, call, kind_of, wait_until
 
 Op = kvrpcpb.Op
 clock = iter(range(1000, 1 << 40, 10))  # timestamps, each of them larger than all before

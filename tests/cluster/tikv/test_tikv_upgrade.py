@@ -10,11 +10,11 @@ import pytest
 from fake_pd import FakePd
 from record_format import DELETED, PAIRS
 from tikv_cluster import Cluster
-from tikv_members import TikvProcess, call, wait_until
 
 from drillyard.emulator.version import ON_DISK_FORMAT
 from drillyard.wire import kvrpcpb, metapb
 from drillyard.wire.services import TIKV
+from tests.support.tikv_members import TikvProcess, call, wait_until
 
 RECORDED = Path(__file__).with_name("recorded")
 UPGRADED = "data directory upgraded"

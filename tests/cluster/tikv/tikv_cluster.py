@@ -5,7 +5,8 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from fake_pd import FakePd
-from tikv_members import Place, TikvProcess, wait_until
+
+from tests.support.tikv_members import Place, TikvProcess, wait_until
 
 
 @dataclass

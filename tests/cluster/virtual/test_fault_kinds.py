@@ -3,8 +3,6 @@
 import asyncio
 
 import pytest
-from pd_steps import PDS, leader, log_of, timestamp
-from worlds import on_virtual_cluster
 
 from drillyard.faults import inject
 from drillyard.faults.fault import Fault, FaultRefused
@@ -12,6 +10,8 @@ from drillyard.flows.hosts import memory_limit_of
 from drillyard.flows.survey import concerns
 from drillyard.flows.up import verify
 from drillyard.model.topology import Profile, Topology
+from tests.support.pd_steps import PDS, leader, log_of, timestamp
+from tests.support.virtual_cluster import on_virtual_cluster
 
 
 async def cause_of(cluster):

@@ -3,12 +3,12 @@
 import asyncio
 
 import pytest
-from pd_steps import PDS, ask, coded, etcd, leader, log_of, metric, number_at, restart, timestamp
-from worlds import on_virtual_cluster
 
 from drillyard.clients.calls import CallFailed
 from drillyard.runtimes.local.controls import ask_emulator
 from drillyard.wire.controls import CLOCK
+from tests.support.pd_steps import PDS, ask, coded, etcd, leader, log_of, metric, number_at, restart, timestamp
+from tests.support.virtual_cluster import on_virtual_cluster
 
 HOUR_MS = 3_600_000
 SLOW = 'pd_tso_events{dc="global",group="0",type="system_time_slow"}'

@@ -3,11 +3,10 @@
 import asyncio
 import json
 
-from pd_steps import PDS, leader
-from worlds import on_virtual_cluster
-
 from drillyard.actions.executor import ActionExecutor
 from drillyard.actions.requests import Outcome, Policy
+from tests.support.pd_steps import PDS, leader
+from tests.support.virtual_cluster import on_virtual_cluster
 
 LIMIT = "schedule.leader-schedule-limit"
 

@@ -3,13 +3,13 @@
 import asyncio
 
 import pytest
-from pd_steps import PDS, ask, coded, etcd, leader, log_of, metric, restart, timestamp
-from worlds import on_virtual_cluster
 
 from drillyard.clients.calls import CallFailed
 from drillyard.flows.up import verify
 from drillyard.judge.report import Ending
 from drillyard.model.topology import Topology
+from tests.support.pd_steps import PDS, ask, coded, etcd, leader, log_of, metric, restart, timestamp
+from tests.support.virtual_cluster import on_virtual_cluster
 
 NO_SPACE = "etcdserver: mvcc: database space exceeded"
 SIZE, IN_USE = "etcd_mvcc_db_total_size_in_bytes", "etcd_mvcc_db_total_size_in_use_in_bytes"

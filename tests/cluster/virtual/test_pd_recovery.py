@@ -4,15 +4,14 @@ import asyncio
 import re
 from contextlib import closing
 
-from pd_steps import PDS, STORES, act, ask, coded, etcd, leader, log_of, number_at, restart
-from worlds import on_virtual_cluster
-
 from drillyard.clients.pd import channel_to
 from drillyard.flows.up import verify
 from drillyard.judge.report import Ending
 from drillyard.model.deployment import Operation
 from drillyard.wire import metapb, pdpb
 from drillyard.wire.services import PD
+from tests.support.pd_steps import PDS, STORES, act, ask, coded, etcd, leader, log_of, number_at, restart
+from tests.support.virtual_cluster import on_virtual_cluster
 
 MARGIN = 100_000_000
 

@@ -2,14 +2,13 @@
 
 import asyncio
 
-from pd_steps import STORES, ask
-from worlds import on_virtual_cluster
-
 from drillyard.actions.executor import ActionExecutor
 from drillyard.actions.requests import Outcome, Policy
 from drillyard.clients.tikv import AttemptResult
 from drillyard.flows.survey import concerns
 from drillyard.judge.metric_pages import values_of
+from tests.support.pd_steps import STORES, ask
+from tests.support.virtual_cluster import on_virtual_cluster
 
 KIB = 1 << 10
 

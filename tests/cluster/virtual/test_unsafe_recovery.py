@@ -2,15 +2,15 @@
 
 import asyncio
 
-import lost_stores as lost
 import pytest
-from lost_stores import FINISHED, KEYS, PATH
-from worlds import on_virtual_cluster
 
 from drillyard.clients.pd_requests import PdRefusal
 from drillyard.flows.operate import operate
 from drillyard.model.deployment import Operation
 from drillyard.model.topology import Topology
+from tests.support import lost_stores as lost
+from tests.support.lost_stores import FINISHED, KEYS, PATH
+from tests.support.virtual_cluster import on_virtual_cluster
 
 
 async def stores_of_a_region(cluster):

@@ -4,7 +4,6 @@ import asyncio
 import json
 
 import pytest
-from worlds import on_virtual_cluster
 
 from drillyard.actions.executor import ActionExecutor
 from drillyard.actions.requests import Outcome, Policy
@@ -23,6 +22,7 @@ from drillyard.model.member import EndedBy
 from drillyard.model.resize import Size
 from drillyard.model.topology import Profile, Topology
 from drillyard.watch.watcher import watching
+from tests.support.virtual_cluster import on_virtual_cluster
 
 TARGETS = {"lock-left": "usertable:", "batch": "usertable:", "job": "export", "block-port": "pd1"}
 WITH_OWN_SET_UP = ("memory-limit", "wipe-pd", "clock-ahead")  # in test_fault_kinds.py

@@ -6,11 +6,11 @@ import asyncio
 from typing import Any
 
 import pytest
-from fake_cluster import FakeCluster, troubled
 
 from drillyard.actions.executor import ActionExecutor
 from drillyard.actions.requests import Answer, Outcome, Policy, Request
 from drillyard.actions.table import actions
+from tests.support.fake_cluster import FakeCluster, troubled
 
 
 def call(executor: ActionExecutor, name: str, **arguments: Any) -> Answer:

@@ -22,7 +22,7 @@ async def compact_store(cluster, member: StoreName, level: Annotated[int, "down 
 pd.compact_store = compact_store
 
 import httpx
-from fake_cluster import FakeCluster
+from tests.support.fake_cluster import FakeCluster
 from mcp import Client
 
 import drillyard
@@ -49,8 +49,8 @@ for role in ("pd", "tikv"):
 
 
 def test_a_new_action_is_in_every_face():
-    tests = Path(__file__).parents[1]
-    setup = f"import sys; from types import SimpleNamespace; sys.path += {[str(tests), str(tests / 'judge')]!r}"
+    root = Path(__file__).parents[3]
+    setup = f"import sys; from types import SimpleNamespace; sys.path.append({str(root)!r})"
     lines = subprocess.check_output([sys.executable, "-c", setup + PROGRAM], text=True).splitlines()
     found = {" ".join(line.replace('"', "").split()) for line in lines}
     assert found >= {

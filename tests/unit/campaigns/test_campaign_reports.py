@@ -7,13 +7,13 @@ from xml.etree import ElementTree
 
 import pytest
 from made_campaigns import files_of, plan_of, run
-from schema_check import problems
 
 from drillyard.campaigns.merging import summarise
 from drillyard.campaigns.records import Usage
 from drillyard.campaigns.usage import usage_in
 from drillyard.drills.campaigns import wilson
 from drillyard.faces import cli
+from tests.support.schema_check import problems
 
 
 @pytest.fixture

@@ -10,8 +10,6 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from schema_check import problems
-from trial_tapes import tape
 
 from drillyard.drills.catalogue import load, names
 from drillyard.drills.grading import grade
@@ -20,6 +18,8 @@ from drillyard.faces import cli
 from drillyard.faces.api import Yard
 from drillyard.model.tape import Kind, TapeEvent
 from drillyard.runtimes.registry import LOCAL, RUNTIMES
+from tests.support.schema_check import problems
+from tests.support.trial_tapes import tape
 
 Ran = list[tuple[str, int]]
 ENDS_AT = len(names())  # trials: then somebody presses Ctrl-C

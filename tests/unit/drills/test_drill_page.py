@@ -8,8 +8,6 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from html_page import Page
-from trial_tapes import action, tape
 
 from drillyard.drills.campaigns import campaign_of
 from drillyard.drills.grading import Clocks, Grade, GradeResult
@@ -20,6 +18,8 @@ from drillyard.errors import Misuse
 from drillyard.judge.causes.catalogue import CAUSES
 from drillyard.model.expected import Closing, Expected, TrueCause
 from drillyard.model.tape import BY_REPAIR, UNDONE, ConsentEvent, FaultEvent, Kind, LoadEvent, TapeEvent
+from tests.support.html_page import Page
+from tests.support.trial_tapes import action, tape
 
 HOSTILE = '"><script>alert(1)</script><img src=x onerror=alert(1)>'
 

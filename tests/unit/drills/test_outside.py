@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import pytest
-from trial_tapes import tape
 
 from drillyard.drills.outside import MemberChanges, of_ledger, of_request
 from drillyard.drills.recording import parse
@@ -11,6 +10,7 @@ from drillyard.drills.spec.drill import PlannedFault
 from drillyard.judge.audit_lines import AuditedRequest
 from drillyard.model.deployment import EventKind, MemberEvent
 from drillyard.model.member import EndedBy, Exit
+from tests.support.trial_tapes import tape
 
 
 def _operations(events: list[tuple[str, EventKind | EndedBy]], *faults: PlannedFault) -> list[str]:

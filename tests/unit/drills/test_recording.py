@@ -4,10 +4,10 @@ import io
 import json
 
 import pytest
-from trial_tapes import tape
 
 from drillyard.drills.recording import NotATape, OtherFormat, Recorder, parse
 from drillyard.model.tape import ActionEvent, ClaimEvent, DiagnosisEvent, Kind, TapeEvent, TrialEvent
+from tests.support.trial_tapes import tape
 
 LINES = [event.line() for event in tape()]
 FIRST, CLAIM = LINES[0], '{"at": 1, "kind": "claim"}'

@@ -6,7 +6,6 @@ from dataclasses import replace
 from pathlib import Path
 
 import pytest
-from trial_tapes import tape
 
 from drillyard.drills.grading.course import Course
 from drillyard.drills.secrecy import Ticket, TrialNotice, notice_of, read_notice
@@ -14,6 +13,7 @@ from drillyard.errors import Misuse
 from drillyard.model.expected import Closing, Expected
 from drillyard.model.tape import DiagnosisEvent, Kind, Limits
 from drillyard.runtimes.trials import check_no_trial, in_trial
+from tests.support.trial_tapes import tape
 
 
 def test_a_trial_that_was_killed_hides_nothing(tmp_path: Path) -> None:

@@ -8,7 +8,6 @@ from typing import Any
 
 import pytest
 from evidence_scenes import AT, BOX, HOSTILE, KILLED, LOG, deployment, exhibits
-from html_page import Page
 
 from drillyard.evidence.exhibits import Exhibits, PdAnswer, Subject
 from drillyard.evidence.pages.index import pages_of
@@ -17,6 +16,7 @@ from drillyard.evidence.pages.parts import bytes_text, time_line
 from drillyard.html.markup import el, text
 from drillyard.judge.report import Entry, ended_entry
 from drillyard.model.member import Exit
+from tests.support.html_page import Page
 
 
 def pages(made: Exhibits) -> dict[str, Page]:

@@ -21,7 +21,7 @@ from drillyard.emulator.pd.server import PdServer, options_of
 from drillyard.emulator.tikv.server import TikvServer, configure
 from drillyard.wire import kvrpcpb, pdpb
 from drillyard.wire.services import PD, TIKV
-from ports import free_ports
+from tests.support.ports import free_ports
 
 START_S = 30.0
 CALL_S = 10.0

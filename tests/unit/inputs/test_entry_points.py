@@ -14,8 +14,6 @@ from typing import Any, NamedTuple
 import click
 import httpx
 import pytest
-from fake_cluster import troubled
-from trial_tapes import tape
 
 from drillyard.actions.audit import record_for
 from drillyard.actions.executor import ActionExecutor
@@ -45,6 +43,8 @@ from drillyard.operators.session import OperatorSession
 from drillyard.runtimes import journal
 from drillyard.runtimes.plan_files import read_plan, topology_in, topology_out
 from drillyard.system import asgi_server
+from tests.support.fake_cluster import troubled
+from tests.support.trial_tapes import tape
 
 DEEP = "[" * 5000 + "]" * 5000
 BAD_INPUT = (Misuse, TopologyError)  # exit code 2

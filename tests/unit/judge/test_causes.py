@@ -9,21 +9,6 @@ from datetime import UTC, datetime
 from pathlib import Path
 
 import pytest
-from readiness_scenes import (
-    CLUSTER,
-    NOW,
-    PDS,
-    TIKVS,
-    also,
-    failing,
-    healthy,
-    members_seen,
-    process,
-    saying,
-    store,
-    stores_seen,
-    without,
-)
 
 from drillyard.judge.causes import search
 from drillyard.judge.causes.catalogue import CAUSES, NO_DIAGNOSIS, OF_VERIFY
@@ -54,6 +39,21 @@ from drillyard.model.observation import (
     TimestampsSeen,
 )
 from drillyard.model.topology import Role
+from tests.support.readiness_scenes import (
+    CLUSTER,
+    NOW,
+    PDS,
+    TIKVS,
+    also,
+    failing,
+    healthy,
+    members_seen,
+    process,
+    saying,
+    store,
+    stores_seen,
+    without,
+)
 
 Change = Callable[[Observation], Observation]
 NO_WAIT = WaitTiming()

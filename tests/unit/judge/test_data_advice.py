@@ -5,13 +5,13 @@ from __future__ import annotations
 from dataclasses import replace
 
 import pytest
-from readiness_scenes import saying
 from test_causes import Case, end, gone
 from test_real_logs import DAMAGE, LOGS
 
 from drillyard.judge.causes.search import cause_of
 from drillyard.model.member import Ability
 from drillyard.model.observation import CountSeen, Probe
+from tests.support.readiness_scenes import saying
 
 ONE_REPLICA = saying(Probe.MAX_REPLICAS, CountSeen(1))
 (DUPLICATE,) = (text for text in LOGS["started again without its data"] if "duplicated" in text)

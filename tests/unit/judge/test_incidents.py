@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import pytest
-from readiness_scenes import process, started
 
 from drillyard.judge.incidents import SILENT_S, Change, OpenIncidents
 from drillyard.model.member import DeployedMember
@@ -23,6 +22,7 @@ from drillyard.model.observation import (
     TimestampsSeen,
 )
 from drillyard.model.topology import Role
+from tests.support.readiness_scenes import process, started
 
 STARTED = Started((started("pd0", Role.PD, "a:1"), started("tikv0", Role.TIKV, "b:1")))
 SILENT = Failure("timed-out", "no answer")

@@ -7,20 +7,6 @@ from collections.abc import Callable
 from dataclasses import replace
 
 import pytest
-from readiness_scenes import (
-    CLUSTER,
-    NOW,
-    PDS,
-    also,
-    failing,
-    healthy,
-    members_seen,
-    pd_address,
-    process,
-    saying,
-    store,
-    without,
-)
 
 from drillyard.judge.readiness import PROBES_OF, Gate, Status, judge
 from drillyard.model.observation import (
@@ -35,6 +21,20 @@ from drillyard.model.observation import (
     SelfSeen,
     Started,
     TimestampsSeen,
+)
+from tests.support.readiness_scenes import (
+    CLUSTER,
+    NOW,
+    PDS,
+    also,
+    failing,
+    healthy,
+    members_seen,
+    pd_address,
+    process,
+    saying,
+    store,
+    without,
 )
 
 Change = Callable[[Observation], Observation]

@@ -5,11 +5,11 @@ from __future__ import annotations
 from dataclasses import replace
 
 import pytest
-from readiness_scenes import NOW, TIKVS, healthy, process, saying, store_address, stores_seen
 
 from drillyard.judge.readiness import Gate, Readiness, Status, judge
 from drillyard.model.member import DeployedMember
 from drillyard.model.observation import Observation, Probe, StoreSeen, StoresSeen
+from tests.support.readiness_scenes import NOW, TIKVS, healthy, process, saying, store_address, stores_seen
 
 SINCE = NOW - 60
 GIB = 1 << 30

@@ -4,7 +4,6 @@ from dataclasses import replace
 from itertools import permutations
 
 import pytest
-from readiness_scenes import NOW, also, healthy, saying, stores_seen
 
 from drillyard.judge.incidents import findings_of
 from drillyard.judge.readiness import Gate, judge
@@ -22,6 +21,7 @@ from drillyard.model.observation import (
     SpaceSeen,
     StoresSeen,
 )
+from tests.support.readiness_scenes import NOW, also, healthy, saying, stores_seen
 
 REGION = RegionSeen(2, tuple(PeerSeen(10 + at, at, PeerRole.VOTER) for at in (1, 2, 3)), 1)
 FULL = SpaceSeen(40 << 20, 64 << 20)

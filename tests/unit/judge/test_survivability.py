@@ -9,7 +9,6 @@ from dataclasses import dataclass, replace
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from readiness_scenes import NOW, PDS, failing, healthy, members_seen, process, saying, started, store, stores_seen
 
 from drillyard.judge.survivability import MOST_NAMED, UNREAD, Margin, Quorums, Survivability, survivability_of
 from drillyard.model.observation import (
@@ -30,6 +29,18 @@ from drillyard.model.observation import (
     StoresSeen,
 )
 from drillyard.model.topology import Role
+from tests.support.readiness_scenes import (
+    NOW,
+    PDS,
+    failing,
+    healthy,
+    members_seen,
+    process,
+    saying,
+    started,
+    store,
+    stores_seen,
+)
 
 Change = Callable[[Observation], Observation]
 VOTER, LEARNER = PeerRole.VOTER, PeerRole.LEARNER

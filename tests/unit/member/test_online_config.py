@@ -8,10 +8,10 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from recordings import RECORDED
 
 from drillyard.emulator.tikv.configuration import TikvConfig, configure
 from drillyard.emulator.tikv.online_config import ConfigRefused, OnlineConfig
+from tests.support.recordings import RECORDED
 
 RECORDED_WITH = """
 raftstore.raft-base-tick-interval = "100ms"

@@ -14,7 +14,6 @@ from typing import Any
 
 import mcp_types as types
 import pytest
-from fake_cluster import FakeCluster, troubled
 from mcp import Client, StdioServerParameters
 
 from drillyard.actions.executor import ActionExecutor
@@ -26,6 +25,7 @@ from drillyard.operators.mcp import TrialServer, serve_http, server_for
 from drillyard.operators.session import OperatorSession, SessionTerms
 from drillyard.operators.table import OperatorOptions, operators_of
 from drillyard.operators.tools import SessionTools
+from tests.support.fake_cluster import FakeCluster, troubled
 
 
 def session_of(

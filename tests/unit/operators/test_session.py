@@ -10,13 +10,13 @@ from typing import Any
 
 import httpx
 import pytest
-from fake_cluster import troubled
 
 from drillyard.actions.executor import ActionExecutor
 from drillyard.model.tape import Kind
 from drillyard.operators import rules
 from drillyard.operators.endpoint import serving
 from drillyard.operators.session import OperatorSession
+from tests.support.fake_cluster import troubled
 
 MEMBERS = ("pd0", "pd2", "tikv0", "tikv1", "tikv2")
 CAUSES = {"killed": "a member was ended", "paused": "a member is frozen"}

@@ -5,7 +5,8 @@ from __future__ import annotations
 from typing import Any
 
 import pytest
-from normal_form import Names, in_order, is_unordered, normal, parts, unlike
+
+from tests.support.normal_form import Names, in_order, is_unordered, normal, parts, unlike
 
 ONE = Names({"7001": "<cluster>", "11": "<id of pd0>", "127.0.0.1:2379": "<client of pd0>"})
 TWO = Names({"7002": "<cluster>", "22": "<id of pd0>", "127.0.0.1:9999": "<client of pd0>"})

@@ -13,7 +13,7 @@ from drillyard.judge.incidents import Change, Finding, Incident, IncidentEvent, 
 from drillyard.watch import webhook
 from drillyard.watch.receiver import Receiver
 from drillyard.watch.webhook import Webhook
-from ports import free_port
+from tests.support.ports import free_port
 
 
 def event(member: str, change: Change = Change.OPENED) -> IncidentEvent:

@@ -8,13 +8,13 @@ from collections.abc import AsyncIterator
 from typing import Any
 
 import httpx
-from fake_cluster import troubled
 
 from drillyard.actions.executor import ActionExecutor
 from drillyard.actions.requests import Policy
 from drillyard.errors import Misuse, NoSuchMember
 from drillyard.faces.web.server import Source, app_of
 from drillyard.faces.web.state import State
+from tests.support.fake_cluster import troubled
 
 HOSTILE = "</script><script>alert(1)</script>"
 STATES: list[State] = [{"at": 1, "members": ["a"]}, {"at": 2, "members": ["a"]}, {"at": 2, "members": ["b"]}]

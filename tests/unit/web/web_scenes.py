@@ -6,8 +6,6 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
-from readiness_scenes import NOW, STARTED, TIKVS, healthy, read
-
 from drillyard.faces.web.state import Episode, PageData
 from drillyard.judge.causes.cause import Cause
 from drillyard.judge.incidents import Finding, Incident, Symptom
@@ -18,6 +16,7 @@ from drillyard.model.deployment import Deployment
 from drillyard.model.member import Exit
 from drillyard.model.observation import Observation, PeerRole, PeerSeen, Probe, RegionSeen, RegionsSeen
 from drillyard.model.topology import Topology
+from tests.support.readiness_scenes import NOW, STARTED, TIKVS, healthy, read
 
 KILLED = {"running": False, "pid": None, "exit": Exit(None, 9, asked=False, at=NOW - 3)}
 CAUSE = Cause("killed", "tikv1 was ended by an outside signal (SIGKILL)", "kept", "`drillyard start tikv1`", ("tikv1",))

@@ -9,7 +9,7 @@ import json
 from pathlib import Path
 from typing import Any
 
-SCHEMA = json.loads((Path(__file__).parents[3] / "docs" / "drillyard.schema.json").read_text())
+SCHEMA = json.loads((Path(__file__).parents[2] / "docs" / "drillyard.schema.json").read_text())
 
 _TYPES: dict[str, tuple[type, ...]] = {
     "object": (dict,),

@@ -8,8 +8,6 @@ from functools import cached_property
 from pathlib import Path
 from types import SimpleNamespace
 
-import readiness_scenes as scenes
-
 from drillyard.access import ClusterAccess, Scope
 from drillyard.clients.calls import NO_LEADER, CallFailed
 from drillyard.clients.http import HttpAnswer
@@ -24,6 +22,7 @@ from drillyard.model.topology import Topology
 from drillyard.runtimes.contract import Reach
 from drillyard.system.waiting import Clock
 from drillyard.wire import kvrpcpb
+from tests.support import readiness_scenes as scenes
 
 AFTER = {"stop": "stopped", "kill": "stopped", "pause": "paused"}
 STORES = dict(enumerate(scenes.TIKVS, 1))

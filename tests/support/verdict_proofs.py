@@ -15,7 +15,6 @@ from pathlib import Path
 from typing import Any
 
 import httpx
-from client_cluster import ClientCluster, eventually, settled
 
 import drillyard
 from drillyard.clients.calls import CallFailed
@@ -24,6 +23,7 @@ from drillyard.faults.fault import Fault, FaultRefused
 from drillyard.judge.report import Report
 from drillyard.model.topology import Topology
 from drillyard.wire import keys, kvrpcpb
+from tests.support.client_cluster import ClientCluster, eventually, settled
 
 REGIONS = 24
 WRITE_S, HEAL_S = 40.0, 120.0

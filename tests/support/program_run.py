@@ -13,16 +13,15 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
-from fake_cluster import troubled
-
 from drillyard.access import ClusterAccess
 from drillyard.actions.executor import ActionExecutor
 from drillyard.model.tape import Kind
 from drillyard.operators.session import OperatorSession, SessionTerms
 from drillyard.operators.table import OperatorOptions, operator_of
+from tests.support.fake_cluster import troubled
 
 TASK = "You are on call.\nSay `done` at the end."
-EXAMPLES = Path(__file__).parents[3] / "examples"
+EXAMPLES = Path(__file__).parents[2] / "examples"
 
 
 class ProgramRun:
@@ -59,7 +58,7 @@ def wait_until(is_so: Callable[[], object]) -> None:
 def kill_during(folder: Path, script: str, has_begun: Callable[[str], object], **options: Any) -> str:
     """Runs a shell script as the operator, and sends SIGKILL to the process with its session. Gives the output."""
     run = f"ProgramRun(Path({str(folder)!r}), 'sh', '-c', {script!r}, **{options!r})"
-    code = f"import asyncio; from program_run import Path, ProgramRun; asyncio.run({run}.operate())"
+    code = f"import asyncio; from tests.support.program_run import Path, ProgramRun; asyncio.run({run}.operate())"
     output = folder / "output"
     with subprocess.Popen([sys.executable, "-c", code], env=os.environ | {"PYTHONPATH": ":".join(sys.path)}) as process:
         try:

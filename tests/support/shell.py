@@ -13,9 +13,9 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from schema_check import problems
 
-from ports import free_ports
+from tests.support.ports import free_ports
+from tests.support.schema_check import problems
 
 # A suite that was started in the background of a shell ignores SIGINT, and so would the commands that it starts.
 signal.signal(signal.SIGINT, signal.default_int_handler)

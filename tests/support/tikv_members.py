@@ -17,7 +17,7 @@ import grpc
 
 from drillyard.wire import errorpb, kvrpcpb, metapb
 from drillyard.wire.method import Method
-from ports import free_port
+from tests.support.ports import free_port
 
 WAIT_S = 30.0
 CONFIG = """

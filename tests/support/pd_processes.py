@@ -14,7 +14,7 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Any
 
-from ports import free_ports
+from tests.support.ports import free_ports
 
 CONFIG = 'tick-interval = "100ms"\nelection-interval = "1s"\n'
 EMULATED = (sys.executable, "-m", "drillyard.emulator.pd.server")

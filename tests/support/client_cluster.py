@@ -17,7 +17,7 @@ import drillyard
 from drillyard.faces.api import SyncCluster
 from drillyard.judge.report import Ending
 from drillyard.model.topology import PURPOSES, Topology
-from ports import free_port
+from tests.support.ports import free_port
 
 T = TypeVar("T")
 

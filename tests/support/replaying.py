@@ -15,13 +15,12 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from recordings import Step, differing_fields
-
 import drillyard
 from drillyard.inputs.topology_file import parse_topology
 from drillyard.wire import kvrpcpb, pdpb
 from drillyard.wire.rpc import Channel, RpcError
 from drillyard.wire.services import PD, TIKV
+from tests.support.recordings import Step, differing_fields
 
 STEP_S = 60
 PAUSE_S = 0.1

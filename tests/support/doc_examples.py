@@ -10,7 +10,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-ROOT = Path(__file__).resolve().parents[3]
+ROOT = Path(__file__).resolve().parents[2]
 DOCUMENTS = sorted([*ROOT.glob("*.md"), *(ROOT / "docs").rglob("*.md"), *ROOT.glob("images/*.md")])
 RUN_BY_CI = re.compile(r"\./yard (check|test|bench|docs|verify-vendor)\b")
 IN_CONTAINERS = re.compile(r"docker compose|--runtime compose")

@@ -26,7 +26,7 @@ from drillyard.runtimes.contract import Runtime
 from drillyard.runtimes.local.plans import Executables
 from drillyard.runtimes.local.runtime import LocalRuntime
 from drillyard.system.processes import identity
-from ports import free_port
+from tests.support.ports import free_port
 
 SERVING_S = 60.0  # what the slowest real server may take on a busy machine
 NAME = "contract"

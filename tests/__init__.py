@@ -1,0 +1,1 @@
+"""The tests. CONTRIBUTING.md explains the folders, the lanes and the fixtures."""

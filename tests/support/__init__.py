@@ -1,0 +1,1 @@
+"""Fixtures and helpers that tests in more than one folder use."""
