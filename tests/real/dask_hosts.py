@@ -5,8 +5,8 @@ import subprocess
 import sys
 from pathlib import Path
 
-from tests.support.campaign_runs import until
 from tests.support.tls_files import write_certificate
+from tests.support.waiting import until
 
 ROOT = Path(__file__).parents[2]
 SCHEDULER = "192.0.2.1"
@@ -82,7 +82,12 @@ class DaskHosts:
             self._started.append(
                 process := subprocess.Popen(command, cwd=folder, env=variables, stdout=log, stderr=log)
             )
-        until(lambda: ready in (folder / "log").read_text() or process.poll() is not None, name)
+        until(
+            lambda: ready in (folder / "log").read_text() or process.poll() is not None,
+            name,
+            timeout_s=240,
+            interval_s=0.2,
+        )
         assert process.poll() is None, (folder / "log").read_text()
         return process
 

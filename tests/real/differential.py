@@ -31,9 +31,9 @@ from drillyard.wire.method import Kind as RpcKind
 from drillyard.wire.pdpb_late_services import LATEPD
 from drillyard.wire.rpc import Channel, ClientStream, RpcError
 from drillyard.wire.services import PD
-from tests.support.fake_stores import until
 from tests.support.normal_form import Names, in_order, is_unordered, normal, parts, unlike
 from tests.support.pd_processes import PdProcesses
+from tests.support.waiting import until_async
 from tools.fidelity_table import V1, Question, State, Table
 
 ANSWER_S = 20.0
@@ -226,7 +226,9 @@ async def emulated_side(pd: PdProcesses) -> Side:
 
 
 async def real_side(pd: RealPd) -> Side:
-    leader = await until(lambda: f"pd{place}" if (place := pd.leader()) is not None else "", "a leader of the real PD")
+    leader = await until_async(
+        lambda: f"pd{place}" if (place := pd.leader()) is not None else "", "a leader of the real PD"
+    )
     ports = {f"pd{place}": pair for place, pair in enumerate(zip(pd.client_ports, pd.peer_ports, strict=True))}
     return await _side("real", ports, str(pd.home), leader)
 
@@ -311,10 +313,10 @@ async def whole(side: Side) -> None:
     await side.beat()
     for place in range(5):
         await side.report(whole_region(place))
-    await until(lambda: _are_serving(side), f"three stores serve, {side.name}")
-    await until(lambda: _count(side, "regions/count") == 5, f"five regions, {side.name}")
-    await until(lambda: _leaders(side) == 5, f"five leaders, {side.name}")
-    await until(lambda: _has_schedulers(side), f"the schedulers are loaded, {side.name}", within_s=60)
+    await until_async(lambda: _are_serving(side), f"three stores serve, {side.name}")
+    await until_async(lambda: _count(side, "regions/count") == 5, f"five regions, {side.name}")
+    await until_async(lambda: _leaders(side) == 5, f"five leaders, {side.name}")
+    await until_async(lambda: _has_schedulers(side), f"the schedulers are loaded, {side.name}", timeout_s=60)
 
 
 async def a_store_leaves(side: Side) -> None:
@@ -323,8 +325,8 @@ async def a_store_leaves(side: Side) -> None:
     await side.beat()
     await side.report(ailing_region())
     await side.report(joint_region())
-    await until(lambda: _are_serving(side), f"the fourth store serves, {side.name}")
-    await until(lambda: _count(side, "regions/check/learner-peer"), f"the learner is known, {side.name}")
+    await until_async(lambda: _are_serving(side), f"the fourth store serves, {side.name}")
+    await until_async(lambda: _count(side, "regions/check/learner-peer"), f"the learner is known, {side.name}")
 
 
 async def a_store_is_gone(side: Side) -> None:
@@ -333,8 +335,10 @@ async def a_store_is_gone(side: Side) -> None:
         healed = whole_region(place)
         healed.region.region_epoch.conf_ver = conf_ver
         await side.report(healed)
-    await until(lambda: _state_of(side, 4) == "Tombstone", f"store 4 is buried, {side.name}", within_s=30)
-    await until(lambda: _state_of(side, 3) == "Disconnected", f"store 3 is missed, {side.name}", within_s=LOST_S + 5)
+    await until_async(lambda: _state_of(side, 4) == "Tombstone", f"store 4 is buried, {side.name}", timeout_s=30)
+    await until_async(
+        lambda: _state_of(side, 3) == "Disconnected", f"store 3 is missed, {side.name}", timeout_s=LOST_S + 5
+    )
     await side.beat()  # the real one forgets the flow of a buried store at the next heartbeat of another
 
 

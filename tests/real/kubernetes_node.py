@@ -4,7 +4,6 @@ import json
 import os
 import shutil
 import subprocess
-import time
 from contextlib import contextmanager
 from pathlib import Path
 
@@ -60,11 +59,3 @@ def running():
     ) as process:
         assert process.stdout.readline() == "ready\n", f"see {CACHE}/node/log"
         yield Node("node", {"KUBECONFIG": str(CACHE / "node" / "kubeconfig")})
-
-
-def eventually(find, within_s=180):
-    deadline = time.monotonic() + within_s
-    while not (found := find()):
-        assert time.monotonic() < deadline, "it did not come about in time"
-        time.sleep(1)
-    return found

@@ -23,7 +23,7 @@ from pathlib import Path
 from typing import Any
 
 from tests.support.ports import free_port
-from tests.support.tikv_members import wait_until
+from tests.support.waiting import until
 
 SUBJECT = Path(__file__).parents[2] / "subjects" / "tikv"
 FILE = SUBJECT / "docker-compose.yaml"
@@ -169,7 +169,7 @@ class Project:
             attempt("docker", "compose", "-p", self.name, "kill")
             attempt("docker", "compose", "-p", self.name, "down", "--volumes", "--timeout", "1")
             # What an interrupted `up` was about to make may come late, and `down` by name does not see all of it.
-            wait_until(f"nothing is left of {self.name}", self._is_swept, COMMAND_S)
+            until(self._is_swept, f"nothing is left of {self.name}", timeout_s=COMMAND_S)
         finally:
             end(self._listener, signal.SIGTERM)
             self._events.close()
@@ -236,7 +236,7 @@ class Project:
             found = [event for event in self.events() if (event.action, event.service) == (action, service)]
             return found[times - 1] if len(found) >= times else None
 
-        event = wait_until(f"{service} tells {action!r} {times} time(s)", seen, PATIENCE_S)
+        event = until(seen, f"{service} tells {action!r} {times} time(s)", timeout_s=PATIENCE_S)
         assert isinstance(event, Event)
         return event
 
@@ -246,7 +246,7 @@ class Project:
                 SIX, "healthy"
             )
 
-        wait_until("all six containers are healthy", are, PATIENCE_S)
+        until(are, "all six containers are healthy", timeout_s=PATIENCE_S)
 
     def get(self, path: str) -> str | None:
         """What the first PD answers on its published port, as `get` below."""
@@ -257,7 +257,7 @@ class Project:
         return sum('"state_name": "Up"' in line for line in (self.get("stores") or "").splitlines())
 
     def wait_until_three_stores_are_up(self) -> None:
-        wait_until("three stores are Up", lambda: self.stores_up() == 3, PATIENCE_S)
+        until(lambda: self.stores_up() == 3, "three stores are Up", timeout_s=PATIENCE_S)
 
     def stores(self) -> list[Any]:
         return list(json.loads(self.get("stores") or '{"stores": []}')["stores"])
@@ -267,7 +267,7 @@ class Project:
 
     def stop(self) -> None:
         """Ends all that runs, and leaves the containers. Waits until each of them is old enough to hear it."""
-        wait_until("no container is deaf", self._can_hear, PATIENCE_S)
+        until(self._can_hear, "no container is deaf", timeout_s=PATIENCE_S)
         self.compose("stop")
 
     def _can_hear(self) -> bool:
@@ -285,7 +285,7 @@ class Project:
             last = max((event.at for event in self.events()), default=None)
             return last is None or dt.datetime.now(dt.UTC) - last > dt.timedelta(seconds=1)
 
-        wait_until("everything has stopped", is_quiet, COMMAND_S)
+        until(is_quiet, "everything has stopped", timeout_s=COMMAND_S)
 
     def that_ran(self) -> dict[str, Container]:
         return {name: container for name, container in self.containers().items() if container.started is not None}
@@ -426,7 +426,7 @@ class Answering:
     def __enter__(self) -> Answering:
         try:
             must("docker", "run", "--detach", "--name", self._name, *self._options)
-            wait_until("the server answers", lambda: "ready" in must("docker", "logs", self._name), PATIENCE_S)
+            until(lambda: "ready" in must("docker", "logs", self._name), "the server answers", timeout_s=PATIENCE_S)
         except BaseException:
             self.__exit__()
             raise

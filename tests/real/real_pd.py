@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import Any
 
 from tests.support.ports import free_port
-from tests.support.tikv_members import wait_until
+from tests.support.waiting import until
 
 BUILT = Path(os.environ.get("DRILLYARD_REAL_PD_DIR") or Path(__file__).parents[2] / ".cache" / "real-pd")
 
@@ -64,7 +64,7 @@ class RealPd:
             ]
             with (self.home / f"pd{number}.out").open("wb") as output:
                 self._processes.append(subprocess.Popen(command, stdout=output, stderr=subprocess.STDOUT))
-        wait_until("three healthy PD members", self.is_healthy)
+        until(self.is_healthy, "three healthy PD members")
 
     def is_healthy(self) -> bool:
         health = self.get("health", index=0)

@@ -11,7 +11,6 @@ import socket
 import struct
 import subprocess
 import tarfile
-import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
@@ -22,6 +21,7 @@ from compose_subject import EMULATED, REAL_PD, docker, inspect, objects_of, remo
 from drillyard.faces import exits
 from drillyard.runtimes.compose.docker import refusal_of
 from tests.support.shell import Ran, Shell
+from tests.support.waiting import until
 
 NAME = "broken"
 PROJECT = f"drillyard-{NAME}"
@@ -65,13 +65,6 @@ def crash(member: str) -> None:
     docker("exec", container(member), "python3", "-c", code, check=False)
 
 
-def wait_until(what: str, is_so: Callable[[], bool]) -> None:
-    deadline = time.monotonic() + 60
-    while not is_so():
-        assert time.monotonic() < deadline, f"{what} did not come about"
-        time.sleep(0.05)
-
-
 def member_of(document: dict[str, Any], name: str) -> dict[str, Any]:
     found: dict[str, Any] = next(one for one in document["deployment"]["members"] if one["name"] == name)
     return found
@@ -105,7 +98,7 @@ def test_docker_kill_is_no_accident_of_the_member(yard: Shell) -> None:
 def test_a_crash_that_the_policy_makes_good_is_counted_and_told(yard: Shell) -> None:
     bring_up(yard)
     crash("pd2")
-    wait_until("the restart", lambda: inspect(container("pd2"))["RestartCount"] == 1)
+    until(lambda: inspect(container("pd2"))["RestartCount"] == 1, "the restart", timeout_s=60)
     pd2 = member_of(yard("status", "--name", NAME, "--json").document, "pd2")
     assert (pd2["state"], pd2["restarts"]) == ("running", 1)
     ran = yard("verify", "--name", NAME, "--wait", "--json")
@@ -402,7 +395,7 @@ def test_no_permission_on_the_socket() -> None:
 
 def test_ctrl_c_saves_evidence_and_leaves_a_cluster_that_can_be_taken_down(yard: Shell) -> None:
     waiting = yard.begin("up", *QUICK, "--json")
-    wait_until("a first container", lambda: docker("ps", "-q", "--filter", f"name={PROJECT}-pd0") != "")
+    until(lambda: docker("ps", "-q", "--filter", f"name={PROJECT}-pd0") != "", "a first container", timeout_s=60)
     waiting.send_signal(signal.SIGINT)
     out, _ = waiting.communicate(timeout=60)
     told = json.loads(out)
@@ -417,7 +410,7 @@ def test_ctrl_c_saves_evidence_and_leaves_a_cluster_that_can_be_taken_down(yard:
 
 def test_a_command_that_was_killed_leaves_nothing_that_the_next_cannot_take_up(yard: Shell) -> None:
     waiting = yard.begin("up", *QUICK, "--json")
-    wait_until("a first container", lambda: docker("ps", "-q", "--filter", f"name={PROJECT}-pd0") != "")
+    until(lambda: docker("ps", "-q", "--filter", f"name={PROJECT}-pd0") != "", "a first container", timeout_s=60)
     waiting.kill()
     waiting.communicate(timeout=60)
     bring_up(yard)

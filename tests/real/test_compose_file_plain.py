@@ -33,7 +33,7 @@ from plain_compose import (
 )
 
 from tests.support.shell import Shell
-from tests.support.tikv_members import wait_until
+from tests.support.waiting import until
 
 MONITORING = FILE.with_name("monitoring.yaml")
 OLD_FILE = Path(__file__).with_name("compose-ba2a10a.yaml")
@@ -107,10 +107,10 @@ def test_monitoring_is_added_on_loopback_and_changes_no_member() -> None:
 
 
 def test_by_hand_the_first_pd_answers_and_three_stores_are_up(cluster: Project) -> None:
-    wait_until("the first PD answers", lambda: cluster.get("health"), PATIENCE_S)
+    until(lambda: cluster.get("health"), "the first PD answers", timeout_s=PATIENCE_S)
     cluster.wait_until_three_stores_are_up()
     status = f"http://localhost:{cluster.tikv_status_port}{TIKV_PATH}"
-    wait_until("the first TiKV answers", lambda: get(status) is not None, PATIENCE_S)
+    until(lambda: get(status) is not None, "the first TiKV answers", timeout_s=PATIENCE_S)
 
 
 def test_all_six_become_healthy(cluster: Project) -> None:
@@ -178,8 +178,10 @@ def test_the_file_of_ba2a10a_fails_and_todays_takes_over_its_volumes(tmp_path: P
         project.use(enough)
         project.up("--wait")
         assert project.stores_up() == 0
-        wait_until(
-            "a store leads", lambda: any(one["status"].get("leader_count") for one in project.stores()), PATIENCE_S
+        until(
+            lambda: any(one["status"].get("leader_count") for one in project.stores()),
+            "a store leads",
+            timeout_s=PATIENCE_S,
         )
         before = {one["store"]["id"] for one in project.stores()}
         project.compose("stop", "--timeout", "3", *TIKVS)
@@ -213,15 +215,15 @@ def after(seconds: float) -> Callable[[Project, subprocess.Popen[bytes]], None]:
 
 
 def when_the_containers_exist(project: Project, _: subprocess.Popen[bytes]) -> None:
-    wait_until("all six containers exist", lambda: set(project.containers()) == set(SIX), PATIENCE_S)
+    until(lambda: set(project.containers()) == set(SIX), "all six containers exist", timeout_s=PATIENCE_S)
 
 
 def when_a_pd_has_started(project: Project, _: subprocess.Popen[bytes]) -> None:
-    wait_until("a PD has started", project.that_ran, PATIENCE_S)
+    until(project.that_ran, "a PD has started", timeout_s=PATIENCE_S)
 
 
 def when_a_tikv_has_started(project: Project, _: subprocess.Popen[bytes]) -> None:
-    wait_until("a TiKV has started", lambda: set(project.that_ran()) & set(TIKVS), PATIENCE_S)
+    until(lambda: set(project.that_ran()) & set(TIKVS), "a TiKV has started", timeout_s=PATIENCE_S)
 
 
 @pytest.mark.parametrize(
@@ -360,8 +362,10 @@ def test_a_tikv_that_ends_by_an_error_is_started_again_and_its_store_comes_back(
     before, birth = second.container("tikv1"), born()
     signal_the_server(second, "tikv1", signal.SIGKILL)
     second.wait_for_event("start", "tikv1", times=2)
-    wait_until(
-        "the store of another birth is Up", lambda: born().get("tikv1:20160", 0) > birth["tikv1:20160"], PATIENCE_S
+    until(
+        lambda: born().get("tikv1:20160", 0) > birth["tikv1:20160"],
+        "the store of another birth is Up",
+        timeout_s=PATIENCE_S,
     )
     second.wait_until_healthy()
     after = second.container("tikv1")

@@ -7,7 +7,8 @@ from pathlib import Path
 import pytest
 from dask_hosts import ADDRESS, DaskHosts, install
 
-from tests.support.campaign_runs import WAITING, CampaignCommand, processes_in, until
+from tests.support.campaign_runs import WAITING, CampaignCommand, processes_in
+from tests.support.waiting import until
 
 HOURS_S = 4 * 3600
 
@@ -41,13 +42,18 @@ def compare_with_a_local_run(hosts, campaign, commands, kills, within_s):
     first, _ = hosts.worker("first"), hosts.worker("second", threads=2)
     for count in kills:
         campaign.kill_at("cut", count, within_s)
-    until(lambda: not trial_of(hosts, "first") and not trial_of(hosts, "second"), "the end of the trials")
+    until(
+        lambda: not trial_of(hosts, "first") and not trial_of(hosts, "second"),
+        "the end of the trials",
+        timeout_s=240,
+        interval_s=0.2,
+    )
     process = campaign.begin("cut")
-    until(lambda: trial_of(hosts, "first"), "a trial on the first worker")
+    until(lambda: trial_of(hosts, "first"), "a trial on the first worker", timeout_s=240, interval_s=0.2)
     first.kill()
     hosts.worker("third")
     assert process.wait(within_s) == 0, campaign.log
-    until(lambda: not trial_of(hosts, "first"), "the end of the killed worker's trial")
+    until(lambda: not trial_of(hosts, "first"), "the end of the killed worker's trial", timeout_s=240, interval_s=0.2)
     assert not (campaign.home / "campaigns").exists(), "no trial ran here"
     with CampaignCommand(campaign.folder, (commands / "drillyard",)) as local:
         local.run("whole", within_s=within_s)
@@ -77,7 +83,7 @@ def test_a_cancel_and_a_lost_scheduler_leave_no_cluster(hosts, campaign, command
     for is_cancelled in (True, False):
         assert worker.poll() is None
         process = campaign.begin("out")
-        seen = until(lambda: next(there.glob("seen-*.json"), None), "the operator")
+        seen = until(lambda: next(there.glob("seen-*.json"), None), "the operator", timeout_s=240, interval_s=0.2)
         assert Path(json.loads(seen.read_text())["DRILLYARD_HOME"]).is_relative_to(home)
         assert len(processes_in(home)) >= 7
         seen.unlink()
@@ -88,7 +94,12 @@ def test_a_cancel_and_a_lost_scheduler_leave_no_cluster(hosts, campaign, command
         assert process.wait(200) == (130 if is_cancelled else 3), campaign.log
         assert ("the results so far are kept" if is_cancelled else "the scheduler is gone") in campaign.log
         assert "Traceback" not in campaign.log
-        until(lambda: not processes_in(home) and not trial_of(hosts, "only"), "the end of the cluster")
+        until(
+            lambda: not processes_in(home) and not trial_of(hosts, "only"),
+            "the end of the cluster",
+            timeout_s=240,
+            interval_s=0.2,
+        )
     assert not campaign.attempts("out")
 
 

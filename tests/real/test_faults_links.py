@@ -19,7 +19,7 @@ from drillyard.access import Scope
 from drillyard.clients.calls import CallFailed
 from drillyard.faults.guard_link import LOCK_FILE
 from tests.support.ports import free_ports
-from tests.support.tikv_members import wait_until
+from tests.support.waiting import until
 
 NAME = "faults"
 PATIENCE_S = 90
@@ -99,13 +99,15 @@ def test_latency(place):
 def test_packet_loss(place):
     with place.cluster.fault("packet-loss", place.real, peer="clients", percent=20) as fault:
         assert "packets were lost" in fault.effect
-        wait_until("an answer waits for a retransmission", lambda: max(place.answer_times(3)) >= 0.2, PATIENCE_S)
+        until(lambda: max(place.answer_times(3)) >= 0.2, "an answer waits for a retransmission", timeout_s=PATIENCE_S)
 
 
 def test_stutter(place):
     with place.cluster.fault("stutter", place.real, stop_ms=200, run_ms=5) as fault:
         assert "% of the time" in fault.effect
-        wait_until("an answer comes late", lambda: 0.1 <= max(place.answer_times(3, 20)) < float("inf"), PATIENCE_S)
+        until(
+            lambda: 0.1 <= max(place.answer_times(3, 20)) < float("inf"), "an answer comes late", timeout_s=PATIENCE_S
+        )
 
 
 def test_low_space(place):
@@ -114,7 +116,7 @@ def test_low_space(place):
         with place.cluster.fault("low-space", "tikv1", left_mb=left_mb) as fault:
             assert fault.has_effect
             assert (left_mb - 20) * MIB < place.available() < (left_mb + 1) * MIB
-    wait_until("PD reports the whole disk", lambda: place.available() > 600 * MIB, PATIENCE_S)
+    until(lambda: place.available() > 600 * MIB, "PD reports the whole disk", timeout_s=PATIENCE_S)
 
 
 def test_a_cut_between_two_members_leaves_clients_alone(place):
@@ -122,8 +124,8 @@ def test_a_cut_between_two_members_leaves_clients_alone(place):
     if place.real not in ends:  # a cut from the leader has another cause
         ends = {"pd0", "pd1", "pd2"} - {place.cluster.verify(wait_s=PATIENCE_S).pd_leader}
     with place.cluster.fault("cut", min(ends), peer=max(ends)):
-        wait_until("verify names the cut", place.is_cut, PATIENCE_S)
-        wait_until("a client gets an answer", place.answers, PATIENCE_S)
+        until(place.is_cut, "verify names the cut", timeout_s=PATIENCE_S)
+        until(place.answers, "a client gets an answer", timeout_s=PATIENCE_S)
     assert place.cluster.verify(wait_s=PATIENCE_S).is_ready
 
 
@@ -138,8 +140,8 @@ def test_a_cut_outlasts_a_restart_and_ends_with_a_killed_guard(place):
         began = time.monotonic()
         return not place.answers() and time.monotonic() - began >= 2.0
 
-    wait_until("the new run is cut off", is_silent, PATIENCE_S)
+    until(is_silent, "the new run is cut off", timeout_s=PATIENCE_S)
     os.kill(int((place.home / LOCK_FILE).read_text().split()[0]), signal.SIGKILL)
-    wait_until("the cut ends by itself", place.answers, PATIENCE_S)
+    until(place.answers, "the cut ends by itself", timeout_s=PATIENCE_S)
     place.cluster.heal()
     assert place.cluster.verify(wait_s=PATIENCE_S).is_ready

@@ -9,11 +9,12 @@ from functools import partial
 import pytest
 import yaml
 from compose_subject import EMULATED, REAL_PD
-from kubernetes_node import eventually, running
+from kubernetes_node import running
 
 from drillyard.drills import catalogue
 from drillyard.faces import exits
 from drillyard.runtimes.kubernetes.namespace import PERMISSIONS
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.timeout(1500)
 KINDS = "statefulsets,services,configmaps,poddisruptionbudgets,pods"
@@ -93,8 +94,10 @@ def test_data_survives_all_pods_and_down_until_it_is_deleted(node, shell):
 
     assert yard("down", "--delete-data").code == exits.OK
     assert namespace not in node.names("default", "namespaces")
-    eventually(
-        lambda: not [one for one in node.items("default", "pv") if one["spec"]["claimRef"]["namespace"] == namespace]
+    until(
+        lambda: not [one for one in node.items("default", "pv") if one["spec"]["claimRef"]["namespace"] == namespace],
+        timeout_s=180,
+        interval_s=1,
     )
     assert not list(shell.home.glob("deployments/life/*.json"))
 
@@ -103,7 +106,7 @@ def test_data_survives_all_pods_and_down_until_it_is_deleted(node, shell):
 def test_members_faults_load_and_clients(node, shell, tmp_path):
     yard = named(shell, "work")
     assert up(node, yard).code == exits.OK
-    eventually(lambda: "tolerates   1 PD failure and 1 TiKV failure" in yard("status").out)
+    until(lambda: "tolerates   1 PD failure and 1 TiKV failure" in yard("status").out, timeout_s=180, interval_s=1)
     assert yard("pause", "pd1").code == exits.OK
     assert cause(yard)["name"] == "paused"
     assert yard("resume", "pd1").code == exits.OK
@@ -190,7 +193,7 @@ def test_a_server_that_ends_after_each_start_has_its_cause(node, shell, tmp_path
     yard = named(shell, "loop")
     words = "up", "--runtime", "kubernetes", "--context", node.context, "--topology", str(tmp_path / "t.toml")
     assert yard(*words, "--timeout", "180").code == exits.MEMBER_EXITED
-    eventually(lambda: (cause(yard)["name"], cause(yard)["members"]) == (name, ["only"]))
+    until(lambda: (cause(yard)["name"], cause(yard)["members"]) == (name, ["only"]), timeout_s=180, interval_s=1)
 
 
 @pytest.mark.long
@@ -269,11 +272,15 @@ def test_pods_of_an_operator_are_adopted_and_only_read(node, shell, prefix, key)
     node.kubectl("create", "namespace", "tidb")
     try:
         node.kubectl("-n", "tidb", "apply", "-f", "-", given=yaml.safe_dump_all(in_shape_of_operator(prefix, key)))
-        eventually(lambda: shell("adopt", "basic", *place).code == exits.OK)
+        until(lambda: shell("adopt", "basic", *place).code == exits.OK, timeout_s=180, interval_s=1)
         assert "there are: basic" in shell("adopt", "other", *place).err
         assert yard("act", "set", "setting=replication.max-replicas", "value=1", "--yes").code == exits.BAD_INPUT
         assert shell("attach", "basic", "--allow-actions").code == exits.OK
-        eventually(lambda: yard("act", "set", "setting=replication.max-replicas", "value=1", "--yes").code == exits.OK)
+        until(
+            lambda: yard("act", "set", "setting=replication.max-replicas", "value=1", "--yes").code == exits.OK,
+            timeout_s=180,
+            interval_s=1,
+        )
         for _ in range(2):
             report = yard("verify", "--wait", "--timeout", "180", "--json").document["report"]
             assert (report["is_ready"], report["were_writes_tried"]) == (True, False), report

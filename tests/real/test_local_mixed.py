@@ -15,7 +15,8 @@ from drillyard.faces.api import Cluster, Ending, Wanted, Yard
 from drillyard.model.topology import Topology
 from drillyard.runtimes.local.plans import Executable, Executables
 from drillyard.runtimes.local.runtime import LocalRuntime
-from tests.support.runtime_contract import SCENARIOS, LocalSubject, Subject, run, settled, until
+from tests.support.runtime_contract import SCENARIOS, LocalSubject, Subject, run, settled
+from tests.support.waiting import until_async
 
 ANY_ONE = "tolerates 1 PD failure and 1 TiKV failure"
 
@@ -34,7 +35,7 @@ async def may_fail(cluster: Cluster, *text: str) -> None:
         told = seen.text if seen is not None else ()
         return len(told) == len(text) and all(map(str.startswith, told, text))
 
-    await until(is_told)
+    await until_async(is_told, timeout_s=60)
 
 
 @pytest.mark.parametrize("era", ["81", "66"])

@@ -16,7 +16,8 @@ from compose_subject import docker
 import drillyard
 from drillyard.access import Scope
 from drillyard.model.tape import Kind
-from tests.support.program_run import ProgramRun, kill_during, wait_until
+from tests.support.program_run import ProgramRun, kill_during
+from tests.support.waiting import until
 
 ROOT = Path(__file__).parents[2]
 PD_CTL = Path(os.environ.get("DRILLYARD_REAL_PD_DIR", ROOT / ".cache" / "real-pd")) / "pd-ctl"
@@ -96,5 +97,5 @@ def test_the_container_ends_when_drillyard_is_killed(tmp_path: Path, monkeypatch
         return output and docker("ps", "--all", "--quiet", "--filter", f"volume={output.strip()}")
 
     output = kill_during(tmp_path, script, containers, sandbox=True)
-    wait_until(lambda: not containers(output))
+    until(lambda: not containers(output), timeout_s=60)
     shutil.rmtree(output.strip())

@@ -17,7 +17,8 @@ from real_pd import executable
 from drillyard.wire import metapb, pdpb
 from drillyard.wire.rpc import Channel
 from drillyard.wire.services import PD
-from tests.support.pd_processes import CONFIG, EMULATED, PdProcesses, until
+from tests.support.pd_processes import CONFIG, EMULATED, PdProcesses
+from tests.support.waiting import until
 
 V1 = "/pd/api/v1"
 NO_SPACE = "etcdserver: mvcc: database space exceeded"
@@ -72,7 +73,7 @@ def test_a_full_database_is_repaired(pds: PdProcesses) -> None:
     pds.start()
     assert pds.told(0, f"{V1}/config")["quota-backend-bytes"] == "4MiB"
     put = {"key": coded("/tool"), "value": coded("x" * 100_000)}
-    until(lambda: pds.send(0, "POST", "/v3/kv/put", put)[0] == 429, "a refusal", 60)
+    until(lambda: pds.send(0, "POST", "/v3/kv/put", put)[0] == 429, "a refusal", timeout_s=60)
     until(lambda: pds.get(0, f"{V1}/leader")[0] == 503, "no leader")
     assert pds.get(0, "/health")[0] == 503
     assert etcd(pds, "kv/put", key=coded("small")) == {"error": NO_SPACE, "code": 8, "message": NO_SPACE}
@@ -134,4 +135,4 @@ class TestOneOfThree:
         shutil.rmtree(pds.home / "pd1")
         pds.newcomers[1] = f"http://127.0.0.1:{pds.client_ports[0]}"
         pds.start(1)
-        until(lambda: pds.member_names(1) == ["pd0", "pd1"], "a second member", 60)
+        until(lambda: pds.member_names(1) == ["pd0", "pd1"], "a second member", timeout_s=60)

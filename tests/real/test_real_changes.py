@@ -17,7 +17,7 @@ from drillyard.clients.pd_api import EVICTION
 from drillyard.faces.api import Yard
 from drillyard.flows import pd_joining
 from tests.support.shell import Shell
-from tests.support.tikv_members import wait_until
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.timeout(600)
 
@@ -44,7 +44,7 @@ class RealCluster:
                 return (json.load(found),)
             return None
 
-        return wait_until(f"PD answers {path}", answer)[0]
+        return until(answer, f"PD answers {path}")[0]
 
     def pds(self) -> list[str]:
         return sorted(one["name"] for one in self.pd("/members")["members"])
@@ -114,7 +114,7 @@ def test_actions_and_faults_mean_the_new_store_of_a_replaced_member(cluster: Rea
     old = stores()
     with cluster.shell.begin("replace", "tikv1") as replacing:
         try:
-            (new,) = wait_until("PD lists a new store", lambda: stores() - old, 120)
+            (new,) = until(lambda: stores() - old, "PD lists a new store", timeout_s=120)
         finally:
             replacing.kill()
     for _ in range(4):  # PD lists them in another order each time

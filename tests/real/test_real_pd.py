@@ -11,7 +11,8 @@ import pytest
 from real_pd import RealPd, voters_of
 from tikv import RawClient, TiKVError
 
-from tests.support.tikv_members import TikvProcess, wait_until
+from tests.support.tikv_members import TikvProcess
+from tests.support.waiting import until
 
 
 @pytest.fixture(scope="module")
@@ -39,7 +40,7 @@ def write_and_read(pd: RealPd, key: bytes) -> None:
         finally:
             client.close()
 
-    wait_until(f"{key!r} is written and read", attempt)
+    until(attempt, f"{key!r} is written and read")
 
 
 def log_of(stores: list[TikvProcess]) -> str:
@@ -65,7 +66,7 @@ def stop_balancing(pd: RealPd) -> None:
             pd.control("scheduler", "remove", name)
         return not left and not pd.get("operators")
 
-    wait_until("PD balances nothing any more", are_gone)
+    until(are_gone, "PD balances nothing any more")
 
 
 # The tests of this file are one story: each begins where the one before it ended.
@@ -74,15 +75,15 @@ def stop_balancing(pd: RealPd) -> None:
 def test_three_stores_come_up(pd: RealPd, stores: list[TikvProcess], tmp_path: Path) -> None:
     for member in stores[:3]:
         member.start()
-    wait_until("three stores are Up", lambda: list(pd.store_states().values()) == ["Up"] * 3)
+    until(lambda: list(pd.store_states().values()) == ["Up"] * 3, "three stores are Up")
     shown = pd.get("stores")["stores"][0]["store"]
     assert shown["version"] == "8.1.0"
     assert shown["git_hash"].startswith("drillyard-")
 
 
 def test_a_fresh_pd_has_its_region_split_and_each_part_replicated(pd: RealPd, stores: list[TikvProcess]) -> None:
-    wait_until("five regions", lambda: len(pd.regions()) == 5)
-    wait_until("three voters each", lambda: all(len(voters_of(region)) == 3 for region in pd.regions()))
+    until(lambda: len(pd.regions()) == 5, "five regions")
+    until(lambda: all(len(voters_of(region)) == 3 for region in pd.regions()), "three voters each")
     regions = pd.regions()
     assert regions[0]["start_key"] == regions[-1]["end_key"] == ""
     for one, next_one in pairwise(regions):
@@ -101,8 +102,8 @@ def test_a_region_is_split_and_merged_by_pd_ctl(pd: RealPd, stores: list[TikvPro
     write_and_read(pd, b"b")
     before = pd.region()
     pd.control("operator", "add", "split-region", str(before["id"]), "--policy=scan")
-    wait_until("six regions", lambda: len(pd.regions()) == 6)
-    wait_until("each part is led", lambda: all(region["leader"].get("store_id") for region in pd.regions()))
+    until(lambda: len(pd.regions()) == 6, "six regions")
+    until(lambda: all(region["leader"].get("store_id") for region in pd.regions()), "each part is led")
     left, right = pd.regions()[:2]
     assert right["id"] == before["id"]
     assert left["end_key"] == right["start_key"]
@@ -110,40 +111,40 @@ def test_a_region_is_split_and_merged_by_pd_ctl(pd: RealPd, stores: list[TikvPro
     write_and_read(pd, b"a")
     write_and_read(pd, b"c")
     pd.control("operator", "add", "merge-region", str(left["id"]), str(right["id"]))
-    wait_until("five regions again", lambda: len(pd.regions()) == 5)
+    until(lambda: len(pd.regions()) == 5, "five regions again")
     merged = pd.region()
     assert (merged["id"], merged["start_key"], merged["end_key"]) == (right["id"], "", before["end_key"])
     assert merged["epoch"]["version"] > max(left["epoch"]["version"], right["epoch"]["version"])
     client = RawClient(pd.endpoints.split(","))
     assert [client.get(key) for key in (b"a", b"b", b"c")] == [b"value of a", b"value of b", b"value of c"]
     client.close()
-    wait_until("the source is gone everywhere", lambda: log_of(stores).count(f"region {left['id']} is a part") == 3)
+    until(lambda: log_of(stores).count(f"region {left['id']} is a part") == 3, "the source is gone everywhere")
 
 
 def test_leadership_moves_by_pd_ctl(pd: RealPd, stores: list[TikvProcess]) -> None:
     region = pd.region()
     for target in sorted(pd.voters() - {leading_store(pd)}):
         assert "Success" in pd.control("operator", "add", "transfer-leader", str(region["id"]), str(target))
-        wait_until(f"store {target} leads", partial(is_led_by, pd, target))
+        until(partial(is_led_by, pd, target), f"store {target} leads")
         write_and_read(pd, b"led by %d" % target)
     assert pd.region()["epoch"] == region["epoch"]
 
 
 def test_a_peer_moves_to_a_fourth_store_through_the_joint_state(pd: RealPd, stores: list[TikvProcess]) -> None:
     stores[3].start()
-    wait_until("the fourth store is Up", lambda: pd.store_states().get(stores[3].address) == "Up")
+    until(lambda: pd.store_states().get(stores[3].address) == "Up", "the fourth store is Up")
     fourth = pd.store_ids()[stores[3].address]
     region = pd.region()
     leaving = leading_store(pd)  # the hardest one: leadership has to move on the way
     pd.control("operator", "add", "transfer-peer", str(region["id"]), str(leaving), str(fourth))
-    wait_until("the peer has moved", lambda: fourth in pd.voters() and leaving not in pd.voters())
+    until(lambda: fourth in pd.voters() and leaving not in pd.voters(), "the peer has moved")
     assert len(pd.voters()) == 3
     # One for the learner, two for entering and two for leaving the joint state, one for the removal.
     moved = {"conf_ver": region["epoch"]["conf_ver"] + 6, "version": region["epoch"]["version"]}
     assert pd.region()["epoch"] == moved
     write_and_read(pd, b"moved")
     left = next(member for member in stores if pd.store_ids()[member.address] == leaving)
-    wait_until("the old peer is destroyed", lambda: "is destroyed" in left.log_text)
+    until(lambda: "is destroyed" in left.log_text, "the old peer is destroyed")
 
 
 def test_a_killed_store_is_disconnected_and_comes_back(pd: RealPd, stores: list[TikvProcess]) -> None:
@@ -151,24 +152,24 @@ def test_a_killed_store_is_disconnected_and_comes_back(pd: RealPd, stores: list[
     killed = next(member for member in stores if pd.store_ids()[member.address] == leader)
     killed.kill()
     write_and_read(pd, b"without one")
-    wait_until("PD notices", lambda: pd.store_states()[killed.address] == "Disconnected", timeout_s=40)
+    until(lambda: pd.store_states()[killed.address] == "Disconnected", "PD notices", timeout_s=40)
     killed.start()
-    wait_until("it is Up again", lambda: set(pd.store_states().values()) == {"Up"})
-    wait_until("no peer is pending", lambda: all(len(voters_of(region)) == 3 for region in pd.regions()))
+    until(lambda: set(pd.store_states().values()) == {"Up"}, "it is Up again")
+    until(lambda: all(len(voters_of(region)) == 3 for region in pd.regions()), "no peer is pending")
 
 
 def test_the_leader_of_pd_dies(pd: RealPd, stores: list[TikvProcess]) -> None:
     leader = pd.leader()
     assert leader is not None
     pd.kill(leader)
-    wait_until("another PD member leads", lambda: pd.leader() not in (None, leader), timeout_s=60)
-    wait_until("all stores are Up", lambda: list(pd.store_states().values()) == ["Up"] * 4)
+    until(lambda: pd.leader() not in (None, leader), "another PD member leads", timeout_s=60)
+    until(lambda: list(pd.store_states().values()) == ["Up"] * 4, "all stores are Up")
     write_and_read(pd, b"under another PD")
-    wait_until("PD knows the first region again", lambda: len(pd.voters()) == 3 and leading_store(pd))
+    until(lambda: len(pd.voters()) == 3 and leading_store(pd), "PD knows the first region again")
     target = min(pd.voters() - {leading_store(pd)})
     transfer = ("operator", "add", "transfer-leader", str(pd.region()["id"]), str(target))
-    wait_until("PD takes orders again", lambda: "Success" in pd.control(*transfer))
-    wait_until("steps reach the stores again", lambda: leading_store(pd) == target)
+    until(lambda: "Success" in pd.control(*transfer), "PD takes orders again")
+    until(lambda: leading_store(pd) == target, "steps reach the stores again")
 
 
 def test_nothing_that_was_acknowledged_is_lost(pd: RealPd, stores: list[TikvProcess]) -> None:

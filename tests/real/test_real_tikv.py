@@ -18,7 +18,7 @@ from drillyard.clients.tikv import RawClient
 from drillyard.faces import exits
 from drillyard.wire import kvrpcpb, services
 from tests.support.shell import CLI, Shell
-from tests.support.tikv_members import wait_until
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.timeout(600)
 PATIENCE_S = 100
@@ -47,7 +47,9 @@ def members(yard: Shell) -> dict[str, Any]:
 
 
 def cause_of_an_exit(yard: Shell) -> dict[str, Any]:
-    wait_until("a member exits", lambda: any(one["state"] == "exited" for one in members(yard).values()), PATIENCE_S)
+    until(
+        lambda: any(one["state"] == "exited" for one in members(yard).values()), "a member exits", timeout_s=PATIENCE_S
+    )
     error = yard("verify", "--json").document["error"]
     assert "thread_id" not in error["text"]
     assert all(len(line) <= 500 for line in error["log_lines"])

@@ -5,11 +5,11 @@ import os
 import signal
 import subprocess
 import sys
-import time
 from contextlib import suppress
 
 import psutil
-import pytest
+
+from tests.support.waiting import until
 
 signal.signal(signal.SIGINT, signal.default_int_handler)  # in the background of a shell, commands would ignore it
 
@@ -24,15 +24,6 @@ os.rename(f"seen-{os.getpid()}.new", f"seen-{os.getpid()}.json")
 while not os.path.exists("go"):
     time.sleep(0.2)
 """
-
-
-def until(find, what, within_s=WAIT_S):
-    over = time.monotonic() + within_s
-    while not (found := find()):
-        if time.monotonic() > over:
-            pytest.fail(f"waited in vain for {what}")
-        time.sleep(0.2)
-    return found
 
 
 def processes_in(home):
@@ -86,13 +77,23 @@ class CampaignCommand:
     def kill_at(self, output, count, within_s=WAIT_S):
         """With SIGKILL, when so many attempts have a result."""
         process = self.begin(output)
-        until(lambda: len(self.attempts(output)) >= count or process.poll() is not None, "results", within_s)
+        until(
+            lambda: len(self.attempts(output)) >= count or process.poll() is not None,
+            "results",
+            timeout_s=within_s,
+            interval_s=0.2,
+        )
         process.kill()
         assert process.wait() == -signal.SIGKILL, self.log
 
     def seen(self, count):
         """By so many operators that wait."""
-        until(lambda: len(list(self.folder.glob("seen-*.json"))) >= count, f"{count} operators")
+        until(
+            lambda: len(list(self.folder.glob("seen-*.json"))) >= count,
+            f"{count} operators",
+            timeout_s=WAIT_S,
+            interval_s=0.2,
+        )
         return [json.loads(path.read_text()) for path in self.folder.glob("seen-*.json")]
 
     def report(self, output):

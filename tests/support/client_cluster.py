@@ -1,51 +1,39 @@
-"""A cluster as the client tests see it: who leads what, by PD's word, and waits that poll with a deadline."""
+"""A cluster as the client tests see it: who leads what, according to PD."""
 
 from __future__ import annotations
 
 import json
 import os
 import signal
-import time
 import urllib.error
 import urllib.request
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import drillyard
 from drillyard.faces.api import SyncCluster
 from drillyard.judge.report import Ending
 from drillyard.model.topology import PURPOSES, Topology
 from tests.support.ports import free_port
-
-T = TypeVar("T")
+from tests.support.waiting import until
 
 READY_S = 40.0  # on a busy machine; a quiet one needs less than three seconds
 SERVED_S = 20.0
 
 
-def eventually(look: Callable[[], T | None], what: str, timeout_s: float = SERVED_S) -> T:
-    """What `look` brings as soon as it brings something true."""
-    deadline = time.monotonic() + timeout_s
-    while True:
-        found = look()
-        if found:
-            return found
-        assert time.monotonic() < deadline, f"not within {timeout_s:g} s: {what}"
-        time.sleep(0.05)
-
-
 class ClientCluster:
     """A running cluster and the questions that the tests ask of it."""
 
-    def __init__(self, cluster: SyncCluster) -> None:
+    def __init__(self, cluster: SyncCluster, home: Path | None = None) -> None:
+        self.home = home
         self.cluster = cluster
         self.pd_endpoints = list(cluster.pd_endpoints)
 
     def region_leader(self) -> str:
         """The TiKV member that leads the first region, once PD knows one that runs."""
-        return eventually(self._region_leader, "PD names a region leader that runs")
+        return until(self._region_leader, "PD names a region leader that runs")
 
     def other_store(self) -> str:
         """A TiKV member that does not lead the first region."""
@@ -57,7 +45,7 @@ class ClientCluster:
         return self._members("pd")
 
     def pd_leader(self) -> str:
-        return eventually(self._pd_leader, "PD members name a leader that runs")
+        return until(self._pd_leader, "PD members name a leader that runs")
 
     def pids(self) -> list[int]:
         return [row.pid for row in self.cluster.status().members if row.pid is not None]
@@ -66,7 +54,7 @@ class ClientCluster:
         """SIGKILL to every member at once."""
         for pid in self.pids():
             os.kill(pid, signal.SIGKILL)
-        eventually(lambda: not self.pids(), "the keeper has seen every member end")
+        until(lambda: not self.pids(), "the keeper has seen every member end")
 
     def split(self, *keys: bytes) -> None:
         """Has the regions that hold these keys cut there, one after the other, as an administrator would."""
@@ -74,7 +62,7 @@ class ClientCluster:
             self._split_at(key.hex().upper())
 
     def _split_at(self, wanted: str) -> None:
-        regions = eventually(lambda: (self.ask("regions") or {}).get("regions"), "PD lists the regions")
+        regions = until(lambda: (self.ask("regions") or {}).get("regions"), "PD lists the regions")
         held = next(
             each for each in regions if each["start_key"] < wanted and (not each["end_key"] or wanted < each["end_key"])
         )
@@ -82,7 +70,7 @@ class ClientCluster:
         url = f"http://{self.pds()[self.pd_leader()]}/pd/api/v1/operators"
         with urllib.request.urlopen(urllib.request.Request(url, json.dumps(order).encode(), method="POST"), timeout=5):
             pass
-        eventually(lambda: self._is_cut(wanted, len(regions) + 1), f"PD knows who leads on both sides of {wanted}")
+        until(lambda: self._is_cut(wanted, len(regions) + 1), f"PD knows who leads on both sides of {wanted}")
 
     def _is_cut(self, wanted: str, count: int) -> bool:
         """A client that asks PD between the meta of a region and its leader is told of none, and not all ask again."""
@@ -129,9 +117,10 @@ class ClientCluster:
 
 
 @contextmanager
-def started(home: Path) -> Iterator[ClientCluster]:
-    with drillyard.cluster_sync(home=home, topology=settled(Topology.of()), timeout_s=READY_S) as cluster:
-        yield ClientCluster(cluster)
+def started(home: Path, topology: Topology | None = None) -> Iterator[ClientCluster]:
+    topology = settled(topology or Topology.of())
+    with drillyard.cluster_sync(home=home, topology=topology, timeout_s=READY_S) as cluster:
+        yield ClientCluster(cluster, home)
 
 
 def settled(topology: Topology) -> Topology:

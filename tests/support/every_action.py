@@ -1,6 +1,5 @@
 """Every action and every undo, on a cluster with many regions that end at raw and at transactional keys."""
 
-import asyncio
 from contextlib import aclosing, closing, suppress
 from functools import partial
 
@@ -13,22 +12,13 @@ from drillyard.clients.timestamps import LOGICAL_BITS
 from drillyard.errors import DrillyardError
 from drillyard.inputs.topology_file import parse_topology
 from drillyard.wire import keys, kvrpcpb
+from tests.support.waiting import until_async
 
 PARTS = 12  # regions with raw keys, and as many with transactional ones
 WAIT_S = 120.0
 LIMIT, SHUFFLE = "schedule.leader-schedule-limit", "shuffle-leader-scheduler"
 EVICTION = "evict-leader-scheduler"
 RECOVERIES = {"force-new-cluster", "pd-recover", "remove-failed-stores"}  # solutions of drills take them
-
-
-async def eventually(read, what):
-    try:
-        async with asyncio.timeout(WAIT_S):
-            while not (found := await read()):  # noqa: ASYNC110
-                await asyncio.sleep(0.1)
-    except TimeoutError:
-        raise AssertionError(f"not within {WAIT_S:g} s: {what}") from None
-    return found
 
 
 class Tour:
@@ -89,7 +79,7 @@ class Tour:
                         await self.pd.request("POST", "/operators", body)
             return not missing
 
-        await eventually(is_split, "the regions are split")
+        await until_async(is_split, "the regions are split", timeout_s=WAIT_S, interval_s=0.1)
         await self.ready()
         for key in raw:
             await self.cluster.put(key, key)
@@ -116,7 +106,9 @@ class Tour:
         async with self.executor.cluster.transactions() as client:
             start = await client.timestamps.get(client.until()) - (60_000 << LOGICAL_BITS)
             for key in self.txn_keys:
-                await eventually(partial(self.lock, client, key, start), f"{key} is locked")
+                await until_async(
+                    partial(self.lock, client, key, start), f"{key} is locked", timeout_s=WAIT_S, interval_s=0.1
+                )
         expected = [{"transaction": start, "keys": PARTS, "first": self.txn_keys[0].decode()}]
         (found,) = await self.read("locks")
         assert found.pop("age_s") >= 60
@@ -141,7 +133,7 @@ class Tour:
         async def leads_none():
             return all(one["leader"].get("store_id") != store for one in await self.regions())
 
-        await eventually(leads_none, "tikv0 leads no region")
+        await until_async(leads_none, "tikv0 leads no region", timeout_s=WAIT_S, interval_s=0.1)
         await self.undo(first)
         assert EVICTION not in (await self.state())[1]
 
@@ -149,7 +141,7 @@ class Tour:
         async def read():
             return next(one["store_id"] for one in (await self.read("members"))["members"] if one["name"] == member)
 
-        return await eventually(read, f"PD names the store of {member}")
+        return await until_async(read, f"PD names the store of {member}", timeout_s=WAIT_S, interval_s=0.1)
 
     async def leaders(self):
         off = await self.do("set", setting=LIMIT, value=0)
@@ -159,7 +151,7 @@ class Tour:
             await self.executor.call("move-leader", {"region": region, "member": "tikv2"})
             return any(one["id"] == region and one["leader"].get("store_id") == store for one in await self.regions())
 
-        await eventually(is_moved, "the leader is moved")
+        await until_async(is_moved, "the leader is moved", timeout_s=WAIT_S, interval_s=0.1)
         self.done.add("move-leader")
         await self.undo(off)
         other = "pd1" if (await self.pd.request("GET", "/leader"))["name"] == "pd0" else "pd0"
@@ -168,7 +160,7 @@ class Tour:
         async def leads():
             return (await self.pd.request("GET", "/leader")).get("name") == other
 
-        await eventually(leads, f"{other} leads")
+        await until_async(leads, f"{other} leads", timeout_s=WAIT_S, interval_s=0.1)
 
     async def disks(self):
         refused = await self.executor.call("grow-disk", {"member": "tikv0"})
@@ -203,7 +195,7 @@ class Tour:
             await self.executor.call("split-region", {"region": region})
             return len(await self.regions()) > len(before)
 
-        await eventually(is_split, "the region is split")
+        await until_async(is_split, "the region is split", timeout_s=WAIT_S, interval_s=0.1)
         self.done.add("split-region")
 
     async def hosts(self):
@@ -239,7 +231,9 @@ class Tour:
         assert any(key.endswith("/timestamp") for key in status["versions"])
         async with aclosing(self.cluster.watch()) as changes:
             await anext(changes)
-            await eventually(partial(self.has_history, "tikv0"), "metrics are recorded")
+            await until_async(
+                partial(self.has_history, "tikv0"), "metrics are recorded", timeout_s=WAIT_S, interval_s=0.1
+            )
 
     async def has_history(self, member):
         answer = await self.executor.call("metric-history", {"member": member, "match": "tikv_raftstore_region_count"})
@@ -270,8 +264,8 @@ class Tour:
         async def has_leader():
             return (await self.read("pd-members"))["leads_for_s"] is not None
 
-        await eventually(reaches_all, "tikv0 reaches all")
-        await eventually(has_leader, "PD's leader is known")
+        await until_async(reaches_all, "tikv0 reaches all", timeout_s=WAIT_S, interval_s=0.1)
+        await until_async(has_leader, "PD's leader is known", timeout_s=WAIT_S, interval_s=0.1)
         assert await self.read("metrics", member="tikv0", match="_seconds", window_s=0.1)
         assert await self.read("logs", member="tikv0")
         assert await self.read("metrics", member="tikv0", match="tikv_raftstore_region_count")
@@ -298,8 +292,8 @@ class Tour:
         async def is_forgotten():
             return (await self.executor.call("forget", {"member": "tikv0"})).outcome is Outcome.DONE
 
-        await eventually(is_empty, "tikv0 has no replica")
-        await eventually(is_forgotten, "tikv0 is a tombstone")
+        await until_async(is_empty, "tikv0 has no replica", timeout_s=WAIT_S, interval_s=0.1)
+        await until_async(is_forgotten, "tikv0 is a tombstone", timeout_s=WAIT_S, interval_s=0.1)
         self.done.add("forget")
         assert "tikv0" not in (await self.state())[2]
 

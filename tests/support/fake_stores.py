@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from typing import Any, TypeVar
 
 from google.protobuf.message import Message
@@ -17,21 +17,9 @@ from drillyard.wire import eraftpb, metapb, pdpb
 from drillyard.wire.method import Method
 from drillyard.wire.rpc import Channel, RpcError, Status
 from drillyard.wire.services import PD
+from tests.support.waiting import until_async
 
 Answer = TypeVar("Answer", bound=Message)
-
-
-async def until(condition: Callable[[], Any], what: str, within_s: float = 20.0) -> Any:
-    """Polls until a condition holds, and returns what it gave."""
-    deadline = time.monotonic() + within_s
-    while time.monotonic() < deadline:
-        value = condition()
-        if asyncio.iscoroutine(value):
-            value = await value
-        if value:
-            return value
-        await asyncio.sleep(0.02)
-    raise AssertionError(f"not within {within_s} s: {what}")
 
 
 class PdClient:
@@ -63,7 +51,7 @@ class PdClient:
                     return port
             return 0
 
-        self.leader_port = await until(ask, "a PD leader that serves")
+        self.leader_port = await until_async(ask, "a PD leader that serves")
         return self.leader_port
 
     async def call(self, method: Method[Any, Answer], request: Any, *, repeat: bool = True) -> Answer:

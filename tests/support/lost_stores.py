@@ -8,18 +8,11 @@ from drillyard.flows.operate import operate
 from drillyard.flows.up import verify
 from drillyard.judge.report import Ending
 from drillyard.model.deployment import Operation
+from tests.support.waiting import until_async
 
 PATH = "/admin/unsafe/remove-failed-stores"
 KEYS = [b"key%02d" % number for number in range(30)]
 FINISHED = "Unsafe recovery Finished"
-
-
-async def until(what, holds, seconds=120):
-    for _ in range(4 * seconds):
-        if found := await holds():
-            return found
-        await asyncio.sleep(0.25)
-    raise AssertionError(f"not within {seconds} s: {what}")
 
 
 async def regions_of(cluster):
@@ -52,8 +45,8 @@ async def spread(cluster):
                 await cluster.pd.request("POST", "/operators", order | {"peer_roles": ["voter"] * 3})
         return not misplaced
 
-    await until("the splits", is_split)
-    await until("the moves", is_placed)
+    await until_async(is_split, "the splits", timeout_s=120, interval_s=0.25)
+    await until_async(is_placed, "the moves", timeout_s=120, interval_s=0.25)
     await write_all(cluster, b"before")
 
 
@@ -64,7 +57,7 @@ async def write_all(cluster, value):
             async def is_written(key=key):
                 return (await client.put(key, value)).is_ok
 
-            await until(f"a write of {key}", is_written, 30)
+            await until_async(is_written, f"a write of {key}", timeout_s=30, interval_s=0.25)
 
 
 async def read_all(cluster):
@@ -77,7 +70,7 @@ async def read_all(cluster):
                 values[key] = result.value
                 return result.is_ok
 
-            await until(f"a read of {key}", is_read, 30)
+            await until_async(is_read, f"a read of {key}", timeout_s=30, interval_s=0.25)
     return values
 
 
@@ -110,7 +103,7 @@ async def kill(cluster, store_ids):
     async def are_missed():
         return all(store.state != "Up" for store in await cluster.pd.stores() if store.store_id in store_ids)
 
-    await until("PD misses the stores", are_missed)
+    await until_async(are_missed, "PD misses the stores", timeout_s=120, interval_s=0.25)
     return [names[store_id] for store_id in store_ids]
 
 
@@ -127,7 +120,7 @@ async def outcome(cluster, seconds=120):
         stages = await cluster.pd.request("GET", f"{PATH}/show")
         return stages[-1]["info"].startswith((FINISHED, "Unsafe recovery Failed")) and stages
 
-    return await until("the end of the recovery", ended, seconds)
+    return await until_async(ended, "the end of the recovery", timeout_s=seconds, interval_s=0.25)
 
 
 async def refilled(cluster, lost):
@@ -135,7 +128,7 @@ async def refilled(cluster, lost):
         regions = await regions_of(cluster)
         return regions and all(len(stores_of(r)) == 3 and not stores_of(r) & set(lost) for r in regions)
 
-    await until("three replicas of each region", is_full)
+    await until_async(is_full, "three replicas of each region", timeout_s=120, interval_s=0.25)
 
 
 async def forget(cluster, names):

@@ -8,7 +8,6 @@ import shlex
 import signal
 import subprocess
 import sys
-import time
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
@@ -19,6 +18,7 @@ from drillyard.model.tape import Kind
 from drillyard.operators.session import OperatorSession, SessionTerms
 from drillyard.operators.table import OperatorOptions, operator_of
 from tests.support.fake_cluster import troubled
+from tests.support.waiting import until
 
 TASK = "You are on call.\nSay `done` at the end."
 EXAMPLES = Path(__file__).parents[2] / "examples"
@@ -48,13 +48,6 @@ class ProgramRun:
         return [fields for each, fields in self.events if each is kind]
 
 
-def wait_until(is_so: Callable[[], object]) -> None:
-    deadline = time.monotonic() + 60
-    while not is_so():
-        assert time.monotonic() < deadline
-        time.sleep(0.05)
-
-
 def kill_during(folder: Path, script: str, has_begun: Callable[[str], object], **options: Any) -> str:
     """Runs a shell script as the operator, and sends SIGKILL to the process with its session. Gives the output."""
     run = f"ProgramRun(Path({str(folder)!r}), 'sh', '-c', {script!r}, **{options!r})"
@@ -62,7 +55,7 @@ def kill_during(folder: Path, script: str, has_begun: Callable[[str], object], *
     output = folder / "output"
     with subprocess.Popen([sys.executable, "-c", code], env=os.environ | {"PYTHONPATH": ":".join(sys.path)}) as process:
         try:
-            wait_until(lambda: output.exists() and has_begun(output.read_text()))
+            until(lambda: output.exists() and has_begun(output.read_text()), timeout_s=60)
         finally:
             process.send_signal(signal.SIGKILL)
     return output.read_text()

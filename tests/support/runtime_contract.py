@@ -11,9 +11,8 @@ import asyncio
 import os
 import signal
 import socket
-import time
 from abc import ABC, abstractmethod
-from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
+from collections.abc import AsyncIterator, Callable, Coroutine
 from dataclasses import dataclass
 from typing import Any
 
@@ -27,6 +26,7 @@ from drillyard.runtimes.local.plans import Executables
 from drillyard.runtimes.local.runtime import LocalRuntime
 from drillyard.system.processes import identity
 from tests.support.ports import free_port
+from tests.support.waiting import until_async
 
 SERVING_S = 60.0  # what the slowest real server may take on a busy machine
 NAME = "contract"
@@ -62,10 +62,10 @@ class Subject(ABC):
         """The deployment, once every address of every member accepts connections."""
         deployment = await self.begin()
         if any(member.is_held_back for member in deployment.members):
-            await until(self.grants_timestamps)
+            await until_async(self.grants_timestamps, timeout_s=SERVING_S)
             await self.runtime.start_rest(NAME)
         for member in deployment.members:
-            await until(lambda member=member: self.serves(member.name))  # type: ignore[misc]
+            await until_async(lambda member=member: self.serves(member.name), timeout_s=SERVING_S)  # type: ignore[misc]
         return await self.runtime.deployment(NAME)
 
     async def grants_timestamps(self) -> bool:
@@ -149,13 +149,6 @@ def _accepts(dial: Callable[[str], str], address: str) -> bool:
         return False
 
 
-async def until(is_so: Callable[[], Awaitable[bool]]) -> None:
-    deadline = time.monotonic() + SERVING_S
-    while not await is_so():
-        assert time.monotonic() < deadline, "it did not come about in time"
-        await asyncio.sleep(0.02)
-
-
 async def first_exit(events: AsyncIterator[MemberEvent]) -> MemberEvent:
     async for event in events:
         if event.kind is EventKind.EXITED:  # pushed, or told at the beginning when the watch came late
@@ -183,7 +176,7 @@ async def a_killed_member_is_recorded_and_comes_back(subject: Subject) -> None:
         assert (found.running, found.pid, found.exit) == (False, None, how)
         assert await subject.is_silent(member.name)
         await subject.runtime.act(NAME, member.name, Operation.START)
-        await until(lambda member=member: subject.serves(member.name))  # type: ignore[misc]
+        await until_async(lambda member=member: subject.serves(member.name), timeout_s=SERVING_S)  # type: ignore[misc]
         again = await subject.look(member.name)
         assert (again.running, again.starts, again.restarts, again.addresses) == (True, 2, 0, member.addresses)
         assert again.pid != member.pid
@@ -227,9 +220,9 @@ async def a_stopped_member_ends_by_itself(subject: Subject) -> None:
     how = (await subject.runtime.act(NAME, member.name, Operation.STOP)).exit
     assert (how.code, how.signal, how.asked) == (0, None, True)
     await subject.runtime.act(NAME, member.name, Operation.RESTART)
-    await until(lambda: subject.serves(member.name))
+    await until_async(lambda: subject.serves(member.name), timeout_s=SERVING_S)
     await subject.runtime.act(NAME, member.name, Operation.RESTART)
-    await until(lambda: subject.serves(member.name))
+    await until_async(lambda: subject.serves(member.name), timeout_s=SERVING_S)
     assert (await subject.look(member.name)).starts == 3
 
 

@@ -7,8 +7,6 @@ import os
 import signal
 import subprocess
 import sys
-import time
-from collections.abc import Callable
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, ClassVar
@@ -26,18 +24,6 @@ raft-base-tick-interval = "100ms"
 pd-store-heartbeat-tick-interval = "500ms"
 pd-heartbeat-tick-interval = "500ms"
 """
-
-
-def wait_until(what: str, holds: Callable[[], Any], timeout_s: float = WAIT_S) -> Any:
-    """Polls until the condition is true and returns what it gave; says what was waited for otherwise."""
-    deadline = time.monotonic() + timeout_s
-    while True:
-        value = holds()
-        if value:
-            return value
-        if time.monotonic() > deadline:
-            raise AssertionError(f"not within {timeout_s} s: {what}")
-        time.sleep(0.02)
 
 
 @dataclass

@@ -23,7 +23,8 @@ from drillyard.faults.fault import Fault, FaultRefused
 from drillyard.judge.report import Report
 from drillyard.model.topology import Topology
 from drillyard.wire import keys, kvrpcpb
-from tests.support.client_cluster import ClientCluster, eventually, settled
+from tests.support.client_cluster import ClientCluster, settled
+from tests.support.waiting import until
 
 REGIONS = 24
 WRITE_S, HEAL_S = 40.0, 120.0
@@ -45,7 +46,7 @@ class ProvenCluster(ClientCluster):
         return httpx.post(f"http://{self.pd_endpoints[0]}/pd/api/v1/{path}", json=body, timeout=60).is_success
 
     def regions(self) -> list[dict[str, Any]]:
-        return eventually(lambda: (self.ask("regions") or {}).get("regions"), "PD lists the regions")
+        return until(lambda: (self.ask("regions") or {}).get("regions"), "PD lists the regions")
 
     def lead_at(self, *members: str) -> None:
         """These stores lead all regions of which they have a replica, in equal parts."""
@@ -63,7 +64,7 @@ class ProvenCluster(ClientCluster):
                     pd.post("/operators", json=move)
             return not moves
 
-        eventually(is_done, f"{members} lead", HEAL_S)
+        until(is_done, f"{members} lead", timeout_s=HEAL_S)
         self.check_healthy()
 
     def prove(self, faults: Sequence[Fault], chance: random.Random, victim: str = "") -> Report:
@@ -157,9 +158,9 @@ def many_regions(home: Path, stores: int = 3, **binaries: str) -> Iterator[Prove
             proven.post("regions/split", {"split_keys": cuts})
             return set(cuts) <= {region["start_key"] for region in proven.regions()}
 
-        eventually(is_split, "the regions are split", HEAL_S)
+        until(is_split, "the regions are split", timeout_s=HEAL_S)
         if stores > 3:
             proven.post("regions/scatter", {"regions_id": [region["id"] for region in proven.regions()]})
-            eventually(lambda: not proven.ask("operators"), "the regions are scattered", HEAL_S)
+            until(lambda: not proven.ask("operators"), "the regions are scattered", timeout_s=HEAL_S)
         proven.check_healthy()
         yield proven

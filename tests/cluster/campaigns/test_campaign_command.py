@@ -8,8 +8,9 @@ from pathlib import Path
 import psutil
 import pytest
 
-from tests.support.campaign_runs import CampaignCommand, processes_in, until
+from tests.support.campaign_runs import CampaignCommand, processes_in
 from tests.support.shell import Shell
+from tests.support.waiting import until
 
 ON_CALL = f"exec:{sys.executable} {Path(__file__).parents[3] / 'examples' / 'on_call.py'}"
 WAITING = f"exec:{sys.executable} waiting.py"
@@ -25,8 +26,13 @@ def campaign(tmp_path):
 
 
 def assert_nothing_is_left(campaign):
-    until(lambda: not processes_in(campaign.home), "the end of all processes")
-    until(lambda: not any(path.is_dir() for path in campaign.home.glob("campaigns/*")), "the removal of the homes")
+    until(lambda: not processes_in(campaign.home), "the end of all processes", timeout_s=240, interval_s=0.2)
+    until(
+        lambda: not any(path.is_dir() for path in campaign.home.glob("campaigns/*")),
+        "the removal of the homes",
+        timeout_s=240,
+        interval_s=0.2,
+    )
 
 
 def test_a_campaign_that_is_killed_twice_has_the_report_of_one_that_is_not(campaign):

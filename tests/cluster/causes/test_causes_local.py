@@ -35,7 +35,7 @@ from drillyard.faces import exits
 from drillyard.model.topology import Role
 from tests.support.ports import free_port
 from tests.support.shell import Ran, Shell
-from tests.support.tikv_members import wait_until
+from tests.support.waiting import until
 
 provokes = pytest.mark.provokes
 pytestmark = pytest.mark.timeout(300)  # see cause_of_up
@@ -99,7 +99,7 @@ def data_of(drillyard: Shell, name: str) -> Path:
 
 def end(drillyard: Shell, name: str, number: int) -> None:
     os.kill(pid_of(drillyard, name), number)
-    wait_until(f"the end of {name}", lambda: member(drillyard, name)["state"] == "exited")
+    until(lambda: member(drillyard, name)["state"] == "exited", f"the end of {name}")
 
 
 @provokes("killed")
@@ -283,9 +283,9 @@ def test_a_removed_store_that_starts_again(drillyard: Shell) -> None:
         stores = [one["store"] for one in pd.get("/stores").json()["stores"]]
         store = f"/store/{next(one['id'] for one in stores if one['address'] == address)}"
         pd.delete(store).raise_for_status()
-        wait_until("its removal", lambda: pd.get(store).json()["store"]["state_name"] == "Tombstone")
+        until(lambda: pd.get(store).json()["store"]["state_name"] == "Tombstone", "its removal")
     assert drillyard("restart", "tikv1").code == 0
-    wait_until("its end", lambda: member(drillyard, "tikv1")["state"] == "exited")
+    until(lambda: member(drillyard, "tikv1")["state"] == "exited", "its end")
     cause = check(drillyard)
     assert (cause["name"], cause["members"], cause["mend"]) == (
         "store-tombstone",
@@ -335,7 +335,7 @@ def test_data_in_use(drillyard: Shell) -> None:
     ]
     other = subprocess.Popen(elsewhere)
     try:
-        wait_until("the other one", lambda: socket.socket().connect_ex(("127.0.0.1", ports[b"addr"])) == 0)
+        until(lambda: socket.socket().connect_ex(("127.0.0.1", ports[b"addr"])) == 0, "the other one")
         cause = cause_of_start(drillyard, "tikv1")
     finally:
         other.kill()
@@ -435,7 +435,7 @@ def test_clock_jump(drillyard: Shell, tmp_path: Path) -> None:
 def test_machine_slept(drillyard: Shell, tmp_path: Path) -> None:
     server = broken(tmp_path / "bin", Role.TIKV, HANG, only="tikv1")  # so that there is something to wait for
     waiting = drillyard.begin("up", "--tikv-binary", server, "--timeout", "12", "--json")
-    wait_until("the start", lambda: drillyard("list", "--json").document["deployments"] != [])
+    until(lambda: drillyard("list", "--json").document["deployments"] != [], "the start")
 
     def started() -> list[int] | None:  # by one question: `up` does not wait for the command line
         pids = [one["pid"] for name, one in members(drillyard).items() if name != "tikv1"]
@@ -444,8 +444,8 @@ def test_machine_slept(drillyard: Shell, tmp_path: Path) -> None:
     def observes() -> bool:  # what it slept through before it cannot know
         return any(one.status == psutil.CONN_ESTABLISHED for one in psutil.Process(waiting.pid).net_connections("tcp"))
 
-    pids = [waiting.pid, *wait_until("all members", started)]
-    wait_until("its first observation", observes)
+    pids = [waiting.pid, *until(started, "all members")]
+    until(observes, "its first observation")
     assert waiting.poll() is None
     for pid in pids:
         os.kill(pid, signal.SIGSTOP)
@@ -475,7 +475,7 @@ def test_keeper_lost(drillyard: Shell) -> None:
     bring_up(drillyard)
     keeper = psutil.Process(pid_of(drillyard, "tikv1")).ppid()
     os.kill(keeper, signal.SIGKILL)
-    wait_until("the end of all", lambda: member(drillyard, "tikv1")["state"] == "exited")
+    until(lambda: member(drillyard, "tikv1")["state"] == "exited", "the end of all")
     cause = check(drillyard)
     assert cause["name"] == "keeper-lost"
     assert cause["mend"] == "`drillyard up`"

@@ -13,7 +13,7 @@ import httpx
 import pytest
 
 from tests.support.shell import Shell
-from tests.support.tikv_members import wait_until
+from tests.support.waiting import until
 
 NAME = "other"
 
@@ -30,7 +30,7 @@ def _signal(number: int, *members: str) -> Callable[[Shell], None]:
         for member in members:
             os.kill(pids[member], number)
         wanted = "exited" if number == signal.SIGKILL else "paused"
-        wait_until(f"{members} {wanted}", lambda: all(_state(drillyard, one) == wanted for one in members))
+        until(lambda: all(_state(drillyard, one) == wanted for one in members), f"{members} {wanted}")
 
     return send
 
@@ -48,7 +48,7 @@ def _lose_data(member: str) -> Callable[[Shell], None]:
         _stop(member)(drillyard)
         shutil.rmtree(drillyard.home / "deployments" / NAME / "data" / member)
         drillyard("start", member, "--name", NAME)
-        wait_until(f"the end of {member}", lambda: _state(drillyard, member) == "exited")
+        until(lambda: _state(drillyard, member) == "exited", f"the end of {member}")
 
     return lose
 

@@ -18,7 +18,8 @@ from tikv_client import asynchronous as tikv_client
 
 from drillyard.wire import keys, kvrpcpb, metapb
 from drillyard.wire.services import TIKV
-from tests.support.client_cluster import ClientCluster, eventually
+from tests.support.client_cluster import ClientCluster
+from tests.support.waiting import until
 
 SMALL = {
     "coprocessor.region-split-size": "32KiB",
@@ -73,7 +74,7 @@ def rows(cluster: ClientCluster) -> dict[bytes, bytes]:
     reconfigure(cluster, SMALL)
     with load(cluster) as written, tikv.RawClient(cluster.pd_endpoints) as client:
         client.put_many(ROWS)
-        eventually(lambda: len(regions(cluster)) >= 5, "the rows are in five regions or more")
+        until(lambda: len(regions(cluster)) >= 5, "the rows are in five regions or more")
     return {**ROWS, **written}
 
 
@@ -88,7 +89,7 @@ def are_whole(found: list[dict[str, Any]]) -> bool:
 
 
 def check(cluster: ClientCluster, rows: dict[bytes, bytes]) -> None:
-    eventually(lambda: are_whole(regions(cluster)), "the regions tile the keys, each led and on three stores")
+    until(lambda: are_whole(regions(cluster)), "the regions tile the keys, each led and on three stores")
     with tikv.RawClient(cluster.pd_endpoints) as client:
         assert list(client.scan(prefix=b"row-")) == sorted(rows.items())
         assert list(client.scan(prefix=b"row-", reverse=True)) == sorted(rows.items(), reverse=True)
@@ -136,13 +137,13 @@ def test_a_client_has_a_region_split(cluster: ClientCluster, rows: dict[bytes, b
         return request, answer
 
     with load(cluster) as written:
-        request, answer = eventually(split_last, "the last region is split")
+        request, answer = until(split_last, "the last region is split")
         assert not answer.HasField("region_error"), answer.region_error
         assert [region.end_key for region in answer.regions] == [*at, b""]
         assert {each.region_epoch.version for each in answer.regions} == {request.context.region_epoch.version + 2}
         again = split(request)
         assert {r.id for r in again.region_error.epoch_not_match.current_regions} >= {request.context.region_id}
-        eventually(lambda: regions(cluster)[-1]["start_key"] == keys.to_hex(at[-1]), "PD knows the new regions")
+        until(lambda: regions(cluster)[-1]["start_key"] == keys.to_hex(at[-1]), "PD knows the new regions")
     rows |= written
     check(cluster, rows)
 

@@ -10,13 +10,14 @@ from typing import Any
 
 from drillyard.clients.tikv import RawClient
 from tests.support.attempts import served
-from tests.support.client_cluster import ClientCluster, eventually
+from tests.support.client_cluster import ClientCluster
+from tests.support.waiting import until
 
 KEYS = [b"sleeping-%02d" % number for number in range(12)]
 
 
 def regions_of(cluster: ClientCluster) -> list[dict[str, Any]]:
-    found = eventually(lambda: cluster.ask("regions"), "PD lists the regions")
+    found = until(lambda: cluster.ask("regions"), "PD lists the regions")
     return list(found["regions"])
 
 
@@ -71,17 +72,17 @@ def test_sleeping_regions_keep_their_terms_and_outlive_the_store_that_leads_them
     count = len(regions_of(cluster))
     assert count > len(KEYS)
     members = stores(cluster)
-    eventually(lambda: cluster.ask("operators") == [], "PD has nothing to move")
-    eventually(lambda: are_asleep(cluster, members, count), "all regions sleep")
+    until(lambda: cluster.ask("operators") == [], "PD has nothing to move")
+    until(lambda: are_asleep(cluster, members, count), "all regions sleep")
     before = terms(cluster, members[0])
     now = metric(cluster, members[0], "process_cpu_seconds_total")
-    eventually(lambda: metric(cluster, members[0], "process_cpu_seconds_total") > now + 0.03, "the store has worked")
+    until(lambda: metric(cluster, members[0], "process_cpu_seconds_total") > now + 0.03, "the store has worked")
     assert terms(cluster, members[0]) == before, "an idle cluster elects nobody"
     leader = cluster.region_leader()
     cluster.cluster.kill(leader)
-    eventually(lambda: asyncio.run(is_all_read(cluster)), "every key is read again")
+    until(lambda: asyncio.run(is_all_read(cluster)), "every key is read again")
     others = [member for member in members if member != leader]
-    eventually(lambda: are_asleep(cluster, others, count), "the others sleep without it")
+    until(lambda: are_asleep(cluster, others, count), "the others sleep without it")
     cluster.start(leader)
     cluster.heal()
-    eventually(lambda: are_asleep(cluster, members, count), "all sleep again")
+    until(lambda: are_asleep(cluster, members, count), "all sleep again")

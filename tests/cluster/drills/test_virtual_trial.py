@@ -7,7 +7,6 @@ import re
 import signal
 import subprocess
 import sys
-import time
 from contextlib import suppress
 from pathlib import Path
 
@@ -22,6 +21,7 @@ from drillyard.faces.api import Yard
 from drillyard.load.control import LoadFailed, Running
 from drillyard.model.tape import ActionEvent, CallEvent, CrashEvent, FaultEvent, StateEvent, all_of
 from drillyard.operators.table import OperatorOptions, operator_of
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.timeout(900)
 SHORT = catalogue.TEMPLATE.read_text().replace("[6, 10]", "2").replace("holds_s = 10", "holds_s = 3")
@@ -75,13 +75,6 @@ def drill(*words, code=0, **variables):
     )
     assert done.returncode == code, done.stdout + done.stderr
     return json.loads(done.stdout)
-
-
-def wait_for(is_so):
-    over = time.monotonic() + 120
-    while not is_so():
-        assert time.monotonic() < over
-        time.sleep(0.1)
 
 
 def test_how_long_a_program_thinks_changes_nothing_and_its_tape_can_be_audited(tmp_path, short):
@@ -242,21 +235,21 @@ def test_what_needs_sockets_is_refused_with_the_runtime_to_use(home, words):
 def test_ctrl_c_while_the_clock_stands_leaves_nothing(tmp_path, home, short):
     operator = f"exec:sh -c 'echo $$ > {tmp_path}/pid; exec sleep 600'"
     with subprocess.Popen(command("run", short, "--runtime", "virtual", "--operator", operator)) as run:
-        wait_for(lambda: (tmp_path / "pid").exists() and (tmp_path / "pid").read_text())
+        until(lambda: (tmp_path / "pid").exists() and (tmp_path / "pid").read_text(), timeout_s=120)
         program = psutil.Process(int((tmp_path / "pid").read_text()))
         run.send_signal(signal.SIGINT)
     assert run.returncode == 130
-    wait_for(lambda: not program.is_running() or program.status() == psutil.STATUS_ZOMBIE)
+    until(lambda: not program.is_running() or program.status() == psutil.STATUS_ZOMBIE, timeout_s=120)
     assert [path.name for path in (home / "virtual").iterdir()] == ["world.lock"]
 
 
 def test_the_workers_of_a_check_end_with_it(home):
     with subprocess.Popen(command("check", "--suite", "oncall", "--jobs", 2)) as run:
-        wait_for(lambda: len(list(home.glob("virtual/*/deployments"))) == 2)
+        until(lambda: len(list(home.glob("virtual/*/deployments"))) == 2, timeout_s=120)
         workers = psutil.Process(run.pid).children()
         run.kill()
     assert len(workers) >= 2
-    wait_for(lambda: all(not one.is_running() or one.status() == psutil.STATUS_ZOMBIE for one in workers))
+    until(lambda: all(not one.is_running() or one.status() == psutil.STATUS_ZOMBIE for one in workers), timeout_s=120)
 
 
 @pytest.mark.long

@@ -19,7 +19,7 @@ from drillyard.faults.ledger import UndoneBy, opened
 from drillyard.flows.loading import loading
 from drillyard.load.plan import LoadPlan
 from drillyard.runtimes.local import plans
-from tests.support.client_cluster import eventually
+from tests.support.waiting import until
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -51,7 +51,7 @@ def act(faults: Faults, name: str, **arguments: Any) -> Any:
 
 
 def undone_by(faults: Faults, fault: Injected) -> str:
-    eventually(lambda: fault.id not in [one.id for one in faults.active()], "the fault is over")
+    until(lambda: fault.id not in [one.id for one in faults.active()], "the fault is over")
     with opened(faults.home) as ledger:
         return ledger.steps(fault.id)[-1][2]
 
@@ -172,11 +172,11 @@ def test_a_batch_that_is_rolled_back_was_handled(faults: Faults) -> None:
         return {one["primary"]: one["ttl_s"] for one in act(faults, "locks", older_s=0)}
 
     first = times_to_live()
-    eventually(lambda: times_to_live()["item/export"] > first["item/export"], "the time to live grows")
+    until(lambda: times_to_live()["item/export"] > first["item/export"], "the time to live grows")
     assert times_to_live()["order/nightly-import"] == first["order/nightly-import"]
     assert [one["state"] for one in act(faults, "clients")["jobs"][-2:]] == ["running", "gone"]
     faults.heal(left)
-    eventually(lambda: act(faults, "end-transactions", older_s=5), "it is old enough to be ended")
+    until(lambda: act(faults, "end-transactions", older_s=5), "it is old enough to be ended")
     assert undone_by(faults, fault) == UndoneBy.HANDLED
     assert act(faults, "clients")["jobs"][-2]["state"] == "gone"
 
@@ -190,7 +190,7 @@ def test_ping_shows_which_link_is_cut_or_slow(faults: Faults) -> None:
         unreachable = [name for name, one in found.items() if not one["reachable"]]
         return unreachable == ["clients"] and found["tikv0"]["max_ms"] >= 100
 
-    eventually(is_shown, "ping shows both")
+    until(is_shown, "ping shows both")
 
 
 def test_a_damaged_file_is_named_and_put_back(faults: Faults) -> None:
@@ -211,7 +211,7 @@ def test_nothing_is_done_on_a_host_that_is_down(faults: Faults) -> None:
     faults.add("host-down", "tikv1")
     for name in ("start", "replace", "logs", "host", "ping", "files", "config-file"):
         assert call(faults, name, member="tikv1").why == "the host of tikv1 does not answer: no route to host", name
-    eventually(lambda: unreachable_from(faults, "tikv0") == ["tikv1"], "only tikv1 does not answer")
+    until(lambda: unreachable_from(faults, "tikv0") == ["tikv1"], "only tikv1 does not answer")
     faults.heal_all()
     assert faults.state("tikv1") == "running"
 
@@ -230,7 +230,7 @@ def test_the_process_on_a_port_is_shown_and_ended(faults: Faults, is_handled: bo
         act(faults, "start", member="tikv1")
         assert undone_by(faults, fault) == UndoneBy.HANDLED
     faults.heal_all()
-    eventually(lambda: not process.is_running() or process.status() == psutil.STATUS_ZOMBIE, "it has ended")
+    until(lambda: not process.is_running() or process.status() == psutil.STATUS_ZOMBIE, "it has ended")
     assert faults.at.cluster.verify(60).is_ready
 
 
@@ -249,7 +249,7 @@ def test_each_old_log_that_is_deleted_gives_its_space_back(faults: Faults) -> No
     for pattern in ("../*", "*", "logs/../plan.json", "logs/tikv1.log", "logs/tikv0*"):
         assert call(faults, "delete-files", member="tikv1", pattern=pattern).outcome is Outcome.REFUSED, pattern
     assert act(faults, "delete-files", member="tikv1", pattern=first) == [first]
-    eventually(lambda: available() > 400 << 20, f"PD reports some of {size} bytes")
+    until(lambda: available() > 400 << 20, f"PD reports some of {size} bytes")
     assert len(act(faults, "delete-files", member="tikv1", pattern="logs/*")) == len(others)
     assert undone_by(faults, fault) == UndoneBy.HANDLED
 
@@ -260,8 +260,8 @@ def test_a_leader_with_a_blocked_client_port_stays_the_leader(faults: Faults) ->
         leader = faults.at.cluster.verify(60).pd_leader
         began = time.time()
         assert faults.add("block-port", leader).has_effect
-        eventually(lambda: not unreachable_from(faults, leader), "its host reaches all")
-        eventually(lambda: time.time() > began + 5, "several election timeouts have passed")
+        until(lambda: not unreachable_from(faults, leader), "its host reaches all")
+        until(lambda: time.time() > began + 5, "several election timeouts have passed")
         faults.heal_all()
         return faults.at.cluster.verify(60).pd_leader == leader
 
@@ -275,7 +275,7 @@ def test_the_clients_of_a_job_conflict_on_one_key(faults: Faults) -> None:
         return next(job for job in act(faults, "clients")["jobs"] if job["name"] == "counting")["latest_errors"]
 
     fault = faults.add("job", "counting", keys=1, clients=4, rate=20, prefix="counter")
-    eventually(errors, "an update has failed")
+    until(errors, "an update has failed")
     assert {one["key"] for one in errors()} == {"counter0"}
     assert call(faults, "stop-job", job="another").outcome is Outcome.REFUSED
     act(faults, "stop-job", job="counting")

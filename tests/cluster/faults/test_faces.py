@@ -13,8 +13,8 @@ from typing import TYPE_CHECKING
 import psutil
 import pytest
 
-from tests.support.client_cluster import eventually
 from tests.support.shell import Shell
+from tests.support.waiting import until
 
 if TYPE_CHECKING:
     from conftest import Faults
@@ -95,7 +95,7 @@ def test_a_second_member_is_not_taken_unless_forced(faults: Faults, shell: Shell
     assert ran.code == 2
     assert "would take the quorum of regions: tikv0 is paused" in ran.err
     assert shell("fault", "add", "pause", "tikv1", "--name", faults.name, "--force", "--for", "1").code == 0
-    eventually(lambda: len(faults.active()) == 1, "the time of the second fault is over")
+    until(lambda: len(faults.active()) == 1, "the time of the second fault is over")
     faults.heal_all()
 
 
@@ -106,8 +106,8 @@ def test_a_fault_ends_with_the_program_that_was_killed(faults: Faults, shell: Sh
         assert program.stdout.readline() == "in effect\n"
         assert [one.fault.target for one in faults.active()] == ["tikv2"]
         program.kill()
-    eventually(lambda: not faults.active(), "the guard sees that the program is gone")
-    eventually(lambda: faults.state("tikv2") == "running", "the member goes on")
+    until(lambda: not faults.active(), "the guard sees that the program is gone")
+    until(lambda: faults.state("tikv2") == "running", "the member goes on")
 
 
 def test_the_next_command_undoes_what_a_killed_guard_left(faults: Faults, shell: Shell) -> None:
@@ -117,7 +117,7 @@ def test_the_next_command_undoes_what_a_killed_guard_left(faults: Faults, shell:
     assert faults.state("pd2") == "paused"
     ran = shell("status", "--name", faults.name)
     assert "undone: fault" in ran.err
-    eventually(lambda: faults.state("pd2") == "running", "the member goes on")
+    until(lambda: faults.state("pd2") == "running", "the member goes on")
 
 
 def guard_pid(faults: Faults) -> int:
@@ -133,7 +133,7 @@ def test_a_guard_that_is_killed_is_replaced_while_a_program_needs_it(faults: Fau
     with faults.at.cluster.fault("cut", "pd1", peer="clients"):
         killed = guard_pid(faults)
         os.kill(killed, signal.SIGKILL)
-        eventually(lambda: guard_pids(faults) and guard_pids(faults) != [killed], "there is another guard")
+        until(lambda: guard_pids(faults) and guard_pids(faults) != [killed], "there is another guard")
         assert [one.state for one in faults.active()] == ["in effect"]
     assert faults.active() == ()
 

@@ -14,7 +14,7 @@ from drillyard.faults.fault import Fault, FaultFailed
 from drillyard.faults.ledger import FaultState, Intent, UndoneBy, opened
 from drillyard.system import locks
 from tests.support.shell import Shell
-from tests.support.tikv_members import wait_until
+from tests.support.waiting import until
 
 PAUSE = Fault("pause", "tikv0")
 
@@ -55,7 +55,7 @@ def test_a_fault_is_undone_when_its_cluster_is_back_while_another_has_faults(yar
     with opened(yard.home) as ledger:
         number = ledger.intend(Intent("b", "evict-leaders", "tikv0", {}, None, (), {"cluster_id": 1, "store_id": 1}))
         ledger.undo(number, UndoneBy.HEAL)
-        wait_until("the guard finds the cluster down", lambda: "is down" in ledger.steps(number)[-1][-1])
+        until(lambda: "is down" in ledger.steps(number)[-1][-1], "the guard finds the cluster down")
     assert yard("up", "-n", "b").code == 0
     assert asyncio.run(inject.heal(scope.access("b"), number)).state is FaultState.UNDONE
     asyncio.run(inject.heal_all(scope.access("a")))

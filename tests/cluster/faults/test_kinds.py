@@ -19,8 +19,8 @@ from drillyard.judge.audit_lines import AuditedRequest, request_in
 from drillyard.runtimes.local.spawn import SECRET_FILE
 from drillyard.wire import controls, kvrpcpb, metapb
 from drillyard.wire.services import TIKV
-from tests.support.client_cluster import eventually
 from tests.support.tikv_members import call
+from tests.support.waiting import until
 
 if TYPE_CHECKING:
     from conftest import Faults
@@ -43,7 +43,7 @@ def test_kill(faults: Faults) -> None:
     fault = faults.add("kill", "tikv1")
     assert fault.has_effect
     assert not psutil.pid_exists(before)
-    eventually(lambda: faults.state("tikv1") != "running", "the runtime sees the end")
+    until(lambda: faults.state("tikv1") != "running", "the runtime sees the end")
     assert faults.heal(fault).state is FaultState.UNDONE
     assert faults.state("tikv1") == "running"
 
@@ -51,14 +51,14 @@ def test_kill(faults: Faults) -> None:
 def test_a_member_that_somebody_starts_again_ends_the_fault(faults: Faults) -> None:
     fault = faults.add("kill", "tikv1")
     faults.at.cluster.start("tikv1")
-    eventually(lambda: not faults.active(), "the guard sees that it runs")
+    until(lambda: not faults.active(), "the guard sees that it runs")
     assert faults.heal(fault).by == "handled"
 
 
 def test_killed_again(faults: Faults) -> None:
     fault = faults.add("kill", "tikv2", every_s=0.1)
     faults.at.cluster.start("tikv2")
-    first = eventually(lambda: faults.state("tikv2") != "running", "it is killed again")
+    first = until(lambda: faults.state("tikv2") != "running", "it is killed again")
     assert first
     assert faults.heal(fault).state is FaultState.UNDONE
     assert faults.state("tikv2") == "running"
@@ -67,16 +67,16 @@ def test_killed_again(faults: Faults) -> None:
 def test_pause(faults: Faults) -> None:
     fault = faults.add("pause", "pd1")
     assert psutil.Process(pid_of(faults, "pd1")).status() == psutil.STATUS_STOPPED
-    eventually(lambda: faults.state("pd1") == "paused", "the runtime sees the stop")
+    until(lambda: faults.state("pd1") == "paused", "the runtime sees the stop")
     faults.heal(fault)
-    eventually(lambda: faults.state("pd1") == "running", "it goes on")
+    until(lambda: faults.state("pd1") == "running", "it goes on")
 
 
 def test_stutter(faults: Faults) -> None:
     fault = faults.add("stutter", "tikv0", stop_ms=60, run_ms=20)
     process = psutil.Process(pid_of(faults, "tikv0"))
     for wanted in (True, False, True):
-        eventually(lambda is_=wanted: (process.status() == psutil.STATUS_STOPPED) == is_, f"it is stopped: {wanted}")
+        until(lambda is_=wanted: (process.status() == psutil.STATUS_STOPPED) == is_, f"it is stopped: {wanted}")
     faults.get("tikv0", "/status")
     faults.heal(fault)
     assert process.status() != psutil.STATUS_STOPPED
@@ -100,7 +100,7 @@ def test_packet_loss(faults: Faults) -> None:
         faults.get("tikv1", "/status")
         return time.monotonic() - began >= 0.2
 
-    eventually(is_late, "an answer waits for a retransmission")
+    until(is_late, "an answer waits for a retransmission")
 
 
 def test_cut_from_clients_also_after_a_restart(faults: Faults) -> None:
@@ -108,7 +108,7 @@ def test_cut_from_clients_also_after_a_restart(faults: Faults) -> None:
     with pytest.raises(OSError, match="timed out"):
         faults.get("tikv2", "/status", timeout_s=1.0)
     faults.at.cluster.restart("tikv2")
-    eventually(lambda: rules_at(faults, "tikv2"), "the new process has the rules too")
+    until(lambda: rules_at(faults, "tikv2"), "the new process has the rules too")
     faults.heal(fault)
     faults.get("tikv2", "/status")
 
@@ -123,7 +123,7 @@ def rules_at(faults: Faults, member: str) -> object:
 def test_cut_between_two_members(faults: Faults) -> None:
     fault = faults.add("cut", "pd0", peer="pd1")
     assert fault.has_effect
-    held = eventually(lambda: faults.get("pd0", "/drillyard/links")["held_bytes"], "bytes wait")
+    held = until(lambda: faults.get("pd0", "/drillyard/links")["held_bytes"], "bytes wait")
     assert held > 0
     faults.get("pd0", "/health")  # clients are served
     faults.heal(fault)
@@ -146,7 +146,7 @@ def test_low_space(faults: Faults, left_mb: int, shown: tuple[str, ...]) -> None
     assert fault.has_effect
     assert available(faults, "tikv1").startswith(shown)
     faults.heal(fault)
-    eventually(lambda: available(faults, "tikv1")[:2] == before[:2], "PD is told of the whole disk again")
+    until(lambda: available(faults, "tikv1")[:2] == before[:2], "PD is told of the whole disk again")
 
 
 def act(faults: Faults, name: str, **arguments: str) -> Answer:
@@ -183,7 +183,7 @@ def test_slow_disk_also_after_a_restart(faults: Faults) -> None:
     faults.at.cluster.put(b"slow", b"yes")
     assert time.monotonic() - began >= 0.2 or faults.at.region_leader() != leader
     faults.at.cluster.restart(leader)
-    eventually(lambda: delay_ms(leader) == 200, "the new process has the delay too")
+    until(lambda: delay_ms(leader) == 200, "the new process has the delay too")
     faults.heal_all()
     assert (delay_ms(leader), delay_ms("pd1")) == (0, 0)
 
@@ -213,7 +213,7 @@ def test_the_leader_of_pd_logs_a_refused_request_once_whoever_was_asked(faults: 
     with httpx.Client(timeout=20) as client:
         for number in range(3):
             url = f"http://{faults.address(f'pd{number}')}/pd/api/v1/store/99{number}?force=true"
-            eventually(lambda url=url: client.delete(url).status_code == 404, "PD knows no such store")
+            until(lambda url=url: client.delete(url).status_code == 404, "PD knows no such store")
     wanted = [AuditedRequest("DELETE", f"/store/99{number}", {"force": ["true"]}, None) for number in range(3)]
     assert sorted(logged(), key=lambda one: one.path) == wanted
 

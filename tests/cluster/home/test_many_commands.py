@@ -19,7 +19,7 @@ from drillyard.load import feed, history
 from drillyard.model.tape import IN_EFFECT, Kind
 from tests.support.shell import Shell
 from tests.support.shell import drillyard as drillyard
-from tests.support.tikv_members import wait_until
+from tests.support.waiting import until
 
 LOADS = feed.KEPT + 1
 ROUNDS = 2
@@ -64,7 +64,7 @@ def test_commands_loads_and_drills_share_a_home(drillyard: Shell, tmp_path: Path
 
         slowly = ("--rate", "2", "--keys", "5", "--duration", str(PATIENCE_S))
         loads = [begin("load", "a", *slowly, "-p", f"table=t{number}") for number in range(LOADS)]
-        wait_until("all loads run", lambda: loading() == LOADS, PATIENCE_S)
+        until(lambda: loading() == LOADS, "all loads run", timeout_s=PATIENCE_S)
         drills = [begin("drill", "run", str(drill), "--json", "-n", name) for name in ("one", "two")]
         scripts = (
             "fault add latency tikv0 --delay-ms 5 --force;fault list;fault heal --all",

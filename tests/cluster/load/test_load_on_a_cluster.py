@@ -19,7 +19,8 @@ from drillyard.clients.region_requests import NotDone, RegionRequests
 from drillyard.clients.tikv import RawClient
 from drillyard.load import BadPlan, LoadEnd, LoadPlan, history
 from tests.support import attempts
-from tests.support.client_cluster import ClientCluster, eventually
+from tests.support.client_cluster import ClientCluster
+from tests.support.waiting import until
 
 MOVING_S = 30.0
 
@@ -142,7 +143,7 @@ def test_the_load_ends_when_its_parent_is_gone(cluster: ClientCluster, tmp_path:
         pid = int(parent.stdout.readline())
         assert any('"ready"' in line for line in parent.stdout)
         parent.kill()
-        eventually(lambda: not is_running(pid), "the load has ended")
+        until(lambda: not is_running(pid), "the load has ended")
 
 
 def is_running(pid: int) -> bool:

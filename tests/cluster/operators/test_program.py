@@ -16,7 +16,8 @@ from drillyard.operators import supervisor
 from drillyard.operators.table import OperatorOptions, operator_of
 from drillyard.system import http_server
 from drillyard.system.processes import identity
-from tests.support.program_run import EXAMPLES, TASK, ProgramRun, kill_during, wait_until
+from tests.support.program_run import EXAMPLES, TASK, ProgramRun, kill_during
+from tests.support.waiting import until, until_async
 
 STUBBORN = "trap '' TERM; sleep 100 & echo $$ $! $DRILLYARD_TASK_FILE; wait"
 THROUGH_STDIO = """
@@ -58,7 +59,7 @@ def test_long_output_keeps_its_beginning_and_its_end(tmp_path: Path) -> None:
 
 def _wait_for_the_end(output: str) -> None:
     *pids, task_file = output.split()
-    wait_until(lambda: not any(identity(int(pid)) for pid in pids) and not Path(task_file).parent.exists())
+    until(lambda: not any(identity(int(pid)) for pid in pids) and not Path(task_file).parent.exists(), timeout_s=60)
 
 
 def test_the_process_group_ends_with_the_trial(tmp_path: Path) -> None:
@@ -66,7 +67,7 @@ def test_the_process_group_ends_with_the_trial(tmp_path: Path) -> None:
 
     async def scenario() -> None:
         operating = asyncio.create_task(run.operate())
-        await asyncio.to_thread(wait_until, lambda: run.output.exists() and run.output.read_text())
+        await until_async(lambda: run.output.exists() and run.output.read_text(), timeout_s=60)
         operating.cancel()
         await asyncio.wait([operating])
 

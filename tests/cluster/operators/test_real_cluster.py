@@ -15,7 +15,7 @@ from drillyard.model.deployment import Operation
 from drillyard.watch.watcher import Health, watching
 from tests.support.shell import Shell
 from tests.support.shell import drillyard as drillyard
-from tests.support.tikv_members import wait_until
+from tests.support.waiting import until
 
 
 async def _until_one_store_may_fail(changes: AsyncIterator[IncidentEvent | Health]) -> None:
@@ -64,7 +64,7 @@ def test_an_interrupted_act_finishes_and_says_so(drillyard: Shell) -> None:
 
     before = pids()
     acting = drillyard.begin("act", "rolling-restart")
-    wait_until("the first restart", lambda: pids() != before)
+    until(lambda: pids() != before, "the first restart")
     acting.send_signal(signal.SIGINT)
     _, said = acting.communicate(timeout=100)
     assert "rolling-restart has begun, and is finished first\ndone: rolling-restart" in said

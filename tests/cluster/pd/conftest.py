@@ -9,8 +9,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.fake_stores import FakeStores, until
+from tests.support.fake_stores import FakeStores
 from tests.support.pd_processes import PdProcesses
+from tests.support.waiting import until_async
 
 V1 = "/pd/api/v1"
 
@@ -50,12 +51,12 @@ def whole(tmp_path_factory: pytest.TempPathFactory) -> Iterator[PdProcesses]:
             await stores.pd.find_leader()
             await stores.join()
             stores.start()
-            await until(stores.has_three_voters, "three voters")
-            await until(
+            await until_async(stores.has_three_voters, "three voters")
+            await until_async(
                 lambda: servers.told(0, f"{V1}/cluster/status")["is_initialized"], "the last heartbeat has arrived"
             )
             # A store that started in this second has no uptime yet.
-            await until(lambda: "uptime" in servers.told(0, f"{V1}/store/3")["status"], "an uptime")
+            await until_async(lambda: "uptime" in servers.told(0, f"{V1}/store/3")["status"], "an uptime")
         finally:
             await stores.close()
 

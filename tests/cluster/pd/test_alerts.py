@@ -19,7 +19,8 @@ from drillyard.emulator.placement.coordinator import Coordinator
 from drillyard.emulator.placement.events import Events
 from drillyard.emulator.tikv.raft_metrics import RaftMetrics, RegionMetrics
 from drillyard.wire import drillpb, metapb, pdpb
-from tests.support.pd_processes import PdProcesses, until
+from tests.support.pd_processes import PdProcesses
+from tests.support.waiting import until
 
 SECOND = 10**9
 GIB = 1 << 30

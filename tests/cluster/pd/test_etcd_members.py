@@ -10,8 +10,8 @@ from typing import Any
 from drillyard.wire import etcdserverpb as pb
 from drillyard.wire.etcdserverpb_services import KV, LEASE, MAINTENANCE, WATCH
 from drillyard.wire.rpc import Channel, RpcError
-from tests.support.fake_stores import until
 from tests.support.pd_processes import PdProcesses
+from tests.support.waiting import until_async
 
 DIGITS = {"key": b"0", "range_end": b":"}  # PD has keys of its own, which change with its leader
 
@@ -74,17 +74,19 @@ def test_nothing_is_lost_or_done_twice_when_leaders_are_killed(servers: PdProces
         for _ in range(2):
             leader = await asyncio.to_thread(servers.wait_for_leader)
             count = len(acknowledged)
-            await until(lambda count=count: len(acknowledged) > count + 50, "writes")
+            await until_async(lambda count=count: len(acknowledged) > count + 50, "writes")
             servers.kill(leader)
             count = len(acknowledged)
-            await until(lambda count=count: len(acknowledged) > count + 50, "writes through the others", 60)
+            await until_async(
+                lambda count=count: len(acknowledged) > count + 50, "writes through the others", timeout_s=60
+            )
             servers.start(leader)
         is_over.set()
         await asyncio.gather(*writing)
         found = await members.ask(0, KV.Range, **DIGITS)
         assert acknowledged <= {each.key for each in found.kvs}
         assert [each.key for each in found.kvs if each.key in acknowledged and each.version != 1] == []
-        await until(lambda: _are_same(members), "the same keys on all members")
+        await until_async(lambda: _are_same(members), "the same keys on all members")
 
     run(servers, work)
 
@@ -114,7 +116,7 @@ def test_all_is_there_after_a_restart(servers: PdProcesses) -> None:
         assert after.kvs == before[0].kvs
         lease = await members.ask(1, LEASE.LeaseTimeToLive, ID=7, keys=True)
         assert (lease.grantedTTL, len(lease.keys)) == (1000, 1100)
-        await until(lambda: _are_same(members), "the same keys on all members")
+        await until_async(lambda: _are_same(members), "the same keys on all members")
 
     before: list[Any] = []
     run(servers, fill)
@@ -139,7 +141,7 @@ def test_a_lease_ends_by_itself_and_never_early(servers: PdProcesses) -> None:
         async def is_gone() -> bool:
             return not (await members.ask(0, KV.Range, key=b"k")).count
 
-        await until(is_gone, "the key has ended with its lease")
+        await until_async(is_gone, "the key has ended with its lease")
         assert time.monotonic() - renewed_at >= 3
         assert (await members.ask(0, LEASE.LeaseTimeToLive, ID=granted.ID)).TTL == -1
 

@@ -26,7 +26,7 @@ from drillyard.emulator.placement.etcd.store import KeyValue
 from drillyard.emulator.placement.replication import SnapshotPolicy, Undetermined
 from drillyard.emulator.raft.types import ProposalDropped, RaftNotLeader, RaftOptions
 from drillyard.wire import drillpb, etcdserverpb
-from tests.support.fake_stores import until
+from tests.support.waiting import until_async
 
 MEMBERS = (1, 2, 3)
 SMALL = StorageOptions(memtable_bytes=1 << 20, reserve_bytes=0, low_water_bytes=0)
@@ -111,7 +111,7 @@ class Group:
             return max(leading, key=lambda node: node.term, default=None)
 
         while True:
-            found: Consensus = await until(find, "a leader")
+            found: Consensus = await until_async(find, "a leader")
             with contextlib.suppress(RaftNotLeader):
                 await found.confirm()
                 return found
@@ -233,7 +233,7 @@ def test_a_command_whose_leader_was_cut_off_is_not_acknowledged(tmp_path: Path) 
         assert new is not old
         assert (await new.submit(safe_point(6))).value == 6
         group.network.cut_off.clear()
-        await until(lambda: old.cluster.safe_points().gc == 6, "the old leader has come round")
+        await until_async(lambda: old.cluster.safe_points().gc == 6, "the old leader has come round")
 
     run(work, tmp_path)
 
@@ -287,9 +287,9 @@ def test_a_member_that_missed_more_than_the_log_keeps_gets_the_state(tmp_path: P
             await asyncio.gather(*(leader.submit(safe_point(first + place)) for place in range(100)))
         group.network.cut_off.clear()
         member = group.nodes[away]
-        await until(lambda: member.cluster.safe_points().gc >= 2 * SNAPSHOT_EVERY, "the state")
+        await until_async(lambda: member.cluster.safe_points().gc >= 2 * SNAPSHOT_EVERY, "the state")
         assert (await leader.submit(safe_point(10_000))).value == 10_000
-        await until(lambda: member.cluster.safe_points().gc == 10_000, "the log goes on")
+        await until_async(lambda: member.cluster.safe_points().gc == 10_000, "the log goes on")
 
     run(work, tmp_path)
 
@@ -308,7 +308,9 @@ def test_keys_with_their_history_come_with_the_state_and_stay(tmp_path: Path) ->
         away = next(member for member, node in group.nodes.items() if node is not leader)
         member = group.nodes[away]
         await asyncio.gather(*(leader.submit(put(f"early/{number}", number)) for number in range(20)))
-        await until(lambda: member.cluster.etcd.store.revision == leader.cluster.etcd.store.revision, "the first keys")
+        await until_async(
+            lambda: member.cluster.etcd.store.revision == leader.cluster.etcd.store.revision, "the first keys"
+        )
         group.network.cut_off = {away}
         gone = etcdserverpb.DeleteRangeRequest(key=b"early/", range_end=b"early0").SerializeToString()
         await leader.submit(drillpb.PdCommand(etcd=drillpb.EtcdCommand(delete_range=gone)))
@@ -317,12 +319,12 @@ def test_keys_with_their_history_come_with_the_state_and_stay(tmp_path: Path) ->
         compacted = leader.cluster.etcd.store.compacted
         for each in group.nodes.values():
             if each is not member:
-                await until(lambda each=each: each.cluster.etcd.store.compacted == compacted, "the compaction")
+                await until_async(lambda each=each: each.cluster.etcd.store.compacted == compacted, "the compaction")
                 each.cluster.etcd.store.sweep(1000)
         for first in range(0, 2 * SNAPSHOT_EVERY, 100):
             await asyncio.gather(*(leader.submit(put(f"late/{place}", first)) for place in range(100)))
         group.network.cut_off.clear()
-        await until(lambda: member.cluster.etcd.store.revision == leader.cluster.etcd.store.revision, "the state")
+        await until_async(lambda: member.cluster.etcd.store.revision == leader.cluster.etcd.store.revision, "the state")
         kept.extend(leader.cluster.etcd.store.versions())
         assert len(kept) == 2 * SNAPSHOT_EVERY + 1, "the deleted ones are forgotten"
         assert member.cluster.etcd.store.versions() == kept
@@ -330,7 +332,7 @@ def test_keys_with_their_history_come_with_the_state_and_stay(tmp_path: Path) ->
     async def look_again(group: Group) -> None:
         await group.leader()
         for node in group.nodes.values():
-            await until(lambda node=node: node.cluster.etcd.store.versions() == kept, "the same keys")
+            await until_async(lambda node=node: node.cluster.etcd.store.versions() == kept, "the same keys")
 
     run(work, tmp_path)
     run(look_again, tmp_path)
@@ -354,7 +356,7 @@ def test_a_leader_that_resigns_waits_for_no_heir_that_is_gone(tmp_path: Path, mo
         leader = await group.leader()
         await leader.submit(safe_point(1))
         others = [member for member, node in group.nodes.items() if node is not leader]
-        await until(lambda: leader.active() >= set(others), "both others are heard")
+        await until_async(lambda: leader.active() >= set(others), "both others are heard")
         successor, third = max(others), min(others)
         group.network.cut_off = {successor}
         asyncio.get_running_loop().call_later(0.01, leader.report_unreachable, successor)
@@ -371,7 +373,7 @@ def test_the_last_of_a_group_resigns_to_nobody(tmp_path: Path, monkeypatch: pyte
     async def work(group: Group) -> None:
         leader = await group.leader()
         others = [member for member, node in group.nodes.items() if node is not leader]
-        await until(lambda: leader.active() >= set(others), "both others are heard")
+        await until_async(lambda: leader.active() >= set(others), "both others are heard")
         group.network.cut_off = set(others)
         for number, other in enumerate(others):  # one before it is asked to take the lead, one after
             asyncio.get_running_loop().call_later(0.01 * number, leader.report_unreachable, other)

@@ -17,8 +17,9 @@ from drillyard.emulator.host.storage import Batch, Storage
 from drillyard.wire import drillpb, metapb, pdpb
 from drillyard.wire.rpc import Channel, RpcError, Status
 from drillyard.wire.services import HEALTH, MEMBERS, PD
-from tests.support.fake_stores import FakeStores, PdClient, until
+from tests.support.fake_stores import FakeStores, PdClient
 from tests.support.pd_processes import PdProcesses
+from tests.support.waiting import until_async
 
 V1 = "/pd/api/v1"
 
@@ -66,7 +67,7 @@ def test_timestamps_grow_and_ids_are_unique_over_the_deaths_of_leaders(servers: 
 
         async def more(what: str) -> None:
             stamps, taken = len(given) + 50, len(ids) + 50
-            await until(lambda: len(given) > stamps and len(ids) > taken, what)
+            await until_async(lambda: len(given) > stamps and len(ids) > taken, what)
 
         askers = [asyncio.create_task(ask()), asyncio.create_task(allocate())]
         for _ in range(2):
@@ -103,7 +104,7 @@ def test_a_stopped_leader_gives_away_no_old_timestamps(servers: PdProcesses) -> 
             servers.signal(old, signal.SIGSTOP)
             await stream.send(request)
             others = [place for place in range(3) if place != old]
-            await until(lambda: servers.leader(*others) in others, "another leader")
+            await until_async(lambda: servers.leader(*others) in others, "another leader")
             client.leader_port = 0
             del client.channels[servers.client_ports[old]]
             newest = await anext(aiter(stamps_of(client, 1)))
@@ -126,8 +127,8 @@ def test_nothing_is_lost_when_all_members_die_at_once(servers: PdProcesses) -> N
         await stores.pd.find_leader()
         await stores.join()
         stores.start()
-        await until(stores.has_three_voters, "three voters")
-        await until(
+        await until_async(stores.has_three_voters, "three voters")
+        await until_async(
             lambda: (
                 b'"learner' not in servers.get(0, f"{V1}/regions")[2].lower()
                 and servers.told(0, f"{V1}/cluster/status")["is_initialized"]
@@ -171,7 +172,7 @@ def test_stores_go_on_with_the_next_leader(servers: PdProcesses) -> None:
         await stores.pd.find_leader()
         await stores.join()
         stores.start()
-        await until(stores.has_three_voters, "three voters")
+        await until_async(stores.has_three_voters, "three voters")
         leader = await asyncio.to_thread(servers.wait_for_leader)
         servers.kill(leader)
         place = (leader + 1) % 3
@@ -185,13 +186,13 @@ def test_stores_go_on_with_the_next_leader(servers: PdProcesses) -> None:
                 and region["leader"].get("store_id") == stores.stores[0].id
             )
 
-        await until(is_whole, "three stores Up and the region's leader known")
+        await until_async(is_whole, "three stores Up and the region's leader known")
         expected = {name: number != leader for number, name in enumerate(servers.names)}
 
         def is_told() -> bool:
             return {each["name"]: each["health"] for each in servers.ask(place, f"{V1}/health") or ()} == expected
 
-        await until(is_told, "only the one that was killed is ill")
+        await until_async(is_told, "only the one that was killed is ill")
         assert not stores.errors
         await stores.close()
 
@@ -213,7 +214,7 @@ def test_without_a_quorum_nothing_is_given_away_and_questions_are_answered_soon(
                 return True
             return False
 
-        await until(is_refused, "a refusal")
+        await until_async(is_refused, "a refusal")
         client.close()
 
     asyncio.run(ask())
@@ -491,7 +492,7 @@ def test_old_epochs_are_refused_by_name(servers: PdProcesses) -> None:
         await stores.pd.find_leader()
         await stores.join()
         stores.start()
-        await until(stores.has_three_voters, "three voters")
+        await until_async(stores.has_three_voters, "three voters")
         old = stores.heartbeat()
         old.region.region_epoch.conf_ver = 2
         async with stores.pd.channels[stores.pd.leader_port].open(PD.RegionHeartbeat) as stream:
@@ -590,7 +591,7 @@ def test_the_calls_of_an_official_client(servers: PdProcesses) -> None:
             await stream.send(left)
             await stream.send(right)
             leader = servers.client_ports.index(stores.pd.leader_port)
-            await until(lambda: servers.told(leader, f"{V1}/regions/count")["count"] == 2, "two regions")
+            await until_async(lambda: servers.told(leader, f"{V1}/regions/count")["count"] == 2, "two regions")
         await stores.close()
         return stores
 

@@ -12,7 +12,8 @@ from typing import Any
 
 import pytest
 
-from tests.support.pd_processes import CONFIG, PdProcesses, until
+from tests.support.pd_processes import CONFIG, PdProcesses
+from tests.support.waiting import until
 
 V1 = "/pd/api/v1"
 

@@ -13,7 +13,8 @@ from drillyard.wire import pdpb
 from drillyard.wire.services import PD
 from tests.support.fake_stores import PdClient
 from tests.support.pd_processes import PdProcesses
-from tests.support.tikv_members import TikvProcess, wait_until
+from tests.support.tikv_members import TikvProcess
+from tests.support.waiting import until
 
 V1 = "/pd/api/v1"
 OPERATORS, SCHEDULERS = f"{V1}/operators", f"{V1}/schedulers"
@@ -88,7 +89,7 @@ def yard(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Yard]:
         pd.wait_for_leader()
         for store in stores[:3]:
             store.start()
-        wait_until("the first region has three voters", lambda: len(yard.places()) == 1)
+        until(lambda: len(yard.places()) == 1, "the first region has three voters")
         yield yard
     finally:
         for store in stores:
@@ -110,34 +111,34 @@ def test_a_region_is_split_merged_and_moved_and_a_store_is_emptied(yard: Yard) -
     keys = [key.hex() for key in (b"k020", b"k040")]
     wanted = {"name": "split-region", "region_id": region["id"], "policy": "usekey", "keys": keys}
     assert yard.do("POST", OPERATORS, wanted) == (200, "The operator is created.")
-    wait_until("three regions", lambda: len(yard.places()) == 3 and yard.is_calm())
+    until(lambda: len(yard.places()) == 3 and yard.is_calm(), "three regions")
     assert [each["start_key"] for each in yard.regions()] == ["", keys[0].upper(), keys[1].upper()]
     assert yard.read() == KEYS
 
     source, target = yard.regions()[1]["id"], yard.regions()[2]["id"]
     merge = {"name": "merge-region", "source_region_id": source, "target_region_id": target}
     assert yard.do("POST", OPERATORS, merge) == (200, "The operator is created.")
-    wait_until("two regions", lambda: len(yard.places()) == 2 and yard.is_calm())
+    until(lambda: len(yard.places()) == 2 and yard.is_calm(), "two regions")
     assert yard.read() == KEYS
 
     assert yard.do("POST", f"{V1}/config", {"region-schedule-limit": 0})[0] == 200  # balance would move peers, too
     before = yard.store_ids()
     yard.stores[3].start()
-    wait_until("a fourth store is up", lambda: len(yard.store_ids()) == 4)
+    until(lambda: len(yard.store_ids()) == 4, "a fourth store is up")
     (fourth,) = set(yard.store_ids()) - set(before)
     region = yard.regions()[0]
     victim = region["leader"]["store_id"]
     move = {"name": "transfer-peer", "region_id": region["id"], "from_store_id": victim, "to_store_id": fourth}
     assert yard.do("POST", OPERATORS, move) == (200, "The operator is created.")
     wanted_place = (region_stores(region) - {victim}) | {fourth}
-    wait_until("the peer has moved", lambda: yard.places()[:1] == [wanted_place] and yard.is_calm())
+    until(lambda: yard.places()[:1] == [wanted_place] and yard.is_calm(), "the peer has moved")
     records = "\n".join(yard.ask(f"{OPERATORS}/records"))
     for text in ("admin-merge-region", "admin-move-peer", "use joint consensus"):  # the last of each region
         assert text in records
 
     assert yard.do("DELETE", f"{V1}/store/{before[0]}")[0] == 200
     others = {*before, fourth} - {before[0]}
-    wait_until("the store is empty", lambda: yard.places() == [others, others] and yard.is_calm())
+    until(lambda: yard.places() == [others, others] and yard.is_calm(), "the store is empty")
     assert yard.read() == KEYS
     assert yard.do("POST", f"{V1}/config", {"region-schedule-limit": 2048})[0] == 200
 
@@ -162,14 +163,14 @@ def test_clients_split_and_scatter(yard: Yard) -> None:
         finally:
             pd.close()
 
-    wait_until("calm", yard.is_calm)
+    until(yard.is_calm, "calm")
     asyncio.run(scenario())
-    wait_until("calm again", yard.is_calm, timeout_s=60)
+    until(yard.is_calm, "calm again", timeout_s=60)
     assert yard.read() == KEYS
 
 
 def test_schedulers_outlive_the_leader_of_pd(yard: Yard) -> None:
-    wait_until("calm", yard.is_calm)
+    until(yard.is_calm, "calm")
     defaults = yard.ask(SCHEDULERS)
     leaders = {region["leader"]["store_id"] for region in yard.regions()}
     store_id = leaders.pop()
@@ -183,7 +184,7 @@ def test_schedulers_outlive_the_leader_of_pd(yard: Yard) -> None:
     def leads_nothing() -> bool:
         return all(region["leader"].get("store_id", store_id) != store_id for region in yard.regions())
 
-    wait_until("its leaders are gone", leads_nothing)
+    until(leads_nothing, "its leaders are gone")
     leader = yard.pd.wait_for_leader()
     yard.pd.kill(leader)
     yard.pd.wait_for_leader()
@@ -197,13 +198,13 @@ def test_schedulers_outlive_the_leader_of_pd(yard: Yard) -> None:
 
 
 def test_settings_have_their_effect(yard: Yard) -> None:
-    wait_until("calm", yard.is_calm, timeout_s=60)
+    until(yard.is_calm, "calm", timeout_s=60)
     assert yard.do("POST", f"{V1}/config", {"max-replicas": 1}) == (200, "The config is updated.")
 
     def peers() -> set[int]:
         return {len(region["peers"]) for region in yard.regions()}
 
-    wait_until("one peer each", lambda: peers() == {1})
+    until(lambda: peers() == {1}, "one peer each")
     assert yard.do("POST", f"{V1}/config", {"replication.max-replicas": 3})[0] == 200
-    wait_until("three peers each", lambda: peers() == {3} and yard.is_calm())
+    until(lambda: peers() == {3} and yard.is_calm(), "three peers each")
     assert yard.read() == KEYS

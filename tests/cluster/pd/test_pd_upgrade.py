@@ -10,7 +10,8 @@ import pytest
 from record_pd_format import COLLECTED, FOREVER_S, PORTS
 
 from drillyard.emulator.version import ON_DISK_FORMAT
-from tests.support.pd_processes import PdProcesses, until
+from tests.support.pd_processes import PdProcesses
+from tests.support.waiting import until
 
 RECORDED = Path(__file__).with_name("recorded")
 

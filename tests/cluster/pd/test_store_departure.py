@@ -10,8 +10,9 @@ from typing import Any
 
 import pytest
 
-from tests.support.pd_processes import PdProcesses, until
+from tests.support.pd_processes import PdProcesses
 from tests.support.ports import free_ports
+from tests.support.waiting import until
 
 V1 = "/pd/api/v1"
 CONFIG = '[raftstore]\npd-store-heartbeat-tick-interval = "500ms"\nraft-base-tick-interval = "100ms"\n'
@@ -78,7 +79,7 @@ def test_a_store_leaves(cluster: Cluster) -> None:
     assert pd.send(0, "DELETE", f"{V1}/store/{leaving}") == (200, "The store is set as Offline.")
     refusal = pd.send(0, "DELETE", f"{V1}/store/{staying}")
     assert (refusal[0], "ErrStoresNotEnough" in refusal[1]) == (400, True)
-    until(lambda: cluster.stores()[leaving]["store"]["state_name"] == "Tombstone", "it is a tombstone", within_s=40)
+    until(lambda: cluster.stores()[leaving]["store"]["state_name"] == "Tombstone", "it is a tombstone", timeout_s=40)
     peers = pd.told(0, f"{V1}/regions")["regions"][0]["peers"]
     assert [peer["store_id"] for peer in peers] == [staying]
     assert leaving not in {each["store"]["id"] for each in pd.told(0, f"{V1}/stores")["stores"]}

@@ -5,12 +5,11 @@ from __future__ import annotations
 import os
 import signal
 import subprocess
-import time
-from collections.abc import Callable
 
 from users_suite import PATIENCE_S, Ran, Suite
 
 from drillyard.runtimes.local import keeper_link
+from tests.support.waiting import until
 
 HANGS = """
 def test_that_hangs(tikv_cluster, fresh_tikv_cluster):
@@ -23,19 +22,12 @@ def test_that_hangs(tikv_cluster, fresh_tikv_cluster):
 """
 
 
-def until(is_so: Callable[[], bool], what: str) -> None:
-    deadline = time.monotonic() + PATIENCE_S
-    while not is_so():
-        assert time.monotonic() < deadline, what
-        time.sleep(0.02)
-
-
 def hanging(suite: Suite, *options: str) -> tuple[subprocess.Popen[str], int]:
     """A pytest whose test hangs, and the process that runs the test."""
     suite.write("test_hangs.py", HANGS)
     begun = suite.begin(*options)
     flag = suite.directory / "hangs"
-    until(lambda: flag.exists() or begun.poll() is not None, "the test hangs")
+    until(lambda: flag.exists() or begun.poll() is not None, "the test hangs", timeout_s=PATIENCE_S)
     assert begun.poll() is None, suite.end(begun).out
     return begun, int(flag.read_text())
 
@@ -60,7 +52,7 @@ def test_an_interruption_of_workers_leaves_nothing_running(suite: Suite) -> None
     for pid in (worker, begun.pid):  # as a terminal does it, to all of its foreground
         os.kill(pid, signal.SIGINT)
     assert suite.end(begun).code == 2
-    until(lambda: are_down(suite), "no keeper is left")
+    until(lambda: are_down(suite), "no keeper is left", timeout_s=PATIENCE_S)
 
 
 def test_what_a_killed_pytest_had_stops_at_once_and_the_next_session_removes_it(suite: Suite) -> None:
@@ -68,7 +60,7 @@ def test_what_a_killed_pytest_had_stops_at_once_and_the_next_session_removes_it(
     assert pid == begun.pid
     begun.kill()
     begun.wait()
-    until(lambda: are_down(suite), "the keepers stop their members when their owner is gone")
+    until(lambda: are_down(suite), "the keepers stop their members when their owner is gone", timeout_s=PATIENCE_S)
     left = list(suite.deployments())
     assert len(left) == 2
     suite.write("test_hangs.py", "def test_next(tikv_cluster):\n    assert tikv_cluster.report.is_ready\n")

@@ -4,8 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import sys
-import time
-from collections.abc import Callable, Coroutine, Mapping
+from collections.abc import Coroutine, Mapping
 from pathlib import Path
 from typing import Any
 
@@ -13,6 +12,7 @@ from drillyard.model.deployment import Deployment
 from drillyard.model.topology import Member, Topology
 from drillyard.runtimes.local.plans import Executable, Executables
 from drillyard.runtimes.local.runtime import LocalRuntime
+from tests.support.waiting import until_async
 
 STAND_IN = Executable("emulated", (sys.executable, "-S", "-E", str(Path(__file__).with_name("standin.py"))))
 STAND_INS = Executables(STAND_IN, STAND_IN)
@@ -28,20 +28,12 @@ async def up(
         for m in Topology.of(pd, tikv).members
     )
     deployment = await runtime.start(await runtime.plan(Topology(members), name, STAND_INS))
-    await until(lambda: all(has_served(m.out_path, 1) for m in deployment.members))
+    await until_async(lambda: all(has_served(m.out_path, 1) for m in deployment.members))
     return deployment
 
 
 def has_served(out: Path, times: int) -> bool:
     return out.exists() and out.read_text().count("serving") >= times
-
-
-async def until(is_so: Callable[[], bool], within_s: float = 20.0) -> None:
-    """Wait for a condition outside of this process; fail after the deadline."""
-    deadline = time.monotonic() + within_s
-    while not is_so():
-        assert time.monotonic() < deadline, "it did not come about in time"
-        await asyncio.sleep(0.01)
 
 
 def run(made: Coroutine[Any, Any, None]) -> None:

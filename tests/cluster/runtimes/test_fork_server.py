@@ -10,12 +10,13 @@ from dataclasses import replace
 from pathlib import Path
 
 import pytest
-from standins import run, until
+from standins import run
 
 from drillyard.model.topology import Topology
 from drillyard.runtimes.local import fork_server, keeper_link
 from drillyard.runtimes.local.runtime import LocalRuntime
 from drillyard.system.processes import identity
+from tests.support.waiting import until_async
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="the fork server needs Linux")
 
@@ -55,7 +56,7 @@ def test_a_member_that_refuses_its_flags_says_so_and_the_others_live(runtime: Lo
         pd, tikv = topology.members
         plan = await runtime.plan(Topology((pd, replace(tikv, flags=("--no-such-flag",)))), "a")
         await runtime.start(plan)
-        await until(lambda: b'"exited"' in (plan.directory / "journal.jsonl").read_bytes())
+        await until_async(lambda: b'"exited"' in (plan.directory / "journal.jsonl").read_bytes())
         deployment = await runtime.deployment("a")
         ended = deployment.member(tikv.name).exit
         assert ended is not None

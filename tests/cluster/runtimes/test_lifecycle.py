@@ -10,7 +10,7 @@ from pathlib import Path
 
 import psutil
 import pytest
-from standins import STAND_INS, has_served, run, until, up
+from standins import STAND_INS, has_served, run, up
 
 from drillyard.errors import NoSuchDeployment, NoSuchMember, WrongState
 from drillyard.model.deployment import Deployment, EventKind, Operation
@@ -19,6 +19,7 @@ from drillyard.runtimes import journal
 from drillyard.runtimes.local.keeper import Keeper
 from drillyard.runtimes.local.runtime import LocalRuntime
 from drillyard.system.processes import identity
+from tests.support.waiting import until_async
 
 
 def pid_of(deployment: Deployment, member: str) -> int:
@@ -107,13 +108,13 @@ def test_kill_stop_start_and_restart_of_one_member(runtime: LocalRuntime) -> Non
         await runtime.act("a", "tikv0", Operation.START)
         with pytest.raises(WrongState, match="tikv0 runs already"):
             await runtime.act("a", "tikv0", Operation.START)
-        await until(lambda: has_served(deployment.member("tikv0").out_path, 2))
+        await until_async(lambda: has_served(deployment.member("tikv0").out_path, 2))
         stopped = (await runtime.act("a", "tikv0", Operation.STOP)).exit
         assert (stopped.code, stopped.asked, stopped.note) == (0, True, "stop")
         await runtime.act("a", "tikv0", Operation.RESTART)  # one that does not run is started
-        await until(lambda: has_served(deployment.member("tikv0").out_path, 3))
+        await until_async(lambda: has_served(deployment.member("tikv0").out_path, 3))
         await runtime.act("a", "tikv0", Operation.RESTART)
-        await until(lambda: has_served(deployment.member("tikv0").out_path, 4))
+        await until_async(lambda: has_served(deployment.member("tikv0").out_path, 4))
         now = (await runtime.deployment("a")).member("tikv0")
         assert (now.running, now.starts) == (True, 4)
         assert now.exit is not None
@@ -190,10 +191,10 @@ def test_a_paused_member_can_be_stopped_restarted_and_killed(runtime: LocalRunti
         await runtime.act("a", "tikv0", Operation.PAUSE)
         assert (await runtime.act("a", "tikv0", Operation.STOP)).exit.code == 0
         await runtime.act("a", "tikv0", Operation.START)
-        await until(lambda: has_served(deployment.member("tikv0").out_path, 2))
+        await until_async(lambda: has_served(deployment.member("tikv0").out_path, 2))
         await runtime.act("a", "tikv0", Operation.PAUSE)
         await runtime.act("a", "tikv0", Operation.RESTART)
-        await until(lambda: has_served(deployment.member("tikv0").out_path, 3))
+        await until_async(lambda: has_served(deployment.member("tikv0").out_path, 3))
         await runtime.act("a", "tikv0", Operation.PAUSE)
         assert (await runtime.act("a", "tikv0", Operation.KILL)).exit.signal_name == "SIGKILL"
         await runtime.act("a", "pd0", Operation.PAUSE)
@@ -216,7 +217,7 @@ def test_a_member_that_ignores_the_request_is_killed_after_its_grace(
         assert (one.signal_name, one.asked, one.note) == ("SIGKILL", True, "stop, killed after 0.3 s of grace")
         await runtime.act("a", "tikv0", Operation.START)
         out = (await runtime.deployment("a")).member("tikv0").out_path
-        await until(lambda: has_served(out, 2))
+        await until_async(lambda: has_served(out, 2))
         report = await runtime.stop("a")
         assert (report.stopped, report.killed, report.is_clean) == (("tikv0", "pd0"), ("tikv0",), True)
 
@@ -294,7 +295,7 @@ def test_a_restart_has_the_same_ports_and_data(runtime: LocalRuntime) -> None:
         after = await runtime.start(plan)
         assert [m.addresses for m in after.members] == [m.addresses for m in before.members]
         assert [m.argv for m in after.members] == [m.argv for m in before.members]
-        await until(lambda: all(has_served(m.out_path, 2) for m in after.members))
+        await until_async(lambda: all(has_served(m.out_path, 2) for m in after.members))
         for member in after.members:
             assert (member.data_dir / "starts").read_text().split()[-1] == str(member.pid)
             assert len((member.data_dir / "starts").read_text().split()) == 2

@@ -13,7 +13,7 @@ import sys
 from pathlib import Path
 
 import pytest
-from standins import STAND_INS, has_served, run, until, up
+from standins import STAND_INS, has_served, run, up
 
 from drillyard.errors import Busy, KeeperFailed, WrongState
 from drillyard.model.deployment import Deployment, EventKind, Operation
@@ -24,6 +24,7 @@ from drillyard.runtimes.local.runtime import LocalRuntime
 from drillyard.runtimes.local.sockets import keeper_socket
 from drillyard.system.locks import command_lock
 from drillyard.system.processes import identity, signal_if_same
+from tests.support.waiting import until_async
 
 
 def members_of(deployment: Deployment) -> list[tuple[int, str | None]]:
@@ -177,7 +178,7 @@ def test_a_command_killed_while_it_starts_leaves_something_to_work_with(runtime:
         await asyncio.sleep(after_s)  # any moment will do: that is the point
         command.kill()
         await command.wait()
-        await until(lambda: is_unlocked(plan.directory))  # a keeper on its way keeps the others waiting
+        await until_async(lambda: is_unlocked(plan.directory))  # a keeper on its way keeps the others waiting
         assert (await runtime.start(await runtime.plan(name="a"))).is_up
         report = await runtime.stop("a")
         assert (report.is_clean, len(report.checked_pids)) == (True, 3)
@@ -211,8 +212,8 @@ def test_a_keeper_that_nobody_waits_for_any_more_serves(runtime: LocalRuntime) -
             ]
             await asyncio.to_thread(subprocess.run, command, pass_fds=handles, check=True, timeout=30)
         os.close(writer)
-        await until(lambda: keeper_socket(plan.directory).exists())
-        await until(lambda: has_served(plan.out_path("tikv0"), 1))
+        await until_async(lambda: keeper_socket(plan.directory).exists())
+        await until_async(lambda: has_served(plan.out_path("tikv0"), 1))
         assert (await runtime.deployment("a")).is_up
 
     run(scenario())
@@ -325,13 +326,15 @@ def test_the_guard_ends_the_members_where_the_kernel_does_not(
         assert (len(known), gone in dict(known)) == (2, False)
         kill_keeper(deployment)
         assert await asyncio.to_thread(keeper_link.wait_gone, known, 10) == ()
-        await until(lambda: not keeper_link.is_alive(deployment.directory))  # the guard holds the lock until it is done
+        await until_async(
+            lambda: not keeper_link.is_alive(deployment.directory)
+        )  # the guard holds the lock until it is done
         assert not (await runtime.deployment("a")).is_up
         again = await runtime.start(await runtime.plan(name="a"))
-        await until(lambda: all(has_served(m.out_path, 2) for m in again.members))
+        await until_async(lambda: all(has_served(m.out_path, 2) for m in again.members))
         report = await runtime.stop("a")  # the guard goes with its keeper
         assert (report.is_clean, report.killed) == (True, ())
-        await until(lambda: not keeper_link.is_alive(deployment.directory))
+        await until_async(lambda: not keeper_link.is_alive(deployment.directory))
 
     run(scenario())
 
@@ -373,7 +376,7 @@ def test_a_start_after_an_abandoned_stop_waits_for_it(runtime: LocalRuntime, mon
         _, writer = await asyncio.open_unix_connection(keeper_socket(first.directory))
         writer.write(json.dumps({"id": 1, "do": "stop-all"}).encode() + b"\n")
         writer.close()
-        await until(lambda: "stopping" in (first.directory / "journal.jsonl").read_text())
+        await until_async(lambda: "stopping" in (first.directory / "journal.jsonl").read_text())
         now = await runtime.deployment("a")
         assert (now.is_up, now.is_stopping) == (False, True)
         with pytest.raises(WrongState, match="the deployment is stopping"):

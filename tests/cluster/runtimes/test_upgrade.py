@@ -20,7 +20,7 @@ from drillyard.runtimes.local.sockets import keeper_socket
 from drillyard.system import release
 from tests.support.shell import Shell
 from tests.support.shell import drillyard as drillyard
-from tests.support.tikv_members import wait_until
+from tests.support.waiting import until
 
 REFUSED = (
     "start tikv2",
@@ -57,7 +57,7 @@ def test_after_an_upgrade_commands_work_or_name_down_and_up(drillyard: Shell, tm
     assert {name: (directory / name).read_text() for name in before} == before
 
     asyncio.run(keeper_link.ask(keeper_socket(directory), "start", "tikv2"))  # as an old program does
-    wait_until("tikv2 refuses to run", lambda: "cause: other-release" in drillyard("verify").err)
+    until(lambda: "cause: other-release" in drillyard("verify").err, "tikv2 refuses to run")
 
     for command in ("down", "up", "restart tikv1"):
         assert drillyard(*command.split()).code == exits.OK, command

@@ -17,7 +17,8 @@ from tikv_cluster import Cluster
 
 from drillyard.wire import kvrpcpb
 from drillyard.wire.services import TIKV
-from tests.support.tikv_members import TikvProcess, wait_until
+from tests.support.tikv_members import TikvProcess
+from tests.support.waiting import until
 
 PAIRS = {b"k%03d" % number: b"value %d" % number for number in range(200)}
 DELETED = b"k100"
@@ -30,7 +31,7 @@ def record(file: Path) -> None:
     with tempfile.TemporaryDirectory() as home, FakePd() as pd:
         member = TikvProcess(Path(home), pd.endpoints).start()
         try:
-            wait_until("the region is led", lambda: pd.snapshot(lambda mind: mind.leader))
+            until(lambda: pd.snapshot(lambda mind: mind.leader), "the region is led")
             place = Cluster(pd, [member]).place()
             pairs = [kvrpcpb.KvPair(key=key, value=value) for key, value in PAIRS.items()]
             put = kvrpcpb.RawBatchPutRequest(context=place.context(), pairs=pairs)

@@ -14,7 +14,8 @@ from tikv_cluster import Cluster
 from drillyard.clients.tikv import RawClient
 from drillyard.wire import kvrpcpb
 from drillyard.wire.services import TIKV
-from tests.support.tikv_members import TikvProcess, call, wait_until
+from tests.support.tikv_members import TikvProcess, call
+from tests.support.waiting import until
 
 V2 = kvrpcpb.APIVersion.V2
 
@@ -28,7 +29,7 @@ def store(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     with FakePd() as pd:
         member = KeyspaceProcess(tmp_path_factory.mktemp("keyspaces") / "tikv0", pd.endpoints).start()
         try:
-            wait_until("the region is led", lambda: pd.snapshot(lambda mind: mind.leader))
+            until(lambda: pd.snapshot(lambda mind: mind.leader), "the region is led")
             yield Cluster(pd, [member])
         finally:
             member.kill()
@@ -78,7 +79,7 @@ def test_what_transactions_wrote_never_expires(store: Cluster) -> None:
     commit(store, b"x\0\0\0long", value, 1 << 43)
     put = kvrpcpb.RawPutRequest(key=b"r\0\0\0short", value=b"v", ttl=1)
     assert not ask(store, TIKV.RawPut, put).error
-    wait_until("it is swept", lambda: "expired pairs are deleted" in store.members[0].log_text)
+    until(lambda: "expired pairs are deleted" in store.members[0].log_text, "it is swept")
     get = kvrpcpb.GetRequest(key=b"x\0\0\0long", version=1 << 44)
     assert ask(store, TIKV.KvGet, get).value == value
 

@@ -10,7 +10,8 @@ from tikv_cluster import Cluster
 
 from drillyard.wire import kvrpcpb
 from drillyard.wire.services import TIKV
-from tests.support.tikv_members import call, kind_of, wait_until
+from tests.support.tikv_members import call, kind_of
+from tests.support.waiting import until
 
 
 def now_ts(cluster: Cluster) -> int:
@@ -49,7 +50,7 @@ def wait_read(at: int, key: bytes, place: tuple[str, kvrpcpb.Context]) -> Any:
         answer = read(at, key, place)
         return None if kind_of(answer.region_error) == "data_is_not_ready" else answer
 
-    return wait_until("the timestamp is safe", ready)
+    return until(ready, "the timestamp is safe")
 
 
 def test_a_stale_read_waits_for_locks_and_not_for_the_leader(fragile: Cluster) -> None:

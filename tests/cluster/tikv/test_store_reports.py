@@ -12,7 +12,8 @@ from tikv_cluster import Cluster
 from drillyard.wire import kvrpcpb, tikvpb
 from drillyard.wire.rpc import Channel
 from drillyard.wire.services import TIKV
-from tests.support.tikv_members import TikvProcess, call, wait_until
+from tests.support.tikv_members import TikvProcess, call
+from tests.support.waiting import until
 
 
 def test_the_resolved_timestamp_waits_for_locks_and_for_a_quorum(
@@ -23,7 +24,7 @@ def test_the_resolved_timestamp_waits_for_locks_and_for_a_quorum(
     cluster, reported = fragile, fragile.pd.resolved
 
     def wait_past(ts: int) -> None:
-        wait_until("all report it", lambda: len(reported) == 3 and min(reported.values()) >= ts)
+        until(lambda: len(reported) == 3 and min(reported.values()) >= ts, "all report it")
 
     for member in cluster.members:
         member.start()
@@ -53,7 +54,7 @@ def test_the_resolved_timestamp_waits_for_locks_and_for_a_quorum(
 
 def wait_for_reports(cluster: Cluster, count: int) -> None:
     end = cluster.pd.resolved_reports + count
-    wait_until("more reports", lambda: cluster.pd.resolved_reports >= end)
+    until(lambda: cluster.pd.resolved_reports >= end, "more reports")
 
 
 def test_each_message_that_answers_a_request_for_health_carries_it(cluster: Cluster) -> None:

@@ -15,7 +15,8 @@ from tikv_cluster import Cluster
 from drillyard.wire import kvrpcpb, metapb, pdpb
 from drillyard.wire.services import TIKV
 from tests.support.ports import free_port
-from tests.support.tikv_members import TikvProcess, call, kind_of, wait_until
+from tests.support.tikv_members import TikvProcess, call, kind_of
+from tests.support.waiting import until
 
 
 def start_all(cluster: Cluster) -> None:
@@ -39,7 +40,7 @@ def put(cluster: Cluster, key: bytes, value: bytes) -> None:
         assert answer.error == ""
         return not answer.HasField("region_error")
 
-    wait_until(f"{key!r} is written", attempt)
+    until(attempt, f"{key!r} is written")
 
 
 def get(cluster: Cluster, key: bytes) -> bytes:
@@ -55,7 +56,7 @@ def get(cluster: Cluster, key: bytes) -> bytes:
             return None
         return None if answer.HasField("region_error") else answer
 
-    value: bytes = wait_until(f"{key!r} is read", attempt).value
+    value: bytes = until(attempt, f"{key!r} is read").value
     return value
 
 
@@ -67,10 +68,7 @@ def test_a_killed_leader_is_replaced_and_comes_back(fragile: Cluster) -> None:
     put(fragile, b"meanwhile", b"2")
     assert fragile.member(fragile.place().leader.store_id) is not killed
     killed.start()
-    wait_until(
-        "nobody is pending",
-        lambda: not fragile.pd.snapshot(lambda mind: list(mind.reports[-1].pending_peers)),
-    )
+    until(lambda: not fragile.pd.snapshot(lambda mind: list(mind.reports[-1].pending_peers)), "nobody is pending")
     assert get(fragile, b"before") == b"1"
     assert get(fragile, b"meanwhile") == b"2"
 
@@ -95,7 +93,7 @@ def test_all_killed_at_once_lose_nothing_that_was_acknowledged(fragile: Cluster)
 def test_a_new_peer_catches_up_by_a_snapshot_of_many_parts(fragile: Cluster) -> None:
     fragile.pd.mind.wanted_voters = 1
     fragile.members[0].start()
-    wait_until("the region is led", lambda: fragile.pd.snapshot(lambda mind: mind.leader))
+    until(lambda: fragile.pd.snapshot(lambda mind: mind.leader), "the region is led")
     place = fragile.place()
     for number in range(8):
         pairs = [kvrpcpb.KvPair(key=b"k%02d-%03d" % (number, item), value=b"v" * 1000) for item in range(200)]
@@ -122,19 +120,19 @@ def test_the_stream_follows_the_leader_of_pd(fragile: Cluster) -> None:
     start_all(fragile)
     reports = fragile.pd.snapshot(lambda mind: len(mind.reports))
     fragile.pd.lead(1)
-    wait_until("the region is reported to the new leader", lambda: len(fragile.pd.mind.reports) > reports)
+    until(lambda: len(fragile.pd.mind.reports) > reports, "the region is reported to the new leader")
     fragile.pd.kill(0)
     put(fragile, b"k", b"v")
     beats = fragile.pd.snapshot(lambda mind: mind.beats.clear())
     assert beats is None
-    wait_until("all stores are heard by the new leader", lambda: fragile.pd.snapshot(lambda mind: len(mind.beats)) == 3)
+    until(lambda: fragile.pd.snapshot(lambda mind: len(mind.beats)) == 3, "all stores are heard by the new leader")
 
 
 def test_stores_wait_for_pd(tmp_path: Path) -> None:
     port = free_port()
     member = TikvProcess(tmp_path / "tikv", f"127.0.0.1:{port}").start()
     try:
-        wait_until("it says that it waits", lambda: "failed to connect to PD" in member.log_text)
+        until(lambda: "failed to connect to PD" in member.log_text, "it says that it waits")
         assert member.process is not None
         assert member.process.poll() is None
         member.send(signal.SIGTERM)
@@ -162,13 +160,10 @@ def test_steps_of_pd_are_obeyed_once_and_unknown_ones_declined(fragile: Cluster)
     target = next(peer for peer in place.region.peers if peer.id != place.leader.id)
     queue(fragile, lambda step: step.merge.target.CopyFrom(metapb.Region(id=99)))
     leader = fragile.member(place.leader.store_id)
-    wait_until(
-        "the merge is declined in words",
-        lambda: "the target region 99 is not here" in leader.log_text,
-    )
+    until(lambda: "the target region 99 is not here" in leader.log_text, "the merge is declined in words")
     for _ in range(2):
         queue(fragile, lambda step: step.transfer_leader.peer.CopyFrom(target))
-    wait_until("leadership is transferred", lambda: fragile.place().leader.id == target.id)
+    until(lambda: fragile.place().leader.id == target.id, "leadership is transferred")
     assert fragile.place().region == place.region
     put(fragile, b"k", b"v")
 
@@ -178,7 +173,7 @@ def test_steps_of_pd_are_obeyed_once_and_unknown_ones_declined(fragile: Cluster)
 
 def test_data_of_another_cluster(fragile: Cluster, tmp_path: Path) -> None:
     member = fragile.members[0].start()
-    wait_until("it serves", lambda: "ready to serve" in member.log_text)
+    until(lambda: "ready to serve" in member.log_text, "it serves")
     member.kill()
     with FakePd(cluster_id=4712) as other:
         member.pd = other.endpoints
@@ -191,7 +186,7 @@ def test_data_of_another_cluster(fragile: Cluster, tmp_path: Path) -> None:
 
 def test_pd_that_turns_into_another_cluster(fragile: Cluster) -> None:
     member = fragile.members[0].start()
-    wait_until("it serves", lambda: "ready to serve" in member.log_text)
+    until(lambda: "ready to serve" in member.log_text, "it serves")
 
     def replace_cluster() -> None:
         fragile.pd.mind.cluster_id = 9999
@@ -206,7 +201,7 @@ def test_pd_that_turns_into_another_cluster(fragile: Cluster) -> None:
 def test_an_address_that_another_store_has(fragile: Cluster) -> None:
     first, second = fragile.members[:2]
     first.start()
-    wait_until("it serves", lambda: "ready to serve" in first.log_text)
+    until(lambda: "ready to serve" in first.log_text, "it serves")
     second.extra = (f"--advertise-addr={first.address}",)
     code, said = second.start().ends()
     assert code == 1
@@ -290,7 +285,7 @@ def restart_with_reserve(fragile: Cluster, reserve: str) -> None:
     member = fragile.members[0]
     fragile.pd.mind.wanted_voters = 1
     member.start()
-    wait_until("the region is led", lambda: fragile.pd.snapshot(lambda mind: mind.leader))
+    until(lambda: fragile.pd.snapshot(lambda mind: mind.leader), "the region is led")
     put(fragile, b"k", b"v")
     member.send(signal.SIGTERM)
     member.ends()
@@ -300,4 +295,4 @@ def restart_with_reserve(fragile: Cluster, reserve: str) -> None:
     (member.home / "full.toml").write_text(text)
     member.extra = (f"--config={member.home / 'full.toml'}",)
     member.start()
-    wait_until("the store serves", lambda: get(fragile, b"k") == b"v")
+    until(lambda: get(fragile, b"k") == b"v", "the store serves")

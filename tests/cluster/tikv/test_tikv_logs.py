@@ -11,7 +11,8 @@ from tikv_cluster import Cluster
 
 from drillyard.wire.controls import SECRET_FILE_VARIABLE, SECRET_HEADER
 from tests.support.log_forms import wait_for_forms
-from tests.support.tikv_members import TikvProcess, wait_until
+from tests.support.tikv_members import TikvProcess
+from tests.support.waiting import until
 
 VOTE_FIELDS = '"msg type" term msg_index msg_term from vote log_index log_term raft_id region_id'
 LEADER_KILLED = f"""
@@ -68,7 +69,7 @@ def test_faults_are_logged_as_tikv_logs_them(fragile: Cluster, monkeypatch: pyte
     others = [member for member in fragile.members if member is not first]
     wait_for_forms((member.log for member in others), LEADER_KILLED)
 
-    wait_until("PD knows the new leader", lambda: fragile.place().address != first.address)
+    until(lambda: fragile.place().address != first.address, "PD knows the new leader")
     last = fragile.member(fragile.place().leader.store_id)
     next(member for member in others if member is not last).kill()
     for index in range(2):

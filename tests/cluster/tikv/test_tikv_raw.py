@@ -14,7 +14,8 @@ from tikv_cluster import Cluster
 from drillyard.emulator.store.checksum import Crc64
 from drillyard.wire import health, kvrpcpb, metapb, pdpb, tikvpb
 from drillyard.wire.services import HEALTH, TIKV
-from tests.support.tikv_members import call, kind_of, wait_until
+from tests.support.tikv_members import call, kind_of
+from tests.support.waiting import until
 
 NO_TTL = "ttl is not enabled, but get put request with ttl"
 
@@ -398,6 +399,6 @@ def test_pd_is_told_what_it_decides_by(cluster: Cluster) -> None:
     def beats() -> list[pdpb.StoreStats]:
         return list(cluster.pd.snapshot(lambda mind: dict(mind.beats)).values())
 
-    wait_until("the next heartbeats", lambda: [stats.region_count for stats in beats()] == [1, 1, 1])
+    until(lambda: [stats.region_count for stats in beats()] == [1, 1, 1], "the next heartbeats")
     for stats in beats():
         assert stats.capacity > stats.available > 0

@@ -10,7 +10,8 @@ from tikv_cluster import Cluster
 
 from drillyard.wire import kvrpcpb
 from drillyard.wire.services import TIKV
-from tests.support.tikv_members import Place, TikvProcess, call, wait_until
+from tests.support.tikv_members import Place, TikvProcess, call
+from tests.support.waiting import until
 
 VALUE = b"x" * (512 << 10)
 WRITES = 160  # 80 MiB: more than a log keeps for a peer that is silent, and than a queue to it holds
@@ -33,7 +34,7 @@ def test_a_store_that_stands_still(fragile: Cluster, monkeypatch: pytest.MonkeyP
     leader = fragile.member(place.leader.store_id)
     stalled = next(member for member in fragile.members if member is not leader)
     _a_follower(place, leader, stalled)
-    wait_until("the follower has caught up", fragile.is_replicated)
+    until(fragile.is_replicated, "the follower has caught up")
     _the_leader(fragile)
 
 
@@ -47,7 +48,7 @@ def _a_follower(place: Place, leader: TikvProcess, stalled: TikvProcess) -> None
             assert put(place, b"stall %d" % (number % 8), VALUE)  # each within the time for a call
         grown = process.memory_info().rss - before
         assert grown < MOST_GROWTH, f"{grown >> 20} MiB are kept for a store that does not read"
-        wait_until("less is kept than was written", lambda: process.memory_info().rss - before < MOST_KEPT)
+        until(lambda: process.memory_info().rss - before < MOST_KEPT, "less is kept than was written")
     finally:
         stalled.send(signal.SIGCONT)
 
@@ -58,11 +59,11 @@ def _the_leader(fragile: Cluster) -> None:
     leader = fragile.member(place.leader.store_id)
     leader.send(signal.SIGSTOP)
     try:
-        wait_until("another leader", lambda: fragile.place().leader.store_id != place.leader.store_id)
-        wait_until("it serves", lambda: put(fragile.place(), b"after", b"v"))
+        until(lambda: fragile.place().leader.store_id != place.leader.store_id, "another leader")
+        until(lambda: put(fragile.place(), b"after", b"v"), "it serves")
     finally:
         leader.send(signal.SIGCONT)
-    wait_until("all three follow", fragile.is_replicated)
+    until(fragile.is_replicated, "all three follow")
     answers: list[kvrpcpb.RawGetResponse] = []
 
     def is_answered() -> bool:
@@ -72,5 +73,5 @@ def _the_leader(fragile: Cluster) -> None:
         answers.append(call(place.address, TIKV.RawGet, request))
         return not answers[-1].HasField("region_error")
 
-    wait_until("a read is answered", is_answered)
+    until(is_answered, "a read is answered")
     assert answers[-1].value == b"v"

@@ -17,7 +17,8 @@ from drillyard.emulator.store import expiry
 from drillyard.emulator.store.checksum import Crc64
 from drillyard.wire import kvrpcpb
 from drillyard.wire.services import TIKV
-from tests.support.tikv_members import TikvProcess, call, wait_until
+from tests.support.tikv_members import TikvProcess, call
+from tests.support.waiting import until
 
 LONG_S = 1000
 SHORT_S = 1
@@ -35,7 +36,7 @@ def store(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
         member = TtlProcess(home / "tikv0", pd.endpoints).start()
         try:
             cluster = Cluster(pd, [member])
-            wait_until("the region is led", lambda: pd.snapshot(lambda mind: mind.leader))
+            until(lambda: pd.snapshot(lambda mind: mind.leader), "the region is led")
             yield cluster
         finally:
             member.kill()
@@ -83,7 +84,7 @@ def test_what_expired_is_shown_nowhere_and_swept(store: Cluster) -> None:
     put(store, b"x2", b"goes", SHORT_S)  # the last to expire: the next second may have begun between the two
     ranges = [kvrpcpb.KeyRange(start_key=b"x", end_key=b"y")]
     get = kvrpcpb.RawGetRequest(key=b"x2")
-    wait_until("the second is over", lambda: ask(store, TIKV.RawGet, get).not_found)
+    until(lambda: ask(store, TIKV.RawGet, get).not_found, "the second is over")
     assert ttl_of(store, b"x2").not_found
     both = kvrpcpb.RawBatchGetRequest(keys=[b"x1", b"x2"])
     assert [pair.key for pair in ask(store, TIKV.RawBatchGet, both).pairs] == [b"x1"]
@@ -100,13 +101,13 @@ def test_what_expired_is_shown_nowhere_and_swept(store: Cluster) -> None:
     swap = kvrpcpb.RawCASRequest(key=b"x3", previous_not_exist=True, value=b"new", ttl=LONG_S)
     assert ask(store, TIKV.RawCompareAndSwap, swap).succeed
     assert ttl_of(store, b"x3").ttl > 0
-    wait_until("it is swept", lambda: "expired pairs are deleted" in store.members[0].log_text)
+    until(lambda: "expired pairs are deleted" in store.members[0].log_text, "it is swept")
 
 
 def test_a_directory_remembers_whether_its_values_expire(tmp_path: Path) -> None:
     with FakePd() as pd:
         bare = TikvProcess(tmp_path / "tikv0", pd.endpoints).start()
-        wait_until("it serves", lambda: "ready to serve" in bare.log_text)
+        until(lambda: "ready to serve" in bare.log_text, "it serves")
         bare.kill()
         mortal = TtlProcess(bare.home, pd.endpoints).start()
         code, said = mortal.ends()

@@ -13,7 +13,8 @@ from tikv_cluster import Cluster
 
 from drillyard.wire import kvrpcpb
 from drillyard.wire.services import TIKV
-from tests.support.tikv_members import Place, call, kind_of, wait_until
+from tests.support.tikv_members import Place, call, kind_of
+from tests.support.waiting import until
 
 Op = kvrpcpb.Op
 clock = iter(range(1000, 1 << 40, 10))  # timestamps, each of them larger than all before
@@ -71,7 +72,7 @@ def wait_for_waiters(cluster: Cluster, count: int) -> None:
         with urllib.request.urlopen(f"http://127.0.0.1:{port}/metrics", timeout=5) as page:
             return wanted in page.read().decode()
 
-    wait_until(f"{count} wait for a lock", are_there)
+    until(are_there, f"{count} wait for a lock")
 
 
 @pytest.fixture

@@ -14,7 +14,8 @@ from tikv_cluster import Cluster
 from drillyard.emulator.version import ON_DISK_FORMAT
 from drillyard.wire import kvrpcpb, metapb
 from drillyard.wire.services import TIKV
-from tests.support.tikv_members import TikvProcess, call, wait_until
+from tests.support.tikv_members import TikvProcess, call
+from tests.support.waiting import until
 
 RECORDED = Path(__file__).with_name("recorded")
 UPGRADED = "data directory upgraded"
@@ -23,7 +24,7 @@ UPGRADED = "data directory upgraded"
 def started(member: TikvProcess, pd: FakePd) -> Cluster:
     pd.snapshot(lambda mind: setattr(mind, "leader", None))
     member.start()
-    wait_until("the region is led", lambda: pd.snapshot(lambda mind: mind.leader))
+    until(lambda: pd.snapshot(lambda mind: mind.leader), "the region is led")
     return Cluster(pd, [member])
 
 

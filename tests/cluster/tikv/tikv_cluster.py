@@ -6,7 +6,8 @@ from dataclasses import dataclass
 
 from fake_pd import FakePd
 
-from tests.support.tikv_members import Place, TikvProcess, wait_until
+from tests.support.tikv_members import Place, TikvProcess
+from tests.support.waiting import until
 
 
 @dataclass
@@ -29,7 +30,7 @@ class Cluster:
         return bool(reports) and len(reports[0].region.peers) == 3 and not reports[0].pending_peers
 
     def wait_replicated(self) -> None:
-        wait_until(
-            "the region has three voters",
+        until(
             lambda: self.is_replicated() and all(peer.role == 0 for peer in self.place().region.peers),
+            "the region has three voters",
         )

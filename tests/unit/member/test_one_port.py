@@ -19,6 +19,7 @@ from drillyard.emulator.host.http import HttpRequest, HttpResponse, Router, json
 from drillyard.emulator.host.logs import Logger, open_log
 from drillyard.emulator.host.member import NamedStop, PortListener
 from drillyard.wire import kvrpcpb, services
+from tests.support.waiting import until_async
 
 PATIENCE_S = 30.0
 
@@ -259,14 +260,9 @@ def test_a_port_without_http_closes_on_it(run: Any, log: Logger) -> None:
     run(check())
 
 
-async def until(condition: Callable[[], bool]) -> None:
-    while not condition():  # noqa: ASYNC110  # the listener has no event for it, and needs none
-        await asyncio.sleep(0.01)
-
-
 async def gone(listener: PortListener) -> None:
     """Until the server has forgotten every connection."""
-    await until(lambda: listener.connections == 0)
+    await until_async(lambda: listener.connections == 0)
 
 
 @pytest.mark.parametrize("opening", [b"", b"P", b"PRI * HTTP/2", b"GET /store/4 HTT", b"GET / HTTP/1.1\r\nHost: x\r\n"])
@@ -331,7 +327,7 @@ def test_a_client_that_does_not_read_is_given_up(run: Any, log: Logger, monkeypa
         async with listening(log) as listener:
             _, writer = await asyncio.open_connection("127.0.0.1", listener.port, limit=1024)
             writer.write(b"GET /large HTTP/1.1\r\nHost: x\r\n\r\n" * 8)
-            await until(lambda: listener.connections > 0)
+            await until_async(lambda: listener.connections > 0)
             await gone(listener)
             writer.close()
 
@@ -360,7 +356,7 @@ def test_too_many_connections_are_turned_away(
     async def check() -> None:
         async with listening(log) as listener:
             held = [await asyncio.open_connection("127.0.0.1", listener.port) for _ in range(5)]
-            await until(lambda: listener.connections == 5)
+            await until_async(lambda: listener.connections == 5)
             assert await say(listener.port, b"GET /store/4 HTTP/1.1\r\nHost: x\r\n\r\n") == b""
             for _, writer in held:
                 writer.close()

@@ -25,6 +25,7 @@ from drillyard.emulator.tikv.raft_lines import StoreConnectionLog
 from drillyard.wire import drillpb
 from drillyard.wire.rpc import Channel, RpcError, Status
 from drillyard.wire.services import PEER
+from tests.support.waiting import until_async
 
 CLUSTER = 77
 QUICK = TransportOptions(shortest_pause_s=0.01, longest_pause_s=0.05, connect_s=1)
@@ -33,12 +34,6 @@ MIB = 1 << 20
 
 def envelope(number: int, *, size: int = 0) -> bytes:
     return pack_message(Message(MessageKind.HEARTBEAT, 11, 12, 1, number, context=b"x" * size))
-
-
-async def until(condition: Callable[[], bool]) -> None:
-    async with asyncio.timeout(30):
-        while not condition():  # noqa: ASYNC110
-            await asyncio.sleep(0.002)
 
 
 @dataclass
@@ -148,9 +143,9 @@ def test_envelopes_arrive_in_order_over_one_stream() -> None:
     async def scenario(scene: Scene) -> None:
         for number in range(1000):
             scene.sender.send(2, envelope(number))
-        await until(lambda: len(scene.receiver.arrived) == 1000)
+        await until_async(lambda: len(scene.receiver.arrived) == 1000, interval_s=0.002)
         scene.sender.send(2, envelope(1000, size=3 * MIB))  # larger than a batch
-        await until(lambda: len(scene.receiver.arrived) == 1001)
+        await until_async(lambda: len(scene.receiver.arrived) == 1001, interval_s=0.002)
         assert scene.receiver.arrived == list(range(1001))
         assert len(scene.receiver.connections) == 1
         assert scene.sender.dropped == 0
@@ -162,14 +157,16 @@ def test_envelopes_arrive_in_order_over_one_stream() -> None:
 def test_a_target_that_goes_and_comes_back_elsewhere_is_found_again() -> None:
     async def scenario(scene: Scene) -> None:
         scene.sender.send(2, envelope(1))
-        await until(lambda: scene.receiver.arrived == [1] and scene.lines.count("connection established") == 1)
+        await until_async(
+            lambda: scene.receiver.arrived == [1] and scene.lines.count("connection established") == 1, interval_s=0.002
+        )
         await scene.receiver.stop()
 
         def is_tried_again() -> bool:
             scene.sender.send(2, envelope(2))
             return len(scene.unreachable) >= 3
 
-        await until(is_tried_again)
+        await until_async(is_tried_again, interval_s=0.002)
         assert set(scene.unreachable) == {2}
         other = Receiver()
         scene.address.known = await other.start(scene.lines)
@@ -178,9 +175,9 @@ def test_a_target_that_goes_and_comes_back_elsewhere_is_found_again() -> None:
             scene.sender.send(2, envelope(3))
             return 3 in other.arrived
 
-        await until(arrives)
+        await until_async(arrives, interval_s=0.002)
         assert scene.lines.count("connection aborted") == scene.lines.count("broadcasting unreachable") == 1
-        await until(lambda: scene.lines.count("connection established") == 2)
+        await until_async(lambda: scene.lines.count("connection established") == 2, interval_s=0.002)
         await other.stop()
 
     play(scenario)
@@ -191,7 +188,7 @@ def test_a_port_that_accepts_and_never_answers_is_not_logged_as_connected() -> N
         with socket.create_server(("127.0.0.1", 0)) as stopped:
             scene.address.known = f"127.0.0.1:{stopped.getsockname()[1]}"
             scene.sender.send(2, envelope(1))
-            await until(lambda: bool(scene.unreachable))
+            await until_async(lambda: bool(scene.unreachable), interval_s=0.002)
         assert (scene.lines.count("connect failed"), scene.lines.count("connection established")) == (1, 0)
 
     play(scenario, replace(QUICK, keepalive_s=0.02))
@@ -200,12 +197,12 @@ def test_a_port_that_accepts_and_never_answers_is_not_logged_as_connected() -> N
 def test_an_idle_stream_that_ends_is_noticed_before_the_next_envelope() -> None:
     async def scenario(scene: Scene) -> None:
         scene.sender.send(2, envelope(1))
-        await until(lambda: scene.receiver.arrived == [1])
+        await until_async(lambda: scene.receiver.arrived == [1], interval_s=0.002)
         for connection in scene.receiver.connections:
             connection.transport.abort()
-        await until(lambda: scene.unreachable == [2])
+        await until_async(lambda: scene.unreachable == [2], interval_s=0.002)
         scene.sender.send(2, envelope(2))
-        await until(lambda: scene.receiver.arrived == [1, 2])
+        await until_async(lambda: scene.receiver.arrived == [1, 2], interval_s=0.002)
 
     play(scenario)
 
@@ -213,17 +210,17 @@ def test_an_idle_stream_that_ends_is_noticed_before_the_next_envelope() -> None:
 def test_with_nobody_to_ask_the_last_known_address_is_tried() -> None:
     async def scenario(scene: Scene) -> None:
         scene.sender.send(2, envelope(1))
-        await until(lambda: scene.receiver.arrived == [1])
+        await until_async(lambda: scene.receiver.arrived == [1], interval_s=0.002)
         for answer in (RpcError(Status.UNAVAILABLE, "PD is away"), None):
             scene.address.known = answer
             asked = scene.address.asked
             for connection in scene.receiver.connections:
                 connection.transport.abort()
-            await until(lambda: bool(scene.unreachable))
+            await until_async(lambda: bool(scene.unreachable), interval_s=0.002)
             scene.unreachable.clear()
             scene.receiver.arrived.clear()
             scene.sender.send(2, envelope(2))
-            await until(lambda: scene.receiver.arrived == [2])
+            await until_async(lambda: scene.receiver.arrived == [2], interval_s=0.002)
             assert scene.address.asked > asked
 
     play(scenario)
@@ -234,11 +231,11 @@ def test_a_member_without_a_usable_address_is_unreachable(answer: str | RpcError
     async def scenario(scene: Scene) -> None:
         working, scene.address.known = scene.address.known, answer
         scene.sender.send(2, envelope(1))
-        await until(lambda: len(scene.unreachable) >= 2)
+        await until_async(lambda: len(scene.unreachable) >= 2, interval_s=0.002)
         assert scene.lines.count(" failed") == 1  # not for each attempt
         scene.address.known = working
         scene.sender.send(2, envelope(2))
-        await until(lambda: 2 in scene.receiver.arrived)
+        await until_async(lambda: 2 in scene.receiver.arrived, interval_s=0.002)
 
     play(scenario)
 
@@ -253,7 +250,7 @@ def test_a_resolver_that_fails_in_an_unknown_way_is_not_silent() -> None:
 
         scene.sender._resolve = broken
         scene.sender.send(2, envelope(1))
-        await until(lambda: [type(problem) for problem in problems] == [KeyError])
+        await until_async(lambda: [type(problem) for problem in problems] == [KeyError], interval_s=0.002)
 
     play(scenario)
 
@@ -262,10 +259,10 @@ def test_envelopes_that_waited_too_long_for_a_connection_are_left_out() -> None:
     async def scenario(scene: Scene) -> None:
         working, scene.address.known = scene.address.known, None
         scene.sender.send(2, envelope(1))
-        await until(lambda: scene.sender.dropped == 1)
+        await until_async(lambda: scene.sender.dropped == 1, interval_s=0.002)
         scene.address.known = working
         scene.sender.send(2, envelope(2))
-        await until(lambda: bool(scene.receiver.arrived))
+        await until_async(lambda: bool(scene.receiver.arrived), interval_s=0.002)
         assert scene.receiver.arrived == [2]
 
     play(scenario, replace(QUICK, stale_s=0))
@@ -278,12 +275,12 @@ def test_a_message_from_the_other_side_ends_the_pause() -> None:
         await server.start("127.0.0.1", 0, {}, raft=scene.sender.receiver(lambda each: None))
         working, scene.address.known = scene.address.known, None
         scene.sender.send(2, envelope(1))
-        await until(lambda: scene.unreachable == [2])
+        await until_async(lambda: scene.unreachable == [2], interval_s=0.002)
         scene.address.known = working
         back = Transport(Address(f"127.0.0.1:{server.port}").resolve, lambda member: None, scene.lines.log, QUICK)
         back.identify(CLUSTER, 2)
         back.send(1, envelope(5))
-        await until(lambda: scene.receiver.arrived == [1])
+        await until_async(lambda: scene.receiver.arrived == [1], interval_s=0.002)
         await back.close()
         await server.close()
 
@@ -303,7 +300,7 @@ def test_a_sign_of_life_during_an_attempt_that_fails_ends_the_pause_after_it() -
 
         scene.sender._resolve = nowhere
         scene.sender.send(2, envelope(1))
-        await until(lambda: scene.unreachable == [2, 2])
+        await until_async(lambda: scene.unreachable == [2, 2], interval_s=0.002)
         assert len(attempts) == 2
 
     play(scenario, replace(QUICK, shortest_pause_s=1000, longest_pause_s=1000, stale_s=1000))
@@ -313,7 +310,7 @@ def test_a_full_queue_drops_and_says_so_and_sending_never_waits() -> None:
     async def scenario(scene: Scene) -> None:
         arrived = scene.receiver.arrived
         scene.sender.send(2, envelope(0))
-        await until(lambda: arrived == [0])
+        await until_async(lambda: arrived == [0], interval_s=0.002)
         scene.receiver.connections[0].transport.pause_reading()
         number = 1
         while scene.sender.dropped < 10:
@@ -321,11 +318,11 @@ def test_a_full_queue_drops_and_says_so_and_sending_never_waits() -> None:
             number += 1
             await asyncio.sleep(0)
         assert number < 500  # what is queued and under way is bounded
-        await until(lambda: scene.unreachable == [2])  # once, and not for each
+        await until_async(lambda: scene.unreachable == [2], interval_s=0.002)  # once, and not for each
         scene.receiver.connections[0].transport.resume_reading()
-        await until(lambda: len(arrived) == number - 10)
+        await until_async(lambda: len(arrived) == number - 10, interval_s=0.002)
         scene.sender.send(2, envelope(12345))
-        await until(lambda: arrived[-1] == 12345)
+        await until_async(lambda: arrived[-1] == 12345, interval_s=0.002)
         assert arrived == sorted(arrived)
 
     play(scenario, replace(QUICK, queue_bytes=2 * MIB))
@@ -336,7 +333,7 @@ def test_a_queue_is_bounded_in_envelopes_too() -> None:
         for number in range(25):
             scene.sender.send(2, envelope(number))
         assert scene.sender.dropped == 15
-        await until(lambda: scene.receiver.arrived == list(range(10)))
+        await until_async(lambda: scene.receiver.arrived == list(range(10)), interval_s=0.002)
 
     play(scenario, replace(QUICK, queue_envelopes=10))
 
@@ -346,7 +343,7 @@ def test_messages_for_another_cluster_or_member_are_refused_and_logged(stranger:
     async def scenario(scene: Scene) -> None:
         scene.receiver.transport.identify(*stranger)
         scene.sender.send(2, envelope(1))
-        await until(lambda: bool(scene.unreachable))
+        await until_async(lambda: bool(scene.unreachable), interval_s=0.002)
         assert scene.lines.count("refused raft messages") >= 1
         assert scene.lines.count("FAILED_PRECONDITION") >= 1
         assert scene.receiver.arrived == []
@@ -356,7 +353,7 @@ def test_messages_for_another_cluster_or_member_are_refused_and_logged(stranger:
         assert scene.receiver.states == []
         scene.receiver.transport.identify(CLUSTER, 2)
         scene.sender.send(2, envelope(2))  # the next stream is as good as any
-        await until(lambda: scene.receiver.arrived == [2])
+        await until_async(lambda: scene.receiver.arrived == [2], interval_s=0.002)
 
     play(scenario)
 
@@ -365,10 +362,10 @@ def test_a_member_that_does_not_know_yet_who_it_is_takes_nothing_in() -> None:
     async def scenario(scene: Scene) -> None:
         scene.receiver.transport.identify(0, 0)
         scene.sender.send(2, envelope(0))
-        await until(lambda: bool(scene.unreachable))
+        await until_async(lambda: bool(scene.unreachable), interval_s=0.002)
         scene.receiver.transport.identify(CLUSTER, 2)
         scene.sender.send(2, envelope(1))
-        await until(lambda: 1 in scene.receiver.arrived)
+        await until_async(lambda: 1 in scene.receiver.arrived, interval_s=0.002)
         assert 0 not in scene.receiver.arrived
 
     play(scenario)
@@ -392,7 +389,7 @@ def test_bytes_that_are_no_envelope_end_their_stream_only(data: bytes, refusal: 
         assert refusal in await asyncio.wait_for(reader.read(), 30)
         writer.close()
         scene.sender.send(2, envelope(1))
-        await until(lambda: scene.receiver.arrived == [1])
+        await until_async(lambda: scene.receiver.arrived == [1], interval_s=0.002)
 
     play(scenario)
 
@@ -418,10 +415,10 @@ def test_only_a_member_that_stands_still_is_given_up() -> None:
     async def scenario(scene: Scene) -> None:
         scene.sender.send(2, envelope(1))
         await asyncio.sleep(1)
-        await until(lambda: scene.receiver.arrived == [1])
+        await until_async(lambda: scene.receiver.arrived == [1], interval_s=0.002)
         assert scene.unreachable == []
         scene.receiver.connections[0].transport.pause_reading()
-        await until(lambda: scene.unreachable == [2])
+        await until_async(lambda: scene.unreachable == [2], interval_s=0.002)
         assert scene.lines.count("Keepalive watchdog fired") == 1
 
     play(scenario, replace(QUICK, keepalive_s=0.1))
@@ -430,10 +427,10 @@ def test_only_a_member_that_stands_still_is_given_up() -> None:
 def test_a_forgotten_member_is_not_tried_any_more() -> None:
     async def scenario(scene: Scene) -> None:
         scene.sender.send(2, envelope(1))
-        await until(lambda: scene.receiver.arrived == [1])
+        await until_async(lambda: scene.receiver.arrived == [1], interval_s=0.002)
         scene.sender.forget(2)
         scene.sender.forget(3)
-        await until(lambda: bool(scene.receiver.connections[0].failure))
+        await until_async(lambda: bool(scene.receiver.connections[0].failure), interval_s=0.002)
         await scene.sender.close()
         scene.sender.send(2, envelope(2))
         assert scene.sender._routes == {}
@@ -492,10 +489,10 @@ def test_a_slow_receiver_slows_the_source() -> None:
             reads.append(source.read)
             return source.read > 0 and reads[-1] == reads[-100:][0]
 
-        await until(stands_still)
+        await until_async(stands_still, interval_s=0.002)
         assert source.read < 40 * MIB
         scene.sender.send(2, envelope(1))  # messages do not wait behind it
-        await until(lambda: scene.receiver.arrived == [1])
+        await until_async(lambda: scene.receiver.arrived == [1], interval_s=0.002)
         scene.receiver.gate.set()
         await sending
         assert len(scene.receiver.data) == 100 * MIB
@@ -518,13 +515,13 @@ def test_a_snapshot_that_its_sender_gives_up_never_looks_whole(stage: str) -> No
                 scene.receiver.states.append("source closed")
 
         sending = asyncio.create_task(scene.sender.send_snapshot(2, envelope(9), stuck()))
-        await until(lambda: "begun" in scene.receiver.states)
+        await until_async(lambda: "begun" in scene.receiver.states, interval_s=0.002)
         if stage == "while it is read":
-            await until(lambda: len(scene.receiver.data) == MIB)
+            await until_async(lambda: len(scene.receiver.data) == MIB, interval_s=0.002)
         sending.cancel()
         with suppress(asyncio.CancelledError):
             await sending
-        await until(lambda: "broken off" in scene.receiver.states)
+        await until_async(lambda: "broken off" in scene.receiver.states, interval_s=0.002)
         assert "source closed" in scene.receiver.states
         scene.receiver.gate.set()
         await scene.sender.send_snapshot(2, envelope(10), chunks(5))  # nothing is in its way
@@ -543,7 +540,7 @@ def test_a_snapshot_whose_sender_falls_silent_is_broken_off_where_it_arrives() -
             await asyncio.Event().wait()
 
         sending = asyncio.create_task(scene.sender.send_snapshot(2, envelope(9), stuck()))
-        await until(lambda: scene.receiver.states == ["begun", "broken off"])
+        await until_async(lambda: scene.receiver.states == ["begun", "broken off"], interval_s=0.002)
         await scene.sender.send_snapshot(2, envelope(10), chunks(5))  # nothing is in its way
         assert scene.receiver.states[-1] == "whole 10"
         sending.cancel()
@@ -558,7 +555,7 @@ def test_a_source_that_fails_breaks_the_snapshot_off() -> None:
         scene.receiver.gate.set()
         with pytest.raises(OSError, match="the disk"):
             await scene.sender.send_snapshot(2, envelope(9), Source([MIB], OSError("the disk")).chunks())
-        await until(lambda: scene.receiver.states == ["begun", "broken off"])
+        await until_async(lambda: scene.receiver.states == ["begun", "broken off"], interval_s=0.002)
 
     play(scenario)
 
@@ -567,7 +564,7 @@ def test_a_receiver_that_dies_or_refuses_is_an_error_for_the_sender() -> None:
     async def scenario(scene: Scene) -> None:
         source = Source([MIB] * 100)
         sending = asyncio.create_task(scene.sender.send_snapshot(2, envelope(9), source.chunks()))
-        await until(lambda: scene.receiver.states == ["begun"])
+        await until_async(lambda: scene.receiver.states == ["begun"], interval_s=0.002)
         await scene.receiver.stop()
         with pytest.raises(RpcError) as raised:
             await sending
@@ -586,7 +583,7 @@ def test_only_a_few_snapshots_are_sent_and_received_at_once() -> None:
         second = Transport(scene.address.resolve, lambda member: None, scene.lines.log, QUICK)
         second.identify(CLUSTER, 3)
         tasks = [asyncio.create_task(scene.sender.send_snapshot(2, envelope(n), chunks(5))) for n in range(3)]
-        await until(lambda: scene.receiver.states == ["begun"] * 2)
+        await until_async(lambda: scene.receiver.states == ["begun"] * 2, interval_s=0.002)
         with pytest.raises(RpcError) as raised:
             await second.send_snapshot(2, envelope(9), chunks(5))
         assert raised.value.status is Status.RESOURCE_EXHAUSTED

@@ -6,7 +6,7 @@ import asyncio
 import itertools
 import random
 import threading
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
@@ -17,6 +17,7 @@ from hypothesis import strategies as st
 
 from drillyard.emulator.host.cursors import Cursor
 from drillyard.emulator.host.storage import Batch, Storage, StorageFailed, StorageOptions, StorageProblem
+from tests.support.waiting import until_async
 
 SMALL = StorageOptions(memtable_bytes=1 << 20, reserve_bytes=1 << 20, low_water_bytes=1 << 20)
 
@@ -64,12 +65,6 @@ class Disk:
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self._database, name)
-
-
-async def until(condition: Callable[[], bool]) -> None:
-    async with asyncio.timeout(30):
-        while not condition():  # noqa: ASYNC110
-            await asyncio.sleep(0.001)
 
 
 # Reading and writing
@@ -216,14 +211,14 @@ def test_all_that_waits_shares_one_sync_and_is_called_in_order(tmp_path: Path) -
         disk.gate.clear()
         put(storage, b"first")
         storage.when_durable(lambda: called.append(0))
-        await until(disk.entered.is_set)
+        await until_async(disk.entered.is_set, interval_s=0.001)
         for number in range(1, 65):
             put(storage, b"key %d" % number)
             storage.when_durable(lambda number=number: called.append(number))  # type: ignore[misc]
         await asyncio.sleep(0)
         assert called == []  # the disk has not answered
         disk.gate.set()
-        await until(lambda: len(called) == 65)
+        await until_async(lambda: len(called) == 65, interval_s=0.001)
         assert called == list(range(65))
         assert disk.syncs == 2  # what came during the first sync shares the second
 
@@ -236,15 +231,15 @@ def test_with_nothing_to_make_durable_the_call_comes_without_a_sync_and_never_at
         disk, called = Disk(storage), list[str]()
         storage.when_durable(lambda: called.append("idle"))
         assert called == []
-        await until(lambda: called == ["idle"])
+        await until_async(lambda: called == ["idle"], interval_s=0.001)
         assert disk.syncs == 0
         disk.gate.clear()
         put(storage, b"a")
         storage.when_durable(lambda: called.append("written"))
-        await until(disk.entered.is_set)
+        await until_async(disk.entered.is_set, interval_s=0.001)
         storage.when_durable(lambda: called.append("after"))  # keeps its place although it waits for nothing new
         disk.gate.set()
-        await until(lambda: len(called) == 3)
+        await until_async(lambda: len(called) == 3, interval_s=0.001)
         assert called == ["idle", "written", "after"]
 
     with opened(tmp_path) as storage:
@@ -259,11 +254,11 @@ def test_what_is_written_lazily_waits_for_a_sync_that_is_made_for_others(tmp_pat
         storage.write(batch, lazily=True)
         assert storage.get(b"lazy") == b"value"
         storage.when_durable(lambda: called.append("nothing promised"))
-        await until(lambda: called == ["nothing promised"])
+        await until_async(lambda: called == ["nothing promised"], interval_s=0.001)
         assert disk.syncs == 0
         put(storage, b"promised")
         storage.when_durable(lambda: called.append("promised"))
-        await until(lambda: called == ["nothing promised", "promised"])
+        await until_async(lambda: called == ["nothing promised", "promised"], interval_s=0.001)
         assert disk.syncs == 1
 
     with opened(tmp_path) as storage:
@@ -278,7 +273,7 @@ def test_the_last_of_many_syncs_is_noted_soon_after_it(tmp_path: Path) -> None:
         for number in range(20):
             put(storage, b"key %d" % number)
             await storage.durable()
-        await until(lambda: noted() == storage._database.latest_sequence_number())
+        await until_async(lambda: noted() == storage._database.latest_sequence_number(), interval_s=0.001)
 
     with opened(tmp_path) as storage:
         asyncio.run(scenario(storage))
@@ -297,11 +292,11 @@ def test_a_table_that_is_written_out_after_the_last_sync_is_noted_too(tmp_path: 
     async def scenario() -> None:
         put(storage, b"key")
         await storage.durable()
-        await until(lambda: noted() == length())
+        await until_async(lambda: noted() == length(), interval_s=0.001)
         before = length()
         for number in range(40):
             put(storage, b"large %d" % number, value=random.randbytes(1 << 16))  # nobody asks for a sync of these
-        await until(lambda: noted() == length() > before)
+        await until_async(lambda: noted() == length() > before, interval_s=0.001)
 
     with opened(tmp_path) as storage:
         asyncio.run(scenario())
@@ -315,7 +310,7 @@ def test_a_call_that_raises_does_not_keep_the_others_from_running(tmp_path: Path
         storage.when_durable(lambda: called.append("before"))
         storage.when_durable(lambda: [][0])
         storage.when_durable(lambda: called.append("behind"))
-        await until(lambda: called == ["before", "behind"])
+        await until_async(lambda: called == ["before", "behind"], interval_s=0.001)
         assert [type(problem) for problem in problems] == [IndexError]
 
     with opened(tmp_path) as storage:
@@ -448,7 +443,7 @@ def test_a_view_on_another_thread_reports_damage_on_the_loop(tmp_path: Path) -> 
         view._cursor = None  # as good as any damage
         with pytest.raises(StorageFailed):
             await asyncio.to_thread(view.scan, b"", None, 1)
-        await until(lambda: bool(told))
+        await until_async(lambda: bool(told), interval_s=0.001)
         assert told == [(threading.get_ident(), storage.failure)]
 
     storage = Storage.open(tmp_path, "tikv", SMALL)
