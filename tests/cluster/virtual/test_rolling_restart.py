@@ -1,0 +1,66 @@
+"""`restart --rolling`: each member is restarted once, never two at a time, and writes go on."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+from functools import partial
+from itertools import pairwise
+
+import pytest
+
+from drillyard import Cluster
+from drillyard.clients.tikv import RawClient
+from drillyard.errors import WrongState
+from drillyard.model.topology import Topology
+from tests.support.attempts import served
+
+
+async def write_until(done: asyncio.Event, endpoints: tuple[str, ...]) -> list[bytes]:
+    """Writes one key after the other, each until it is acknowledged."""
+    client, written = RawClient(endpoints), []
+    try:
+        while not done.is_set():
+            key = b"%d" % len(written)
+            if (await client.put(key, b"v")).is_ok:
+                written.append(key)
+            await asyncio.sleep(0.01)
+        return [key for key in written if (await served(partial(client.get, key))).value != b"v"]
+    finally:
+        client.close()
+
+
+def test_members_are_restarted_one_after_the_other_while_clients_write(virtual_cluster):
+    async def steps(access):
+        cluster = Cluster(access.scope, access.name)
+        before = {row.name: row.pid for row in (await cluster.status()).members}
+        done = asyncio.Event()
+        writing = asyncio.create_task(write_until(done, cluster.pd_endpoints))
+        await cluster.evict_leaders("tikv0")
+        report = await cluster.rolling_restart()
+        evictions = [one for one in await cluster.schedulers() if one["members"]]
+        assert evictions == [{"name": "evict-leader-scheduler", "members": ["tikv0"]}], "they are as before"
+        done.set()
+        assert await writing == [], "no acknowledged write is lost"
+        assert report.is_ready, report.trouble
+        after = {row.name: row.pid for row in (await cluster.status()).members}
+        assert all(after[name] != pid for name, pid in before.items())
+        journal = (await access.runtime.diagnostics(access.name))["deployment/journal.jsonl"]
+        records = [json.loads(line) for line in journal.splitlines()]
+        turns = [(one["what"], one["member"]) for one in records if one["what"] in ("exited", "started")]
+        turns = turns[len(before) :]  # skip the first start of each member
+        assert len(turns) == 2 * len(before), "each once"
+        assert all(a[1] == b[1] for a, b in list(pairwise(turns))[::2]), "the next ends when the last one runs"
+
+    virtual_cluster(steps)
+
+
+def test_a_cluster_that_cannot_lose_a_member_is_left_alone(virtual_cluster):
+    async def steps(access):
+        cluster = Cluster(access.scope, access.name)
+        before = (await cluster.status()).members
+        with pytest.raises(WrongState, match="cannot lose a PD now"):
+            await cluster.act("rolling-restart")
+        assert (await cluster.status()).members == before
+
+    virtual_cluster(steps, Topology.of(pd=1, tikv=1))
