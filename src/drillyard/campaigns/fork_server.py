@@ -1,7 +1,8 @@
 """Starts the processes of trials as forks, so that each does not import everything anew. `process` is the other side.
 
 Rules: stdin is a socket, and the server ends with it. Each message has a trial's connection and a file for its errors.
-A fork forks again, waits, and writes the trial's `exit` code to the connection.
+The server acknowledges it with one byte. A fork forks again, waits, and writes the trial's `exit` code to the
+connection.
 """
 
 from __future__ import annotations
@@ -46,12 +47,22 @@ def _supervise(connection: int, errors: int) -> NoReturn:
         os._exit(1)
 
 
+def _receive(requests: socket.socket) -> list[int]:
+    """The descriptors of the next trial, or none if the caller has exited."""
+    try:
+        if handles := socket.recv_fds(requests, 1, 2)[1]:
+            requests.sendall(b".")
+    except ConnectionError:
+        return []
+    return handles
+
+
 def main() -> None:
     if sys.platform == "linux":  # macOS has libraries that cannot be used after a fork
         _load()
     signal.signal(signal.SIGCHLD, signal.SIG_IGN)
     requests = socket.socket(fileno=0)
-    while handles := socket.recv_fds(requests, 1, 2)[1]:
+    while handles := _receive(requests):
         with suppress(OSError):  # without a process, its connection just ends
             if not os.fork():
                 _supervise(*handles)

@@ -39,6 +39,8 @@ class _ForkServer:
         self._made_for: object = None
 
     def fork(self, connection: int, errors: int) -> None:
+        """Blocks until the server has received both descriptors or has exited. macOS can destroy a socket that its
+        sender closes while it is still in transit."""
         with self._lock:
             wanted = dict(os.environ), Path().stat().st_ino
             if self._process is None or self._process.poll() is not None or wanted != self._made_for:
@@ -46,6 +48,7 @@ class _ForkServer:
                 self._made_for = wanted
             with suppress(ConnectionError):  # then the connection ends, too
                 socket.send_fds(self._requests, [b"."], [connection, errors])
+                self._requests.recv(1)
 
     def _start(self) -> None:
         if self._process is not None:
@@ -120,13 +123,15 @@ async def running(job: TrialJob) -> AsyncIterator[TrialProcess]:
         ours, theirs = socket.socketpair()
         with theirs:
             reader, writer = await asyncio.open_unix_connection(sock=ours, limit=4 * RECORDING_BYTES)
-            _server.fork(theirs.fileno(), errors.fileno())
-        process = TrialProcess(reader, writer, errors)
-        try:
-            writer.write(json.encode(job) + b"\n")
-            yield process
-        finally:
-            await to_its_end(process.end())
+            process = TrialProcess(reader, writer, errors)
+            try:
+                await to_its_end(asyncio.to_thread(_server.fork, theirs.fileno(), errors.fileno()))
+                theirs.close()
+                writer.write(json.encode(job) + b"\n")
+                yield process
+            finally:
+                theirs.close()  # or the connection would never end
+                await to_its_end(process.end())
 
 
 def attempt_while(job: TrialJob, is_wanted: Callable[[], bool]) -> dict[str, str]:
