@@ -49,8 +49,10 @@ from drillyard.probes.leaders import MOST_REGIONS, LeaderProbe, region_page
 from drillyard.probes.links import LinkProbe
 from drillyard.probes.readings import HANGS, check_running, read, step_result
 from drillyard.probes.space import SpaceProbe
+from drillyard.system import environment
 from drillyard.wire.keys import PROBE_PREFIX
 
+MANY_MEMBERS = 16  # each takes several connections, so more than this can exceed a limit of 256 open files
 MOST_REGIONS_NAMED = 5
 WRITE_PATIENCES = 4  # a write and its reads may take as long as so many answers
 HANGING_WRITE_S = 1.0  # but no longer than this when somebody hangs
@@ -72,6 +74,8 @@ class Prober:
         timeout_s: float = 0.5,
         dial: Dial = calls.directly,
     ) -> None:
+        if len(started.members) > MANY_MEMBERS:
+            environment.raise_open_files_limit()
         self._started = started
         self._read = partial(read, now)
         self._timeout_s = timeout_s

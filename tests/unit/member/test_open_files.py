@@ -4,7 +4,7 @@ import resource
 
 import pytest
 
-from drillyard.emulator.host import open_files
+from drillyard.system.environment import raise_open_files_limit
 
 INFINITE = resource.RLIM_INFINITY
 
@@ -28,5 +28,5 @@ def test_the_limit_is_raised_as_far_as_the_kernel_allows(monkeypatch, soft, hard
 
     monkeypatch.setattr(resource, "getrlimit", lambda _: limits[-1])
     monkeypatch.setattr(resource, "setrlimit", setrlimit)
-    open_files.raise_limit()
+    raise_open_files_limit()
     assert limits[-1] == (expected, hard)

@@ -29,7 +29,6 @@ from typing import Any, NoReturn, cast
 
 from msgspec import Struct
 
-from drillyard.emulator.host import open_files
 from drillyard.emulator.host.controls import Controls
 from drillyard.emulator.host.data_directory import Kind
 from drillyard.emulator.host.http import HttpProtocol, Router
@@ -40,6 +39,7 @@ from drillyard.emulator.host.peer_streams import PREFACE as RAFT_PREFACE
 from drillyard.emulator.host.peer_streams import PeerReceiver
 from drillyard.emulator.host.signals import TIKV_SIGNALS, SignalRules
 from drillyard.emulator.host.storage import Storage, StorageOptions
+from drillyard.system.environment import raise_open_files_limit
 from drillyard.wire import tls
 from drillyard.wire.controls import LINKS
 from drillyard.wire.rpc import Handlers, Http2Connection, LateHandlers, Reroute, protocol_factory
@@ -362,7 +362,7 @@ class _Connection(asyncio.Protocol):
 
 def run(main: Callable[[ServerProcess], Awaitable[None]], log: Logger, signals: SignalRules = TIKV_SIGNALS) -> int:
     """Runs a member to its end and gives the exit code."""
-    open_files.raise_limit()  # every client connection is an open file
+    raise_open_files_limit()  # every client connection is an open file
     for ignored in signals.survived:
         signal.signal(ignored, signal.SIG_IGN)
 

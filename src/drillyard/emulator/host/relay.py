@@ -21,8 +21,8 @@ from typing import cast
 
 import msgspec
 
-from drillyard.emulator.host import open_files
 from drillyard.emulator.host.links import LinkRules, Links
+from drillyard.system.environment import raise_open_files_limit
 
 POLL_S = 0.02
 
@@ -134,5 +134,5 @@ async def _serve(control: Path, host: str, inner_host: str, ports: Sequence[int]
 
 def run(control: Path, host: str, inner_host: str, ports: Sequence[int], lifeline: int) -> None:
     """Until `lifeline`, a pipe, comes to its end."""
-    open_files.raise_limit()
+    raise_open_files_limit()
     asyncio.run(_serve(control, host, inner_host, ports, lifeline))
