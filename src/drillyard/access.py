@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Collection
-from contextlib import AsyncExitStack, asynccontextmanager, closing
+from contextlib import AsyncExitStack, asynccontextmanager, closing, suppress
 from dataclasses import dataclass, field, replace
 from functools import cached_property
 from pathlib import Path
@@ -16,9 +16,9 @@ from typing import TYPE_CHECKING, Any
 
 from drillyard.clients import calls
 from drillyard.clients.calls import CallFailed
-from drillyard.errors import NotAllowed, WrongState
+from drillyard.errors import NotAllowed, NotServed, WrongState
 from drillyard.judge.report import Entry, Listener, Silence
-from drillyard.model.deployment import Deployment, name_option
+from drillyard.model.deployment import BELONGS_TO_TIDB, TIDB_UNKNOWN, Deployment, TidbPresence, name_option
 from drillyard.model.member import DeployedMember
 from drillyard.model.observation import Failure, Observation, Probe, Reading, StoreSeen, store_at
 from drillyard.model.topology import Role
@@ -37,6 +37,7 @@ if TYPE_CHECKING:
 ANSWER_S = 2.0  # for one answer of a member
 QUICK_S = 1.0
 ETCD_S = 5.0
+MOST_STORES_ASKED = 3  # for the API version, which is the same on all stores
 
 
 @dataclass(frozen=True, slots=True)
@@ -125,12 +126,52 @@ class ClusterAccess:
         return self.deployment.member(name)
 
     def check_writes(self) -> None:
-        """Before a key is written, by the last `refresh`. Raises NotAllowed."""
+        """Before a transaction writes, by the last `refresh`. Raises NotAllowed."""
         self._check(self.deployment.may_write, "no key is written", "--allow-writes")
 
     def check_actions(self) -> None:
         """Before anything else is changed, by the last `refresh`. Raises NotAllowed."""
         self._check(self.deployment.may_act, "no action is taken", "--allow-actions")
+
+    async def check_raw_writes(self) -> None:
+        """Before a RawKV key is written, by the last `refresh`. Raises NotAllowed, or NotServed if TiDB cannot be ruled
+        out. TiDB is checked first, so that the error never suggests a permission that would not help."""
+        is_tidb = self.deployment.tidb is TidbPresence.PRESENT and not self.deployment.is_foreign
+        if is_tidb and (version := await self._api_version()) != 2:  # version 2 has a separate keyspace for raw keys
+            unless = "" if version else " (they are safe with API version 2, but no store reported its version)"
+            raise NotAllowed(
+                f"raw writes to {self.name!r} are refused: {BELONGS_TO_TIDB}, and raw keys can become region "
+                f"boundaries that its clients cannot decode{unless}",
+                "write through TiDB, or use a separate cluster for raw keys",
+            )
+        self.check_writes()
+        self._check_tidb_known("no key is written")
+
+    def check_gc(self) -> None:
+        """Before the GC safe point is advanced, by the last `refresh`. Raises NotAllowed, or NotServed if TiDB cannot
+        be ruled out."""
+        if self.deployment.tidb is TidbPresence.PRESENT:
+            raise NotAllowed(
+                f"garbage collection on {self.name!r} is refused: {BELONGS_TO_TIDB}, and moving its GC safe point "
+                "can make running queries miss rows",
+                "leave it to TiDB; to keep fewer old versions, lower its variable tidb_gc_life_time",
+            )
+        self.check_actions()
+        self._check_tidb_known("the GC safe point is not moved")
+
+    def _check_tidb_known(self, refusal: str) -> None:
+        if self.deployment.tidb is TidbPresence.UNKNOWN:
+            fix = f"run `drillyard verify{name_option(self.name)}`, and try again when PD answers POST /v3/kv/range"
+            raise NotServed(f"{refusal}: {TIDB_UNKNOWN}", fix)
+
+    async def _api_version(self) -> object:
+        """The stores' `storage.api-version`, or None if none of those asked reports it."""
+        from drillyard.clients import bodies
+
+        for store in [one for one in self.deployment.of_role(Role.TIKV) if one.running][:MOST_STORES_ASKED]:
+            with suppress(CallFailed):
+                return bodies.field((await self.ask(store, "GET", "/config")).success(), "storage", "api-version")
+        return None
 
     def _check(self, is_allowed: bool, refusal: str, option: str) -> None:
         if self.deployment.is_foreign:

@@ -68,7 +68,7 @@ class NotSupported(Misuse):
 
 
 class NotAllowed(Misuse):
-    """The cluster was attached without the permission for this."""
+    """The cluster was attached without the permission for this, or it belongs to TiDB and this would harm it."""
 
 
 class PlanUnreadable(Misuse):

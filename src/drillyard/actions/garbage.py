@@ -16,6 +16,7 @@ FAMILIES = ("write", "default", "lock")  # compacting the first makes garbage in
 
 
 async def _cost_of_collecting(cluster: ClusterAccess, keep_s: float) -> Cost:
+    cluster.check_gc()
     return Cost(is_final=True)
 
 
@@ -24,13 +25,15 @@ async def run_gc(
     cluster: ClusterAccess,
     keep_s: Annotated[int | float, "versions of so many seconds stay: older readers fail", Least(0)] = 900,
 ) -> dict[str, Any]:
-    """Move the GC safe point, as TiDB does, but not past the safe point of a service.
+    """Move the GC safe point, but not past the safe point of a service.
 
-    Stores drop the older versions within 20 s. Their space is free after a compaction."""
+    Stores drop the older versions within 20 s. Their space is free after a compaction. It is refused on an attached
+    cluster that belongs to TiDB."""
     from drillyard.clients.collecting import COLLECTOR, collect
     from drillyard.clients.timestamps import physical_ms
 
     await cluster.running()
+    cluster.check_gc()
     async with cluster.transactions() as client:
         reached = await collect(client, keep_s)
         age_ms = physical_ms(await client.timestamps.get(client.until())) - physical_ms(reached.safe_point)

@@ -20,7 +20,7 @@ from drillyard.flows.hosts import check_host
 from drillyard.judge.log_lines import logged_at
 from drillyard.judge.report import MemberRow, member_rows
 from drillyard.judge.survivability import Survivability, survivability_of
-from drillyard.model.deployment import Deployment, Network, TiFlashStore
+from drillyard.model.deployment import Deployment, Network, TidbPresence, TiFlashStore
 from drillyard.model.member import DeployedMember
 from drillyard.monitoring.scraping import ScrapeTls, Targets, server_name
 
@@ -41,6 +41,7 @@ class Standing:
     network: Network | None = None  # None: the members listen on this machine itself
     survivability: Survivability | None = None  # None: no member was asked
     tiflash: tuple[TiFlashStore, ...] = ()
+    tidb: TidbPresence = TidbPresence.ABSENT
 
     @property
     def running(self) -> int:
@@ -181,4 +182,5 @@ def _standing(deployment: Deployment) -> Standing:
         pd_endpoints=deployment.pd_endpoints,
         network=deployment.network,
         tiflash=deployment.tiflash,
+        tidb=deployment.tidb,
     )

@@ -31,7 +31,7 @@ async def get(cluster: ClusterAccess, key: bytes) -> bytes | None:
 
 async def put(cluster: ClusterAccess, key: bytes, value: bytes) -> None:
     await cluster.refresh()
-    cluster.check_writes()
+    await cluster.check_raw_writes()
     await _served(cluster, "written", lambda client: client.put(key, value))
 
 

@@ -16,7 +16,7 @@ from drillyard.load import feed
 from drillyard.load.control import Running, running
 from drillyard.load.plan import LoadPlan
 from drillyard.load.properties import BANK
-from drillyard.model.deployment import EventKind, name_option
+from drillyard.model.deployment import EventKind, TidbPresence, name_option
 from drillyard.system import locks
 
 LOCK_S = 3.0  # other loads hold a lock for a moment when they search for unused files
@@ -29,7 +29,11 @@ async def loading(cluster: ClusterAccess, plan: LoadPlan) -> AsyncIterator[Runni
     the ports of members that are down, so only its own cluster is asked."""
     plan.core()
     name, deployment = cluster.name, await cluster.refresh()
-    cluster.check_writes()
+    is_raw = plan.workload != BANK
+    if is_raw:
+        await cluster.check_raw_writes()
+    else:
+        cluster.check_writes()
     if not deployment.is_up:
         raise WrongState(f"deployment {name!r} is not running", f"start it with `drillyard up{name_option(name)}`")
     with _files(cluster, plan.history) as (history, copy):
@@ -39,12 +43,15 @@ async def loading(cluster: ClusterAccess, plan: LoadPlan) -> AsyncIterator[Runni
         await cluster.connect()
         endpoints, dials = deployment.pd_endpoints, _dials(cluster)
         async with running(endpoints, plan, dials=dials, cluster_id=cluster.cluster_id, copy=copy) as load:
-            redialling = asyncio.create_task(_redial(cluster, load))
+            tasks = [asyncio.create_task(_redial(cluster, load))]
+            if is_raw and deployment.is_attached and deployment.tidb is TidbPresence.ABSENT:
+                tasks.append(asyncio.create_task(_abort_when_tidb_appears(cluster, load)))
             try:
                 yield load
             finally:
-                redialling.cancel()
-                await asyncio.gather(redialling, return_exceptions=True)
+                for task in tasks:
+                    task.cancel()
+                await asyncio.gather(*tasks, return_exceptions=True)
 
 
 @contextlib.contextmanager
@@ -59,6 +66,18 @@ def _files(cluster: ClusterAccess, history: str | None) -> Iterator[tuple[str, B
         lines = feed.new_file(folder, feed.prefix_of(name), feed.SUFFIX)
         with locks.holding(lines), lines.open("wb", buffering=0) as copy:
             yield history, copy
+
+
+async def _abort_when_tidb_appears(cluster: ClusterAccess, load: Running) -> None:
+    """A PD outage does not end the load, because observing an outage is one of its uses."""
+    while cluster.deployment.tidb is not TidbPresence.PRESENT:
+        await asyncio.sleep(cluster.deployment.poll_s)
+        with contextlib.suppress(RuntimeRefusal):
+            await cluster.refresh()
+    try:
+        await cluster.check_raw_writes()
+    except RuntimeRefusal as refusal:
+        await asyncio.shield(load.abort(refusal))
 
 
 async def _redial(cluster: ClusterAccess, load: Running) -> None:

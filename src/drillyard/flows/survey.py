@@ -20,7 +20,7 @@ from drillyard.judge.causes.concerns import OLD_S, Survey, SurveyedStore, Survey
 from drillyard.judge.causes.ends import refused_store_id
 from drillyard.judge.exits import EndedMember
 from drillyard.judge.metric_pages import samples, values_of
-from drillyard.model.deployment import name_option
+from drillyard.model.deployment import TidbPresence, name_option
 from drillyard.model.member import DeployedMember
 from drillyard.model.observation import store_at
 from drillyard.model.topology import Role
@@ -141,4 +141,5 @@ def _survey(cluster: ClusterAccess, found: dict[str, Any]) -> Survey:
         name_option(cluster.name),
         found["transactions"] or (),
         found["refused"] or {},
+        cluster.deployment.tidb is TidbPresence.PRESENT,
     )

@@ -410,15 +410,21 @@ _RULES: dict[Gate, Callable[[Observation], Iterable[Lack]]] = {
     Gate.DATA_PATH: _data_path,
 }
 
+
+def _data_path_summary(seen: Observation) -> str:
+    if seen.started.may_write:
+        return "a key was written, read back and deleted"
+    reason = seen.started.why_not_written
+    return f"a key was read; {NOT_WRITTEN}" + (f": {reason}" if reason else "")
+
+
 _FOUND: dict[Gate, Callable[[Observation], str]] = {
     Gate.PROCESSES: lambda seen: f"{_all(seen.started.members)} members run{_restarts(seen)}",
     Gate.PD_QUORUM: lambda seen: f"{_all(seen.started.of_role(Role.PD))} PD healthy, leader {_leader(seen)}",
     Gate.TIMESTAMPS: lambda seen: "PD grants increasing timestamps",
     Gate.STORES_UP: lambda seen: f"{_all(seen.started.of_role(Role.TIKV))} stores Up",
     Gate.REPLICATED: lambda seen: f"every region has {_replicas(seen)} and a leader",
-    Gate.DATA_PATH: lambda seen: (
-        "a key was written, read back and deleted" if seen.started.may_write else f"a key was read; {NOT_WRITTEN}"
-    ),
+    Gate.DATA_PATH: _data_path_summary,
 }
 
 _CHECK_WORDS = {

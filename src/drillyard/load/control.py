@@ -87,6 +87,7 @@ class Running:
         self._is_ending = False  # by itself: a signal would come too late
         self._is_over = False
         self.is_killed = False
+        self._abort_reason: Exception | None = None
         self._reading = asyncio.get_running_loop().create_task(self._read())
 
     @property
@@ -122,7 +123,9 @@ class Running:
             if line["kind"] == "ready":
                 return
             _raise_if_refused(line)
-        raise LoadFailed("the load's process ended before it was ready; its standard error says why")
+        raise self._abort_reason or LoadFailed(
+            "the load's process ended before it was ready; its standard error says why"
+        )
 
     async def end(self) -> LoadEnd:
         """Wait until the load ends by itself, and take its verdict."""
@@ -130,7 +133,9 @@ class Running:
             _raise_if_refused(line)
             if line["kind"] == "end":
                 return LoadEnd(**{field.name: line[field.name] for field in fields(LoadEnd)})
-        raise LoadFailed("the load's process ended without a verdict; its standard error says why")
+        raise self._abort_reason or LoadFailed(
+            "the load's process ended without a verdict; its standard error says why"
+        )
 
     async def stop(self) -> LoadEnd:
         """End the load now, and take its verdict."""
@@ -160,6 +165,11 @@ class Running:
         self.is_killed = True
         self._signal(self._process.kill)
         await self._reading
+
+    async def abort(self, reason: Exception) -> None:
+        """Kill the process. `ready`, `end` and `stop` then raise `reason`."""
+        self._abort_reason = reason
+        await self.kill()
 
     def _signal(self, send: Callable[[], None]) -> None:
         if not self._is_ending:

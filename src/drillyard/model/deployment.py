@@ -16,6 +16,8 @@ from drillyard.model.member import DeployedMember, Exit
 from drillyard.model.topology import Role, Topology
 
 DEFAULT_NAME = "default"
+BELONGS_TO_TIDB = "the cluster belongs to TiDB"
+TIDB_UNKNOWN = "PD's etcd did not answer, so the cluster may belong to TiDB"
 
 
 def name_option(name: str) -> str:
@@ -37,6 +39,14 @@ class Operation(StrEnum):
     KILL = "kill"
     PAUSE = "pause"
     RESUME = "resume"
+
+
+class TidbPresence(Enum):
+    """Whether an attached cluster belongs to TiDB. The clusters that Drillyard starts are not checked."""
+
+    ABSENT = "absent"
+    PRESENT = "present"
+    UNKNOWN = "unknown"  # PD's etcd did not answer
 
 
 class EventKind(Enum):
@@ -102,11 +112,24 @@ class Deployment:
     release: str | None = None  # of its keeper; empty when that does not say, None without a keeper
     is_adopted: bool = False  # another program started it
     can_start_members: bool = True  # False: only a start of the whole deployment starts a member
-    may_write: bool = True  # keys, also those of probes
+    may_write: bool = True  # the user allows writing keys; see also `may_probe_writes`
     may_act: bool = True  # change anything else
     is_foreign: bool = False  # another cluster answers at an address of its PD, so neither is allowed
     poll_s: float = 0.0  # the least time between two observations that are repeated
     tiflash: tuple[TiFlashStore, ...] = ()
+    tidb: TidbPresence = TidbPresence.ABSENT
+
+    @property
+    def may_probe_writes(self) -> bool:
+        """Write probes go to any region, so they would touch TiDB's tables with either API version."""
+        return self.may_write and self.tidb is TidbPresence.ABSENT
+
+    @property
+    def why_no_write_probes(self) -> str:
+        """Why writes are not probed although the user allows them. Empty otherwise."""
+        if not self.may_write or self.may_probe_writes:
+            return ""
+        return BELONGS_TO_TIDB if self.tidb is TidbPresence.PRESENT else TIDB_UNKNOWN
 
     @property
     def is_attached(self) -> bool:

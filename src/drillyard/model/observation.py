@@ -61,6 +61,7 @@ class Started:
     since: float | None = None
     election_s: float = 1.0  # the stores' election timeout
     may_write: bool = True  # False: the data path is only read
+    why_not_written: str = ""  # set if the reason is not a missing permission
 
     def name_at(self, address: str) -> str:
         """The member at a client address; the address itself for one that somebody else started."""

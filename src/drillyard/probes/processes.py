@@ -20,7 +20,8 @@ def started_of(deployment: Deployment, cluster_id: int | None, since: float | No
     intervals = [_seconds(config.get("raftstore.pd-store-heartbeat-tick-interval", "10s")) for config in configs]
     fresh_s = min(MOST_FRESH_S, FRESH_HEARTBEATS * max(intervals, default=MOST_FRESH_S))
     election_s = min(map(_election_s, configs), default=1.0)
-    return Started(deployment.members, cluster_id, fresh_s, since, election_s, deployment.may_write)
+    may_write, why_not = deployment.may_probe_writes, deployment.why_no_write_probes
+    return Started(deployment.members, cluster_id, fresh_s, since, election_s, may_write, why_not)
 
 
 def _election_s(config: Config) -> float:

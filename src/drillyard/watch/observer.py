@@ -89,9 +89,10 @@ class Observer:
         now, known = (
             [(one.name, one.addresses) for one in members] for members in (deployment.members, self.started.members)
         )
-        if now != known or deployment.may_write != self.started.may_write:
+        self.started = replace(self.started, why_not_written=deployment.why_no_write_probes)
+        if now != known or deployment.may_probe_writes != self.started.may_write:
             await self._cluster.connect()
-            self.started = replace(self.started, members=deployment.members, may_write=deployment.may_write)
+            self.started = replace(self.started, members=deployment.members, may_write=deployment.may_probe_writes)
             before, self._prober = self._prober, self._new_prober()
             await before.close()
 

@@ -43,7 +43,7 @@ async def outages_of(cluster: ClusterAccess) -> AsyncIterator[OutageWatch]:
         while True:
             with contextlib.suppress(RuntimeRefusal):  # the observation of the members reports it
                 await cluster.refresh()
-            await (watch.settle() if cluster.deployment.may_write else watch.end_clients())
+            await (watch.settle() if cluster.deployment.may_probe_writes else watch.end_clients())
             await asyncio.sleep(SETTLE_S)
 
     settling = asyncio.create_task(settle())

@@ -326,8 +326,10 @@ def attach(name: str, pd: str | None, as_json: bool, **options: Any) -> int:
     """Check and watch a cluster that runs elsewhere.
 
     Nothing is written or changed there unless it is allowed. Without --pd, only the permissions are set anew.
+    Writes and actions that would harm TiDB's data are refused even with a permission.
     """
     from drillyard.faces import console, document, exits
+    from drillyard.model.deployment import BELONGS_TO_TIDB, TIDB_UNKNOWN, TidbPresence
 
     command, yard = begin("attach", as_json)
 
@@ -339,6 +341,13 @@ def attach(name: str, pd: str | None, as_json: bool, **options: Any) -> int:
             console.show_members(standing.members, standing.tiflash)
             allowed = {what: options[f"allow_{what}"] for what in ("writes", "actions")}
             console.say(", ".join(f"{what} are {'allowed' if may else 'refused'}" for what, may in allowed.items()))
+            if standing.tidb is TidbPresence.PRESENT:
+                console.say(
+                    f"note: {BELONGS_TO_TIDB}, so write probes are skipped and run-gc is refused; "
+                    "raw writes are refused unless it uses API version 2"
+                )
+            elif standing.tidb is TidbPresence.UNKNOWN and any(allowed.values()):
+                console.say(f"note: {TIDB_UNKNOWN}; raw writes and run-gc are refused until etcd answers")
 
         return command.end(exits.OK, show, deployment=document.of_standing(standing))
 

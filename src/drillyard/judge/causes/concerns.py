@@ -56,6 +56,7 @@ class Survey:
     option: str = ""
     transactions: tuple[SurveyedTransaction, ...] = ()  # that lock keys, and are at least OLD_S old
     refused: Mapping[str, str] = field(default_factory=dict)  # stores with a new id, and another directory with files
+    is_tidb: bool = False
 
     def set_command(self, setting: str, value: object) -> str:
         return f"`drillyard act set setting={setting} value={value}{self.option}`"
@@ -139,6 +140,8 @@ def _garbage(survey: Survey) -> Iterator[Cause]:
         yield Cause("safe-point-held", text, KEPT, fix)
     elif survey.has_safe_point is False:
         fix = f"if clients use transactions: `drillyard act run-gc --yes{survey.option}`, then `compact` each store"
+        if survey.is_tidb:
+            fix = "TiDB collects garbage on this cluster: check that it runs and that `tidb_gc_enable` is ON"
         yield Cause("gc-off", "space is short, and nobody has moved the GC safe point", KEPT, fix)
 
 

@@ -8,6 +8,7 @@ so a command that runs without end follows a change.
 from __future__ import annotations
 
 import asyncio
+from collections import defaultdict
 from collections.abc import AsyncIterator, Iterable, Mapping
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
@@ -24,12 +25,13 @@ from drillyard.model.deployment import (
     MemberEvent,
     Operation,
     StopReport,
+    TidbPresence,
     TiFlashStore,
     name_option,
 )
 from drillyard.model.member import DeployedMember
 from drillyard.model.topology import Role, TopologyError
-from drillyard.runtimes.attached import asking, discovery, plans
+from drillyard.runtimes.attached import asking, discovery, plans, tidb
 from drillyard.runtimes.attached.discovery import Listed
 from drillyard.runtimes.attached.plans import AttachedPlan, Attachment
 from drillyard.runtimes.cluster_ids import record_cluster_id
@@ -55,12 +57,15 @@ class _Seen:
     members: tuple[DeployedMember, ...]
     tiflash: tuple[TiFlashStore, ...]
     is_foreign: bool
+    tidb: TidbPresence
 
 
 class AttachedRuntime:
     def __init__(self, home: Home) -> None:
+        environment.raise_open_files_limit()  # discovery connects to hundreds of members at once
         self.home = home
         self._seen: dict[str, _Seen] = {}
+        self._tidb: dict[int, tidb.TidbTracker] = defaultdict(tidb.TidbTracker)  # by cluster id
         self._asking = asyncio.Lock()
 
     def remembered(self, name: str) -> AttachedPlan | None:
@@ -151,12 +156,14 @@ class AttachedRuntime:
             is_foreign=seen.is_foreign,
             poll_s=POLL_S,
             tiflash=seen.tiflash,
+            tidb=seen.tidb,
         )
 
     async def _ask(self, plan: AttachedPlan, before: Iterable[DeployedMember]) -> _Seen:
         found = await self._discover(plan)
         pd, listed = found.pd, found.listed or Listed(plan.members)
         _secure(plan.attachment, (address for one in listed.members for address in one.addresses.values()))
+        detected = await tidb.detect(pd) if pd else None
         failures = await asking.connect_to([one.addresses["client"] for one in listed.members])
         pairs = list(zip(listed.members, failures, strict=True))
         is_silent = any(failed and failed.kind != calls.REFUSED for one, failed in pairs if one.role is Role.PD)
@@ -167,9 +174,9 @@ class AttachedRuntime:
             why = discovery.why_down(failure, listed.stores.get(one.name), health.get(one.name))
             down_since = since.get(one.name, environment.now())
             members.append(discovery.member_of(one, listed.started_at.get(one.name), why, down_since))
-        return _Seen(
-            environment.monotonic(), plan.attachment.cluster_id, tuple(members), listed.tiflash, found.is_any_foreign
-        )
+        now, cluster_id = environment.monotonic(), plan.attachment.cluster_id
+        presence = self._tidb[cluster_id].update(detected, now)
+        return _Seen(now, cluster_id, tuple(members), listed.tiflash, found.is_any_foreign, presence)
 
     async def _discover(self, plan: AttachedPlan) -> asking.Discovered:
         """An address that the user gave is asked only when no member answers, because it may have left the cluster."""

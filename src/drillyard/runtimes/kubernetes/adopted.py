@@ -10,10 +10,10 @@ from dataclasses import replace
 from msgspec import structs
 
 from drillyard.errors import Misuse, NotServed
-from drillyard.model.deployment import Deployment, TiFlashStore
+from drillyard.model.deployment import Deployment, TidbPresence, TiFlashStore
 from drillyard.model.member import DeployedMember, EndedBy, Exit
 from drillyard.model.topology import Purpose, Role
-from drillyard.runtimes.attached import asking
+from drillyard.runtimes.attached import asking, tidb
 from drillyard.runtimes.attached.discovery import SILENT
 from drillyard.runtimes.attached.plans import KnownMember
 from drillyard.runtimes.containers import PORTS
@@ -24,6 +24,7 @@ from drillyard.runtimes.kubernetes.manifests import Object
 from drillyard.runtimes.kubernetes.namespace import network_of
 from drillyard.runtimes.kubernetes.plans import Adoption, KubernetesPlan
 from drillyard.runtimes.registry import KUBERNETES
+from drillyard.system import environment
 from drillyard.system.waiting import CLOCK
 
 POLL_S = 3.0
@@ -48,7 +49,7 @@ async def find(api: Api, cluster: str) -> Adoption:
         names = {pod["metadata"]["labels"].get(prefix + key, "") for pod in (await api.list("pods", managed)).values()}
         if cluster in names:
             adoption = Adoption({**managed, prefix + key: cluster})
-            members, _ = await _members(api, adoption, await api.list("pods", adoption.labels), None)
+            members, _, _ = await _members(api, adoption, await api.list("pods", adoption.labels), None)
             if not any(one.role is Role.PD for one in members.values()):
                 raise NotServed(
                     f"no PD of {cluster!r} names its members", "see `kubectl get pods`; TLS is not supported"
@@ -61,14 +62,16 @@ async def find(api: Api, cluster: str) -> Adoption:
 
 async def _members(
     api: Api, adoption: Adoption, pods: dict[str, Object], cluster_id: int | None
-) -> tuple[dict[str, KnownMember], asking.Discovered]:
-    """By their pods. One that PD lists and that has no pod now stays; a pod that PD does not list is no member yet."""
+) -> tuple[dict[str, KnownMember], asking.Discovered, TidbPresence | None]:
+    """By their pods. One that PD lists and that has no pod now stays; a pod that PD does not list is no member yet.
+    The last value tells whether the cluster belongs to TiDB, and is None if no PD answered."""
     port = PORTS[Role.PD, Purpose.CLIENT]
     pds = {f"{name}:{port}": name for name, pod in pods.items() if _role_of(pod) is Role.PD}
     async with forwarding(api, pds) as reach:
         found = await asking.discover(list(pds), cluster_id, dial=reach.dial)
+        detected = await tidb.detect(found.pd, reach.dial) if found.pd else None
     if found.listed is None:
-        return adoption.members, found
+        return adoption.members, found, detected
     by_host = {(pod["spec"].get("hostname"), pod["spec"].get("subdomain")): name for name, pod in pods.items()}
     before = {one.addresses["client"]: pod for pod, one in adoption.members.items()}
     members = {}
@@ -78,23 +81,26 @@ async def _members(
         is_here = namespace in ("", api.place.namespace)
         pod = (by_host.get((host, subdomain)) if is_here else None) or before.get(address, one.name)
         members[pod] = one if one.role is Role.PD else structs.replace(one, name=pod)
-    return members, found
+    return members, found, detected
 
 
 class Adopted:
     def __init__(self, api: Api) -> None:
+        environment.raise_open_files_limit()  # every address of every member gets a forwarded port
         self._api = api
         self._asked_at = -POLL_S
         self._tiflash: tuple[TiFlashStore, ...] = ()
         self._is_foreign = False
+        self._tidb = tidb.TidbTracker()
         self._silent: set[str] = set()  # the addresses of stores without heartbeats
 
     async def deployment(self, plan: KubernetesPlan, cluster_id: int | None) -> Deployment:
         assert plan.adoption is not None
         adoption, pods = plan.adoption, await self._api.list("pods", plan.labels)
         if CLOCK.monotonic() - self._asked_at > POLL_S:
-            members, found = await _members(self._api, adoption, pods, cluster_id)
+            members, found, detected = await _members(self._api, adoption, pods, cluster_id)
             self._asked_at, self._is_foreign = CLOCK.monotonic(), found.is_any_foreign
+            self._tidb.update(detected, self._asked_at)
             self._tiflash = found.listed.tiflash if found.listed else ()
             self._silent = (
                 {one.address for one in found.listed.stores.values() if one.state in SILENT} if found.listed else set()
@@ -117,6 +123,7 @@ class Adopted:
             is_foreign=self._is_foreign,
             poll_s=POLL_S,
             tiflash=self._tiflash,
+            tidb=self._tidb.presence,
         )
 
 
