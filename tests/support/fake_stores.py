@@ -7,12 +7,12 @@ as clients do, by asking all members.
 from __future__ import annotations
 
 import asyncio
-import time
-from collections.abc import Sequence
+from collections.abc import AsyncIterator, Sequence
 from typing import Any, TypeVar
 
 from google.protobuf.message import Message
 
+from drillyard.system import environment
 from drillyard.wire import eraftpb, metapb, pdpb
 from drillyard.wire.method import Method
 from drillyard.wire.rpc import Channel, RpcError, Status
@@ -25,8 +25,8 @@ Answer = TypeVar("Answer", bound=Message)
 class PdClient:
     """Calls PD's leader; a call is repeated while there is none, for those that may be repeated."""
 
-    def __init__(self, ports: Sequence[int]) -> None:
-        self.channels = {port: Channel("127.0.0.1", port) for port in ports}
+    def __init__(self, ports: Sequence[int], host: str = "127.0.0.1") -> None:
+        self.channels = {port: Channel(host, port) for port in ports}
         self.cluster_id = 0
         self.leader_port = 0
 
@@ -71,9 +71,26 @@ class PdClient:
             channel.close()
 
 
+async def stamps_of(client: PdClient, count: int) -> AsyncIterator[tuple[int, int]]:
+    """(first, last) of each batch of timestamps, for as long as anybody asks; never a repeat of a lost request."""
+    while True:
+        if not client.leader_port:
+            await client.find_leader()
+        try:
+            async with client.channels[client.leader_port].open(PD.Tso) as stream:
+                while True:
+                    await stream.send(pdpb.TsoRequest(header=client.header(), count=count))
+                    answer = await asyncio.wait_for(stream.recv(), 5)
+                    assert answer is not None
+                    last = (answer.timestamp.physical << 18) + answer.timestamp.logical
+                    yield last - count + 1, last
+        except (RpcError, TimeoutError):
+            client.leader_port = 0
+
+
 class FakeStores:
-    def __init__(self, ports: Sequence[int], addresses: Sequence[str]) -> None:
-        self.pd = PdClient(ports)
+    def __init__(self, ports: Sequence[int], addresses: Sequence[str], host: str = "127.0.0.1") -> None:
+        self.pd = PdClient(ports, host)
         self.addresses = addresses
         self.stores: list[metapb.Store] = []
         self.region = metapb.Region()
@@ -188,6 +205,6 @@ def _store(store_id: int, address: str) -> metapb.Store:
         status_address=address.replace(":3", ":4"),
         version="8.1.0",
         git_hash="abc",
-        start_timestamp=int(time.time()),
+        start_timestamp=int(environment.now()),
         deploy_path="/x",
     )

@@ -7,7 +7,6 @@ import os
 import signal
 import subprocess
 import sys
-import time
 import urllib.error
 import urllib.request
 from collections.abc import Sequence
@@ -155,12 +154,11 @@ class PdProcesses:
         until(lambda: all(sees_all(place) for place in self.processes), "each member calls all members healthy")
 
     def wait_for_leader(self, within_s: float = 20.0) -> int:
-        deadline = time.monotonic() + within_s
-        while time.monotonic() < deadline:
-            if (leader := self.leader()) is not None:
-                return leader
-            time.sleep(0.02)
-        raise AssertionError(f"no leader within {within_s} s; the logs are in {self.home}")
+        def look() -> tuple[int] | None:
+            leader = self.leader()
+            return None if leader is None else (leader,)
+
+        return until(look, f"a leader; the logs are in {self.home}", timeout_s=within_s)[0]
 
 
 def fetch(port: int, path: str, headers: dict[str, str] | None = None) -> tuple[int, str, bytes]:
