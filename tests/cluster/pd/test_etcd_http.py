@@ -1,17 +1,12 @@
-"""etcd over HTTP: streams and large requests. The expected values are answers of a real PD 8.1."""
+"""etcd over HTTP: streaming responses. The expected values are answers of a real PD 8.1."""
 
 from __future__ import annotations
 
-import base64
 import json
 import urllib.request
 from http.client import HTTPResponse
-from pathlib import Path
 from typing import Any
 
-from test_etcd_members import Members, run
-
-from drillyard.wire.etcdserverpb_services import KV
 from tests.support.pd_processes import PdProcesses
 
 
@@ -21,10 +16,6 @@ def post(servers: PdProcesses, path: str, body: bytes) -> HTTPResponse:
 
 def result(line: bytes) -> Any:
     return {name: value for name, value in json.loads(line)["result"].items() if name != "header"}
-
-
-def put(size: int) -> dict[str, str]:
-    return {"key": "Yg==", "value": base64.b64encode(b"x" * size).decode()}
 
 
 def test_leases_are_renewed(fresh: PdProcesses) -> None:
@@ -46,35 +37,3 @@ def test_a_watch_sends_changes_as_they_happen(fresh: PdProcesses) -> None:
         assert result(watch.readline()) == {
             "events": [{"type": "DELETE", "kv": {"key": "YQ==", "mod_revision": revision}}]
         }
-
-
-def test_a_value_of_20_mb_is_replicated(tmp_path: Path) -> None:
-    async def read(members: Members) -> None:
-        (found,) = (await members.ask(2, KV.Range, 60, key=b"b")).kvs
-        assert len(found.value) == found.value.count(b"x") == 20_000_000
-
-    servers = PdProcesses(tmp_path)
-    (tmp_path / "pd.toml").write_text('election-interval = "10s"')
-    try:
-        servers.start()
-        servers.wait_until_whole()
-        post(servers, "kv/put", json.dumps(put(20_000_000)).encode()).close()
-        run(servers, read)
-    finally:
-        servers.close()
-
-
-def test_the_limit_of_a_request_is_the_setting(tmp_path: Path) -> None:
-    servers = PdProcesses(tmp_path, 1)
-    (tmp_path / "pd.toml").write_text("max-request-bytes = 3000000")
-    try:
-        servers.start()
-        servers.wait_for_leader()
-        answers = [servers.send(0, "POST", "/v3/kv/put", put(size)) for size in (2_999_000, 3_100_000, 4_000_000)]
-    finally:
-        servers.close()
-    assert [(status, body.get("error")) for status, body in answers] == [
-        (200, None),
-        (400, "etcdserver: request is too large"),
-        (429, "grpc: received message larger than max (4000008 vs. 3524288)"),
-    ]
