@@ -4,9 +4,9 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from fake_pd import FakePd
 from tikv_cluster import Cluster
 
+from tests.support.fake_pd import FakePd
 from tests.support.tikv_members import TikvProcess
 
 

@@ -12,11 +12,11 @@ import tarfile
 import tempfile
 from pathlib import Path
 
-from fake_pd import FakePd
 from tikv_cluster import Cluster
 
 from drillyard.wire import kvrpcpb
 from drillyard.wire.services import TIKV
+from tests.support.fake_pd import FakePd
 from tests.support.tikv_members import TikvProcess
 from tests.support.waiting import until
 

@@ -8,12 +8,12 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from fake_pd import FakePd
 from tikv_cluster import Cluster
 
 from drillyard.clients.tikv import RawClient
 from drillyard.wire import kvrpcpb
 from drillyard.wire.services import TIKV
+from tests.support.fake_pd import FakePd
 from tests.support.tikv_members import TikvProcess, call
 from tests.support.waiting import until
 

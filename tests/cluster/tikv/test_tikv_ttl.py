@@ -10,13 +10,13 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from fake_pd import FakePd
 from tikv_cluster import Cluster
 
 from drillyard.emulator.store import expiry
 from drillyard.emulator.store.checksum import Crc64
 from drillyard.wire import kvrpcpb
 from drillyard.wire.services import TIKV
+from tests.support.fake_pd import FakePd
 from tests.support.tikv_members import TikvProcess, call
 from tests.support.waiting import until
 

@@ -7,13 +7,13 @@ import tarfile
 from pathlib import Path
 
 import pytest
-from fake_pd import FakePd
 from record_format import DELETED, PAIRS
 from tikv_cluster import Cluster
 
 from drillyard.emulator.version import ON_DISK_FORMAT
 from drillyard.wire import kvrpcpb, metapb
 from drillyard.wire.services import TIKV
+from tests.support.fake_pd import FakePd
 from tests.support.tikv_members import TikvProcess, call
 from tests.support.waiting import until
 

@@ -4,8 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from fake_pd import FakePd
-
+from tests.support.fake_pd import FakePd
 from tests.support.tikv_members import Place, TikvProcess
 from tests.support.waiting import until
 

@@ -1,4 +1,4 @@
-"""Just enough of PD to let stores start: one member, or several that share one mind, on a loop in a thread.
+"""Just enough of PD to let stores start: one member, or several that share one mind.
 
 It hands out ids, bootstraps once, and asks for learners and promotions until a region has three voters. As PD does, it
 says its step with every heartbeat of the region, and again, unasked, with every heartbeat of a store: a region that
@@ -74,90 +74,23 @@ class Mind:
             await stream.send(step)
 
 
-class FakePd:
-    def __init__(self, members: int = 1, cluster_id: int = 4711) -> None:
+class PdService:
+    """The RPC handlers of all members, and what they were told. It has no sockets or event loop of its own."""
+
+    def __init__(self, cluster_id: int = 4711) -> None:
         self.resolved: dict[int, int] = {}  # by store
         self.resolved_reports = 0
         self.mind = Mind(cluster_id)
-        self.ports: list[int] = []
-        self._members = members
-        self._servers: list[asyncio.Server | None] = []
-        self._protocols: list[set[Any]] = []
+        self.addresses: list[str] = []  # by member
         self._streams: set[asyncio.Task[Any]] = set()
-        self._loop = asyncio.new_event_loop()
-        self._thread = threading.Thread(target=self._loop.run_forever, daemon=True)
-
-    def __enter__(self) -> FakePd:
-        self._thread.start()
-        for index in range(self._members):
-            self.do(lambda index=index: self._listen(index, 0))  # type: ignore[misc]
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        for index in range(self._members):
-            self.kill(index)
-        self._loop.call_soon_threadsafe(self._loop.stop)
-        self._thread.join()
-        self._loop.close()
-
-    @property
-    def endpoints(self) -> str:
-        return ",".join(f"127.0.0.1:{port}" for port in self.ports)
-
-    def do(self, call: Callable[[], Any]) -> Any:
-        """Runs something on the loop, and waits for it."""
-        done: Future[Any] = Future()
-
-        async def run() -> None:
-            try:
-                result = call()
-                done.set_result(await result if asyncio.iscoroutine(result) else result)
-            except BaseException as error:
-                done.set_exception(error)
-
-        self._loop.call_soon_threadsafe(lambda: self._loop.create_task(run()))
-        return done.result(20)
-
-    def kill(self, index: int) -> None:
-        def stop() -> None:
-            server = self._servers[index]
-            if server is not None:
-                server.close()
-                self._servers[index] = None
-                for protocol in self._protocols[index]:
-                    protocol.end_connection()
-
-        self.do(stop)
 
     def lead(self, index: int) -> None:
-        """Another member leads; the streams of the old one end."""
+        """Make another member the leader, and end the streams of the old one."""
+        self.mind.leads = index
+        for task in self._streams:
+            task.cancel()
 
-        def change() -> None:
-            self.mind.leads = index
-            for task in self._streams:
-                task.cancel()
-
-        self.do(change)
-
-    def snapshot(self, look: Callable[[Mind], Value]) -> Value:
-        result: Value = self.do(lambda: look(self.mind))
-        return result
-
-    async def _listen(self, index: int, port: int) -> None:
-        protocols: set[Any] = set()
-        make = protocol_factory(self._handlers(index))
-
-        def tracked() -> asyncio.Protocol:
-            protocol = make()
-            protocols.add(protocol)
-            return protocol
-
-        server = await self._loop.create_server(tracked, "127.0.0.1", port)
-        self._servers.append(server)
-        self._protocols.append(protocols)
-        self.ports.append(server.sockets[0].getsockname()[1])
-
-    def _handlers(self, index: int) -> Handlers:
+    def handlers(self, index: int) -> Handlers:
         mind = self.mind
 
         def header(request: Any) -> pdpb.ResponseHeader:
@@ -172,8 +105,8 @@ class FakePd:
 
         async def get_members(request: pdpb.GetMembersRequest) -> pdpb.GetMembersResponse:
             members = [
-                pdpb.Member(name=f"pd{number}", member_id=number + 1, client_urls=[f"http://127.0.0.1:{port}"])
-                for number, port in enumerate(self.ports)
+                pdpb.Member(name=f"pd{number}", member_id=number + 1, client_urls=[f"http://{address}"])
+                for number, address in enumerate(self.addresses)
             ]
             head = pdpb.ResponseHeader(cluster_id=mind.cluster_id)
             return pdpb.GetMembersResponse(header=head, members=members, leader=members[mind.leads])
@@ -265,3 +198,75 @@ class FakePd:
             pd.ScanRegions: scan_regions,
             pd.RegionHeartbeat: region_heartbeat,
         }
+
+
+class FakePd(PdService):
+    """Serves on real sockets from a thread, for stores that are processes."""
+
+    def __init__(self, members: int = 1, cluster_id: int = 4711) -> None:
+        super().__init__(cluster_id)
+        self._members = members
+        self._servers: list[asyncio.Server | None] = []
+        self._protocols: list[set[Any]] = []
+        self._loop = asyncio.new_event_loop()
+        self._thread = threading.Thread(target=self._loop.run_forever, daemon=True)
+
+    def __enter__(self) -> FakePd:
+        self._thread.start()
+        for index in range(self._members):
+            self.do(lambda index=index: self._listen(index, 0))  # type: ignore[misc]
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        for index in range(self._members):
+            self.kill(index)
+        self._loop.call_soon_threadsafe(self._loop.stop)
+        self._thread.join()
+        self._loop.close()
+
+    @property
+    def endpoints(self) -> str:
+        return ",".join(self.addresses)
+
+    def do(self, call: Callable[[], Any]) -> Any:
+        """Runs something on the loop, and waits for it."""
+        done: Future[Any] = Future()
+
+        async def run() -> None:
+            try:
+                result = call()
+                done.set_result(await result if asyncio.iscoroutine(result) else result)
+            except BaseException as error:
+                done.set_exception(error)
+
+        self._loop.call_soon_threadsafe(lambda: self._loop.create_task(run()))
+        return done.result(20)
+
+    def kill(self, index: int) -> None:
+        def stop() -> None:
+            server = self._servers[index]
+            if server is not None:
+                server.close()
+                self._servers[index] = None
+                for protocol in self._protocols[index]:
+                    protocol.end_connection()
+
+        self.do(stop)
+
+    def snapshot(self, look: Callable[[Mind], Value]) -> Value:
+        result: Value = self.do(lambda: look(self.mind))
+        return result
+
+    async def _listen(self, index: int, port: int) -> None:
+        protocols: set[Any] = set()
+        make = protocol_factory(self.handlers(index))
+
+        def tracked() -> asyncio.Protocol:
+            protocol = make()
+            protocols.add(protocol)
+            return protocol
+
+        server = await self._loop.create_server(tracked, "127.0.0.1", port)
+        self._servers.append(server)
+        self._protocols.append(protocols)
+        self.addresses.append(f"127.0.0.1:{server.sockets[0].getsockname()[1]}")
