@@ -3,11 +3,10 @@
 from __future__ import annotations
 
 import importlib.util
-from collections.abc import Iterator
 
 import pytest
 
-from tests.support.client_cluster import ClientCluster, started
+from tests.support.client_cluster import ClientCluster
 
 # tikv-client is a compiled extension for few machines; tikv-python runs everywhere.
 collect_ignore = (
@@ -18,7 +17,5 @@ collect_ignore = (
 
 
 @pytest.fixture(scope="module")
-def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ClientCluster]:
-    """One cluster for the tests of a file; each test leaves it with every member running."""
-    with started(tmp_path_factory.mktemp("home")) as subject:
-        yield subject
+def cluster(shared_cluster: ClientCluster) -> ClientCluster:
+    return shared_cluster

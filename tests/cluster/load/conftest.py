@@ -1,4 +1,4 @@
-"""One cluster for the tests of a file; each test leaves it with every member running."""
+"""The shared cluster, with `DRILLYARD_HOME` set so that the command line finds it."""
 
 from __future__ import annotations
 
@@ -6,12 +6,11 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.support.client_cluster import ClientCluster, started
+from tests.support.client_cluster import ClientCluster
 
 
 @pytest.fixture(scope="module")
-def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ClientCluster]:
-    home = tmp_path_factory.mktemp("home")
-    with started(home) as subject, pytest.MonkeyPatch.context() as environment:
-        environment.setenv("DRILLYARD_HOME", str(home))  # for the command line
-        yield subject
+def cluster(shared_cluster: ClientCluster) -> Iterator[ClientCluster]:
+    with pytest.MonkeyPatch.context() as environment:
+        environment.setenv("DRILLYARD_HOME", str(shared_cluster.home))
+        yield shared_cluster

@@ -8,14 +8,13 @@ from functools import partial
 
 import pytest
 
-import drillyard
 from drillyard import load
 from drillyard.clients.tikv import RawClient
 from drillyard.load import BadPlan, LoadPlan
 from drillyard.load.distributions import fnv64
 from drillyard.model.topology import Topology
 from tests.support import attempts
-from tests.support.client_cluster import READY_S, settled
+from tests.support.client_cluster import started
 
 ENTRY_BYTES = 512 << 10  # less than one request of the fill
 VERSIONS = {
@@ -34,8 +33,7 @@ def version(request):
 def endpoints(version, tmp_path_factory):
     pd, store = Topology.of(1, 1).members
     config = VERSIONS[version] | {"raftstore.raft-entry-max-size": f"{ENTRY_BYTES >> 10}KiB"}
-    topology = settled(Topology((pd, replace(store, config=config))))
-    with drillyard.cluster_sync(home=tmp_path_factory.mktemp("home"), topology=topology, timeout_s=READY_S) as cluster:
+    with started(tmp_path_factory.mktemp("home"), Topology((pd, replace(store, config=config)))) as cluster:
         yield cluster.pd_endpoints
 
 
