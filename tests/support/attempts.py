@@ -5,22 +5,21 @@ A cluster that is healthy moves leaders too, and a store refuses what it no long
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Awaitable, Callable
 
 from drillyard.clients.tikv import CallResult
+from tests.support.waiting import until_async
 
 SERVED_S = 20.0
 
 
 async def served(call: Callable[[], Awaitable[CallResult]], timeout_s: float = SERVED_S) -> CallResult:
     """The first result that is OK. A call that may be done twice, with the same end."""
-    result = await call()
-    try:
-        async with asyncio.timeout(timeout_s):
-            while not result.is_ok:
-                await asyncio.sleep(0.05)
-                result = await call()
-    except TimeoutError:
-        raise AssertionError(f"not served within {timeout_s:g} s: {result}") from None
-    return result
+    results: list[CallResult] = []
+
+    async def is_served() -> bool:
+        results.append(await call())
+        return results[-1].is_ok
+
+    await until_async(is_served, lambda: f"an OK result, but the last was {results[-1]}", timeout_s, interval_s=0.05)
+    return results[-1]

@@ -25,6 +25,7 @@ from drillyard.clients.tikv import AttemptResult
 from drillyard.clients.tikv import CallResult as OurOutcome
 from drillyard.clients.tikv import RawClient as OurClient
 from drillyard.judge.consistency import ClientOperation, ClientOperationKind, Outcome
+from tests.support.waiting import until
 
 TIMEOUT_S = 2.0  # of one call: also how long a paused leader can hold one
 PACE_S = 0.004
@@ -307,15 +308,14 @@ class Load:
     workers: list[str]
     stop: threading.Event = field(default_factory=threading.Event)
 
-    def wait_for(self, each: int, timeout_s: float, what: str) -> float:
-        """Until that many more operations were acknowledged to every worker: how long it took."""
-        began = time.monotonic()
+    def wait_for(self, each: int, timeout_s: float, what: str) -> None:
+        """Wait until every worker has had `each` more operations acknowledged."""
         goal = {name: self.history.acknowledged[name] + each for name in self.workers}
-        while late := [name for name, count in goal.items() if self.history.acknowledged[name] < count]:
-            waited = time.monotonic() - began
-            assert waited < timeout_s, f"{what}: {late} after {waited:.1f} s; {self.history.trouble.most_common(5)}"
-            time.sleep(0.02)
-        return time.monotonic() - began
+
+        def late() -> list[str]:
+            return [name for name, count in goal.items() if self.history.acknowledged[name] < count]
+
+        until(lambda: not late(), lambda: f"{late()} ({what}); {self.history.trouble.most_common(5)}", timeout_s)
 
 
 @contextmanager

@@ -14,6 +14,7 @@ from client_faults import FAULTS, Fault
 from tikv_client import asynchronous as tikv_client
 
 from tests.support.client_cluster import SERVED_S, ClientCluster
+from tests.support.waiting import until_async
 
 CALL_S = 5.0  # a call may hang on a member that is paused
 
@@ -130,7 +131,4 @@ class Writer:
 
     async def acknowledged(self, more: int, when: str) -> None:
         goal = len(self.done) + more
-        deadline = time.monotonic() + SERVED_S
-        while len(self.done) < goal:
-            assert time.monotonic() < deadline, f"not served {when} within {SERVED_S:g} s: {self.errors[-3:]}"
-            await asyncio.sleep(0.02)
+        await until_async(lambda: len(self.done) >= goal, lambda: f"service {when}: {self.errors[-3:]}", SERVED_S)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from functools import partial
 
 import pytest
 import tikv_client as blocking
@@ -12,6 +13,7 @@ from tikv_client import asynchronous as tikv_client
 
 from drillyard.wire import keys
 from tests.support.client_cluster import ClientCluster
+from tests.support.waiting import until_async
 
 BANK_FAULTS = [fault for fault in FAULTS if fault.name != "PD leader paused"]  # this client waits for ever then
 
@@ -118,16 +120,18 @@ def test_the_bank_keeps_its_money_through_kills_and_pauses(cluster: ClientCluste
         bank = Bank(cluster.pd_endpoints, seed=6)
         await bank.found()
         work = bank.start()
+
+        def has_reached(transfers: int, reads: int) -> bool:
+            assert not any(task.done() for task in work), "somebody has found a wrong sum"
+            return bank.tally.transfers >= transfers and bank.tally.reads >= reads
+
         for fault in BANK_FAULTS:
             transfers, reads = bank.tally.transfers, bank.tally.reads
             member = await asyncio.to_thread(fault.choose, cluster)
             await asyncio.to_thread(fault.strike, cluster.cluster, member)
             await asyncio.sleep(0.8)  # the fault lasts
             await asyncio.to_thread(fault.undo, cluster.cluster, member)
-            async with asyncio.timeout(60):
-                while bank.tally.transfers < transfers + 10 or bank.tally.reads < reads + 3:
-                    assert not any(task.done() for task in work), "somebody has found a wrong sum"
-                    await asyncio.sleep(0.02)
+            await until_async(partial(has_reached, transfers + 10, reads + 3), "more transfers and reads", timeout_s=60)
         await bank.close()
         await asyncio.gather(*work)
         return bank.tally

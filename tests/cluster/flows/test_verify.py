@@ -21,6 +21,7 @@ from drillyard.model.member import Exit
 from drillyard.model.observation import Probe
 from drillyard.watch import observer
 from drillyard.wire import errorpb
+from tests.support.waiting import until_async
 
 Change = Callable[[World], object]
 
@@ -388,10 +389,7 @@ def test_an_exit_ends_the_wait_at_once_and_leaves_evidence(tmp_path: Path, monke
         async with StubCluster(tmp_path) as stub:
             stub.world.hanging = {"pd1", "pd2"}
             waiting = asyncio.create_task(verify(stub.access(), wait_s=3600))
-            heard = asyncio.get_running_loop().time() + 60
-            while not stub.runtime._events:
-                assert asyncio.get_running_loop().time() < heard
-                await asyncio.sleep(0.001)
+            await until_async(lambda: stub.runtime._events, "verify watches the members", timeout_s=60)
             stub.runtime.end("tikv1", Exit(7, None, asked=False, at=time.time()))
             return await waiting, stub
 
@@ -485,10 +483,7 @@ def test_an_interruption_saves_evidence_and_stays_an_interruption(tmp_path: Path
         async with StubCluster(tmp_path) as stub:
             stub.world.checks = {"miss-peer": 1}
             waiting = asyncio.create_task(verify(stub.access(heard), wait_s=3600))
-            deadline = asyncio.get_running_loop().time() + 60
-            while not heard.pictures:
-                assert asyncio.get_running_loop().time() < deadline
-                await asyncio.sleep(0.001)
+            await until_async(lambda: heard.pictures, "the first status", timeout_s=60)
             waiting.cancel()
             with pytest.raises(asyncio.CancelledError):
                 await waiting

@@ -26,6 +26,7 @@ from drillyard.emulator.tikv.transactions import TxnKv
 from drillyard.emulator.tikv.txn_metrics import TxnMetrics
 from drillyard.wire import kvrpcpb, metapb
 from drillyard.wire.method import Method
+from tests.support.waiting import until_async
 
 ME = Peer(3, 2)
 
@@ -96,9 +97,7 @@ def play(
         try:
             await engine.write_first_region(region)
             await engine.load(lambda n: 0)
-            async with asyncio.timeout(20):
-                while not engine.store.replicas[region.id].is_leader:  # noqa: ASYNC110
-                    await asyncio.sleep(0.001)
+            await until_async(lambda: engine.store.replicas[region.id].is_leader, "the store leads", interval_s=0.001)
             await scenario(OneStore(engine, region, version))
             assert broken == []
         finally:

@@ -16,6 +16,7 @@ from drillyard.emulator.tikv.batch_commands import MAX_IN_FLIGHT, SEND_BYTES
 from drillyard.emulator.tikv.service import TikvService
 from drillyard.wire import kvrpcpb, tikvpb
 from drillyard.wire.rpc import RpcError, Status
+from tests.support.waiting import until_async
 
 Send = Callable[[tikvpb.BatchCommandsResponse], Any]
 
@@ -107,9 +108,7 @@ def test_answers_that_are_large_together_are_sent_apart() -> None:
         size = SEND_BYTES // 3
         stream = Stream([b"%d" % size] * 10, take)
         task = serving(stream)
-        async with asyncio.timeout(10):
-            while sum(len(message.request_ids) for message in stream.sent) < 10:  # noqa: ASYNC110
-                await asyncio.sleep(0)
+        await until_async(lambda: sum(len(one.request_ids) for one in stream.sent) >= 10, "10 answers", interval_s=0)
         assert max(message.ByteSize() for message in stream.sent) <= SEND_BYTES + size
         assert sorted(number for message in stream.sent for number in message.request_ids) == list(range(1, 11))
         task.cancel()
@@ -136,9 +135,7 @@ def test_a_request_that_the_store_does_not_know_is_answered_without_an_arm() -> 
                 return tikvpb.BatchCommandsRequest(requests=[unknown, known, unknown], request_ids=[7, 8, 9])
 
         task = serving(Mixed([b"1"], take))
-        async with asyncio.timeout(10):
-            while sum(len(message.request_ids) for message in sent) < 3:  # noqa: ASYNC110
-                await asyncio.sleep(0)
+        await until_async(lambda: sum(len(one.request_ids) for one in sent) >= 3, "3 answers", interval_s=0)
         task.cancel()
         await asyncio.wait({task})
 
@@ -228,9 +225,7 @@ def test_the_first_answer_carries_the_health_of_the_store() -> None:
 
         stream = Stream([b"1"], send)
         task = serving(stream)
-        async with asyncio.timeout(10):
-            while not stream.sent:  # noqa: ASYNC110
-                await asyncio.sleep(0)
+        await until_async(lambda: stream.sent, "the first answer", interval_s=0)
         task.cancel()
         assert stream.sent[0].health_feedback.store_id == 1
 

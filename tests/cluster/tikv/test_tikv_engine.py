@@ -23,6 +23,7 @@ from drillyard.emulator.tikv.records import NORMAL, pack_region, pack_replica, r
 from drillyard.emulator.tikv.snapshots import MAX_PART_BYTES, _framed
 from drillyard.wire import drillpb
 from drillyard.wire.rpc import RpcError, Status
+from tests.support.waiting import until_async
 
 REGION = Region(7, b"", b"", Epoch(1, 2), (Peer(3, 1), Peer(4, 2)))
 META = SnapshotMeta(9, 6, configuration_of(REGION))
@@ -76,9 +77,7 @@ async def installed(engine: Engine) -> None:
     def arrived() -> bool:
         return (engine.storage.get(b"zk"), engine.storage.get(b"xk")) == (b"v", b"l")
 
-    async with asyncio.timeout(10):
-        while not arrived() or engine.snapshot_counts() != (0, 0, 0):  # noqa: ASYNC110
-            await asyncio.sleep(0.001)
+    await until_async(lambda: arrived() and engine.snapshot_counts() == (0, 0, 0), "the snapshot", interval_s=0.001)
 
 
 def test_a_snapshot_is_moved_into_place(tmp_path: Path) -> None:
@@ -186,8 +185,7 @@ def test_why_snapshots_were_refused_is_not_remembered_for_ever(tmp_path: Path) -
         for peer_id in range(100, 100 + 2 * KEPT_REFUSALS):
             message = Message(MessageKind.SNAPSHOT, 3, peer_id, 6, snapshot=META)
             engine.send_snapshot(Envelope(REGION.id, REGION.epoch, Peer(3, 2), Peer(peer_id, 1), message, REGION))
-            while engine.snapshot_counts() != (0, 0, 0):  # noqa: ASYNC110
-                await asyncio.sleep(0)
+            await until_async(lambda: engine.snapshot_counts() == (0, 0, 0), "the refusal", interval_s=0)
         assert len(engine._refused) == KEPT_REFUSALS
 
     play(scenario, tmp_path)

@@ -19,6 +19,7 @@ from drillyard.emulator.tikv.lock_waits import LockWaits
 from drillyard.emulator.tikv.transactions import TxnKv
 from drillyard.emulator.tikv.txn_metrics import TxnMetrics
 from drillyard.wire import kvrpcpb
+from tests.support.waiting import until_async
 
 BLOCKED = Transacted(kvrpcpb.PessimisticLockResponse(), blocked=KeyIsLocked(b"k", Lock(LockKind.PUT, b"k", 5, 1000)))
 
@@ -44,8 +45,7 @@ def test_nobody_waits_for_a_client_that_has_gone(is_applied_first: bool) -> None
         request = kvrpcpb.PessimisticLockRequest(start_version=9, primary_lock=b"k", wait_timeout=1000)
         request.mutations.add(op=kvrpcpb.Op.PessimisticLock, key=b"k")
         asked = asyncio.create_task(kv.locks.lock(request))
-        while not engine.tickets:  # noqa: ASYNC110
-            await asyncio.sleep(0)
+        await until_async(lambda: engine.tickets, "the lock is proposed", interval_s=0)
         if is_applied_first:
             engine.tickets[0](BLOCKED)
         asked.cancel()

@@ -11,6 +11,7 @@ from one_store import OneStore, play
 from drillyard.wire import kvrpcpb, tikvpb
 from drillyard.wire.rpc import RpcError, Status
 from drillyard.wire.services import TIKV
+from tests.support.waiting import until_async
 
 Op = kvrpcpb.Op
 LONG = b"long" * 100
@@ -104,12 +105,13 @@ def test_who_waits_for_which_lock(tmp_path: Path) -> None:
             is_first_lock=True,
         )
         waiting = asyncio.create_task(store.ask(TIKV.KvPessimisticLock, request))
-        entries: list[object] = []
-        async with asyncio.timeout(10):
-            while not entries and not waiting.done():
-                found = await store.ask(TIKV.GetLockWaitInfo, kvrpcpb.GetLockWaitInfoRequest())
-                entries = [(entry.txn, entry.wait_for_txn, entry.key) for entry in found.entries]
-                await asyncio.sleep(0)
+
+        async def waits() -> list[object]:
+            assert not waiting.done()
+            found = await store.ask(TIKV.GetLockWaitInfo, kvrpcpb.GetLockWaitInfoRequest())
+            return [(entry.txn, entry.wait_for_txn, entry.key) for entry in found.entries]
+
+        entries = await until_async(waits, "the waiter is listed", interval_s=0)
         assert entries == [(waiter, holder, b"k")]
         waiting.cancel()
         await asyncio.wait({waiting})
