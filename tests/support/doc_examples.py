@@ -12,7 +12,7 @@ from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
 DOCUMENTS = sorted([*ROOT.glob("*.md"), *(ROOT / "docs").rglob("*.md"), *ROOT.glob("images/*.md")])
-RUN_BY_CI = re.compile(r"\./yard (check|test|bench|docs|verify-vendor)\b")
+RUN_BY_CI = re.compile(r"\./yard (check|test|lanes|bench|docs|verify-vendor)\b")
 IN_CONTAINERS = re.compile(r"docker compose|--runtime compose")
 
 

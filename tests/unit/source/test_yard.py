@@ -13,6 +13,8 @@ from pathlib import Path
 import pytest
 from packaging.specifiers import SpecifierSet
 
+from tools.lanes.table import read_lanes
+
 ROOT = Path(__file__).parents[3]
 PYTHON = """#!/bin/sh
 case "$*" in
@@ -96,6 +98,8 @@ def test_a_named_python_is_taken_or_refused(tmp_path, minor, expected):
 
 def test_the_tests_that_it_names_are_there() -> None:
     text = (ROOT / "yard").read_text()
+    lanes = {name for names in re.findall(r"\) lanes ([a-z -]+) ;;", text) for name in names.split()}
+    assert lanes == set(read_lanes()) - {"overloaded", "long"}
     named = set(re.findall(r"tests/[\w/.]+", text))
-    assert named >= {"tests/unit", "tests/cluster", "tests/real"}
+    assert named >= {"tests/unit/fuzz", "tests/real"}
     assert [path for path in sorted(named) if not (ROOT / path.rstrip(".")).exists()] == []
