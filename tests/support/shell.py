@@ -2,18 +2,21 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 import os
 import signal
 import subprocess
 import sys
 from collections.abc import Iterator
+from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
 import pytest
 
+from drillyard.faces.api import Ending, Yard
 from tests.support.ports import free_ports
 from tests.support.schema_check import problems
 
@@ -46,6 +49,7 @@ class Shell:
     def __init__(self, home: Path, patience_s: float = PATIENCE_S) -> None:
         self.patience_s = patience_s
         self.home = home
+        self.topology_path = home.parent / "topology.toml"
         self.env = {**os.environ, "DRILLYARD_HOME": str(home), "COLUMNS": "120"}
 
     def __call__(self, *words: str) -> Ran:
@@ -66,9 +70,14 @@ class Shell:
             for number in range(count):
                 lines.append(f'[[{role}]]\nname = "{role}{number}"')
                 lines.append(f"client-port = {ports.pop()}\n{second}-port = {ports.pop()}")
-        path = self.home.parent / "topology.toml"
-        path.write_text("\n".join(lines) + "\n")
-        return path
+        self.topology_path.write_text("\n".join(lines) + "\n")
+        return self.topology_path
+
+    def reset(self) -> Shell:
+        """Bring every member of the default deployment back and delete all keys, without the cost of a subprocess."""
+        done = asyncio.run(Yard(self.home).cluster().reset(self.patience_s))
+        assert done.ending is Ending.OK, done.report.trouble
+        return self
 
     def clear(self) -> None:
         for plan in (self.home / "deployments").glob("*/plan.json"):
@@ -81,3 +90,43 @@ def drillyard(tmp_path: Path) -> Iterator[Shell]:
     shell = Shell(tmp_path / "home")
     yield shell
     shell.clear()
+
+
+@contextmanager
+def deployed(tmp_path_factory: pytest.TempPathFactory, pd: int, tikv: int) -> Iterator[Shell]:
+    """A command line whose default deployment is up.
+
+    The `shared_cluster` fixture has a random name and is removed with the test's process. Both change what commands
+    print, so tests of their output share a deployment that `drillyard up` has created.
+    """
+    shell = Shell(tmp_path_factory.mktemp("shell") / "home")
+    try:
+        ran = shell("up", "--topology", str(shell.topology(pd, tikv)))
+        assert ran.code == 0, ran
+        yield shell
+    finally:
+        shell.clear()
+
+
+@pytest.fixture(scope="module")
+def small_deployment(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Shell]:
+    with deployed(tmp_path_factory, pd=1, tikv=1) as shell:
+        yield shell
+
+
+@pytest.fixture(scope="module")
+def full_deployment(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Shell]:
+    with deployed(tmp_path_factory, pd=3, tikv=3) as shell:
+        yield shell
+
+
+@pytest.fixture
+def small(small_deployment: Shell) -> Shell:
+    """A command line with one PD and one TiKV, which the tests of a file share. It is reset before each test."""
+    return small_deployment.reset()
+
+
+@pytest.fixture
+def full(full_deployment: Shell) -> Shell:
+    """Like `small`, with three PDs and three TiKVs."""
+    return full_deployment.reset()

@@ -6,16 +6,17 @@ import asyncio
 import http.client
 import json
 import os
+import shutil
 import signal
 import stat
 import tarfile
-import time
 from pathlib import Path
 from typing import Any
 
 from drillyard.clients.tikv import RawClient
 from drillyard.faces import exits
 from tests.support.shell import PATIENCE_S, Shell
+from tests.support.waiting import until
 
 GATES = ["processes", "pd-quorum", "timestamps", "stores-up", "replicated", "data-path"]
 
@@ -32,6 +33,10 @@ def pids(document: dict[str, Any]) -> dict[str, int]:
     return {member["name"]: member["pid"] for member in document["members"]}
 
 
+def states(drillyard: Shell) -> dict[str, str]:
+    return {one["name"]: one["state"] for one in drillyard("status", "--json").document["deployment"]["members"]}
+
+
 def is_running(pid: int) -> bool:
     try:
         os.kill(pid, 0)
@@ -44,28 +49,6 @@ def evidence_of(error: dict[str, Any]) -> Path:
     bundle = Path(error["evidence"])
     assert stat.S_IMODE(bundle.stat().st_mode) == 0o700
     return bundle
-
-
-def test_a_reset_makes_a_used_cluster_as_new(drillyard: Shell) -> None:
-    assert drillyard("up", "--topology", str(drillyard.topology(1, 1))).code == exits.OK
-    address = drillyard("connect").out.strip()
-
-    async def put() -> bool:
-        client = RawClient([address])
-        try:
-            return (await client.put(b"k", b"v")).is_ok
-        finally:
-            client.close()
-
-    assert asyncio.run(put())
-    assert "say so with --delete-data" in drillyard("reset").err
-    drillyard("stop", "tikv0")
-    document = drillyard("reset", "--delete-data", "--json").document
-    assert document["exit_code"] == exits.OK
-    assert document["reset"] == {"started": ["tikv0"], "resumed": [], "is_data_deleted": True, "evidence": ""}
-    assert document["report"]["is_ready"]
-    last = drillyard("reset", "--delete-data").out.splitlines()[-1]
-    assert last == "default was reset: it held no keys; 6 of 6 gates are open, and a scan finds nothing"
 
 
 def test_the_life_of_a_cluster(drillyard: Shell) -> None:
@@ -177,9 +160,7 @@ def test_down_saves_what_nobody_saved(drillyard: Shell) -> None:
     ran = drillyard("up", "--topology", str(drillyard.topology(1, 1)), "--json")
     assert ran.code == exits.OK, ran
     os.kill(pids(ran.document["report"])["tikv0"], signal.SIGKILL)
-    deadline = time.monotonic() + 60
-    while drillyard("status", "--json").document["deployment"]["members"][1]["state"] != "exited":
-        assert time.monotonic() < deadline
+    until(lambda: states(drillyard)["tikv0"] == "exited", "tikv0 has exited", timeout_s=60)
     down = drillyard("down", "--delete-data", "--json").document["down"]
     bundle = Path(down["evidence"])
     members = json.loads((bundle / "members.json").read_text())
@@ -201,28 +182,6 @@ def test_an_interrupted_scale_says_how_it_goes_on(drillyard: Shell) -> None:
     assert [one["name"] for one in ran.document["report"]["members"]] == ["pd0", "pd1", "tikv0", "tikv1"]
 
 
-def test_ctrl_c_saves_evidence_and_says_what_runs(drillyard: Shell) -> None:
-    assert drillyard("up", "--topology", str(drillyard.topology(1, 1))).code == exits.OK
-    drillyard("pause", "tikv0")
-    for number, code in ((signal.SIGINT, exits.INTERRUPTED), (signal.SIGTERM, exits.TERMINATED)):
-        waiting = drillyard.begin("verify", "--wait", "--timeout", "100")
-        assert waiting.stdout is not None
-        assert waiting.stderr is not None
-        assert waiting.stdout.readline(), "it waits, for it has told that a gate is open"
-        waiting.send_signal(number)
-        assert waiting.wait(PATIENCE_S) == code
-        told = waiting.stderr.read()
-        waiting.stdout.close()
-        waiting.stderr.close()
-        assert "Traceback" not in told
-        assert "error: default: interrupted; the members keep running" in told
-        assert "state: 1 of 2 members run (tikv0 paused)" in told
-        evidence = next(line for line in told.splitlines() if line.startswith("  evidence: "))
-        check_bundle(Path(evidence.removeprefix("  evidence: ")), "pd0", "tikv0")
-    drillyard("resume", "tikv0")
-    assert drillyard("verify", "--wait").code == exits.OK
-
-
 def test_a_member_that_cannot_start_ends_up_at_once(drillyard: Shell, tmp_path: Path) -> None:
     broken = tmp_path / "tikv-server"
     broken.write_text("#!/bin/sh\necho 'the disk is on fire' >&2\nexit 3\n")
@@ -232,19 +191,6 @@ def test_a_member_that_cannot_start_ends_up_at_once(drillyard: Shell, tmp_path: 
     assert ran.code == exits.MEMBER_EXITED, ran
     assert "tikv0 exited with code 3" in ran.err
     assert "    | the disk is on fire" in ran.err
-
-
-def test_a_wait_that_is_too_short_says_what_was_missing(drillyard: Shell) -> None:
-    assert drillyard("up", "--topology", str(drillyard.topology(1, 1))).code == exits.OK
-    drillyard("stop", "tikv0")
-    ran = drillyard("verify", "--wait", "--timeout", "0.5", "--json")
-    assert ran.code == exits.NOT_READY
-    error = ran.document["error"]
-    assert error["kind"] == "not-ready"
-    assert error["gate"] == "processes"
-    assert error["lacks"] == ["tikv0 is not running: it was stopped with `drillyard stop`"]
-    assert error["next_command"] == "drillyard start tikv0"
-    evidence_of(error)
 
 
 def test_prove_is_the_whole_procedure_in_one_exit_code(drillyard: Shell) -> None:
@@ -275,36 +221,6 @@ def test_a_proof_that_fails_still_cleans_up_and_keeps_its_evidence(drillyard: Sh
     assert evidence_of(document["error"]).is_dir()
     assert [check["holds"] for check in document["checks"]][-1] is True
     assert drillyard("list", "--json").document["deployments"] == []
-
-
-def test_prove_starts_from_nothing(drillyard: Shell) -> None:
-    assert drillyard("up", "--topology", str(drillyard.topology(1, 1))).code == exits.OK
-    ran = drillyard("prove", "--name", "default", "--json")
-    assert ran.code == exits.BAD_INPUT
-    assert "exists, and a proof starts from nothing" in ran.document["error"]["text"]
-    assert drillyard("verify").code == exits.OK, "it was left alone"
-
-
-def test_a_taken_port_is_named_with_its_owner(drillyard: Shell) -> None:
-    topology = str(drillyard.topology(1, 1))
-    assert drillyard("up", "--topology", topology).code == exits.OK
-    ran = drillyard("up", "--topology", topology, "--name", "second", "--json")
-    assert ran.code == exits.COULD_NOT_START
-    assert "is taken by" in ran.document["error"]["text"]
-
-
-def test_a_deployment_that_is_down_is_not_ready_and_comes_back_the_same(drillyard: Shell) -> None:
-    first = drillyard("up", "--topology", str(drillyard.topology(1, 1)), "--json").document["report"]
-    assert drillyard("down").code == exits.OK
-    error = drillyard("verify", "--json").document["error"]
-    assert error["gate"] == "processes"
-    assert error["next_command"] == "drillyard up"
-    assert len(error["lacks"]) == 2, "programs are told everything"
-    told = drillyard("verify")
-    assert told.out == ""
-    assert told.err.splitlines() == ["error: default is down: no member is running", "  next: drillyard up"]
-    again = drillyard("up", "--json").document["report"]
-    assert (again["cluster_id"], again["pd_endpoints"]) == (first["cluster_id"], first["pd_endpoints"])
 
 
 def test_an_operation_that_the_state_refuses_names_the_command_that_changes_it(drillyard: Shell) -> None:
@@ -375,44 +291,6 @@ def test_a_damaged_plan_is_listed_refused_and_removed(drillyard: Shell) -> None:
     assert drillyard("list", "--json").document["unreadable"] == []
 
 
-def test_diagnose_says_what_is_wrong_and_where_the_page_is(drillyard: Shell) -> None:
-    """In the words of `verify`, whether nothing is wrong, a member is, or all is down."""
-    assert drillyard("up", "--topology", str(drillyard.topology(1, 1))).code == exits.OK
-    ran = drillyard("diagnose")
-    assert ran.code == exits.OK, ran
-    assert "default is ready: 6 of 6 gates are open" in ran.out
-    check_bundle(page_of(ran.out).parent, "pd0", "tikv0")
-    drillyard("kill", "tikv0")
-    ran = drillyard("diagnose")
-    assert ran.code == exits.NOT_READY, ran
-    page = page_of(ran.out)
-    error = "default is not ready: regions have lost their quorum: tikv0 was killed with `drillyard kill`"
-    assert f"error: {error}" in ran.err
-    assert f"  evidence: {page.parent}" in ran.err
-    assert error in page.read_text()
-    told = drillyard("diagnose", "--json").document
-    assert told["error"]["text"] == drillyard("verify", "--json").document["error"]["text"] == error
-    assert told["evidence"] == told["error"]["evidence"] == str(evidence_of(told["error"]))
-    assert drillyard("down").code == exits.OK
-    ran = drillyard("diagnose")
-    assert ran.code == exits.NOT_READY
-    assert "is down: no member is running" in ran.err
-    assert "is down: no member is running" in page_of(ran.out).read_text()
-
-
-def test_a_diagnosis_that_cannot_be_kept_is_told_all_the_same(drillyard: Shell) -> None:
-    assert drillyard("up", "--topology", str(drillyard.topology(1, 1))).code == exits.OK
-    evidence = drillyard.home / "deployments" / "default" / "evidence"
-    evidence.rmdir()
-    evidence.write_text("no directory")
-    ran = drillyard("diagnose", "--json")
-    assert ran.code == exits.COULD_NOT_START, ran
-    assert ran.document["report"]["is_ready"]
-    assert "evidence could not be saved" in ran.document["error"]["text"]
-    assert "error: evidence could not be saved" in drillyard("diagnose").err
-    evidence.unlink()
-
-
 def page_of(out: str) -> Path:
     page = Path(next(line for line in out.splitlines() if line.startswith("page: ")).removeprefix("page: "))
     assert page.is_file()
@@ -447,9 +325,7 @@ def test_an_end_that_nobody_was_left_to_see_is_saved_by_the_next_command(drillya
     waiting.communicate(timeout=PATIENCE_S)
     for pid in running.values():
         os.kill(pid, signal.SIGKILL)
-    deadline = time.monotonic() + 60
-    while any(one["state"] != "exited" for one in drillyard("status", "--json").document["deployment"]["members"]):
-        assert time.monotonic() < deadline
+    until(lambda: set(states(drillyard).values()) == {"exited"}, "all members have exited", timeout_s=60)
     parent = drillyard.home / "deployments" / "default" / "evidence"
     assert list(parent.iterdir()) == []
     assert drillyard("up", "--topology", topology).code == exits.OK
@@ -460,3 +336,128 @@ def test_an_end_that_nobody_was_left_to_see_is_saved_by_the_next_command(drillya
     assert "pd0 ended: SIGKILL, unexpected" in page
     assert "tikv0 was ended by an outside signal (SIGKILL)" in page
     assert drillyard("down", "--json").document["down"]["evidence"] == ""
+
+
+# --- on a shared cluster; these come last, so that it does not run beside the clusters above ---
+
+
+def test_a_diagnosis_that_cannot_be_kept_is_told_all_the_same(small: Shell) -> None:
+    evidence = small.home / "deployments" / "default" / "evidence"
+    shutil.rmtree(evidence)
+    evidence.write_text("no directory")
+    try:
+        ran = small("diagnose", "--json")
+        as_text = small("diagnose")
+    finally:
+        evidence.unlink()
+        evidence.mkdir(mode=0o700)
+    assert ran.code == exits.COULD_NOT_START, ran
+    assert ran.document["report"]["is_ready"]
+    assert "evidence could not be saved" in ran.document["error"]["text"]
+    assert "error: evidence could not be saved" in as_text.err
+
+
+def test_a_reset_makes_a_used_cluster_as_new(small: Shell) -> None:
+    address = small("connect").out.strip()
+
+    async def put() -> bool:
+        client = RawClient([address])
+        try:
+            return (await client.put(b"k", b"v")).is_ok
+        finally:
+            client.close()
+
+    assert asyncio.run(put())
+    assert "say so with --delete-data" in small("reset").err
+    small("stop", "tikv0")
+    document = small("reset", "--delete-data", "--json").document
+    assert document["exit_code"] == exits.OK
+    assert document["reset"] == {"started": ["tikv0"], "resumed": [], "is_data_deleted": True, "evidence": ""}
+    assert document["report"]["is_ready"]
+    last = small("reset", "--delete-data").out.splitlines()[-1]
+    assert last == "default was reset: it held no keys; 6 of 6 gates are open, and a scan finds nothing"
+
+
+def test_ctrl_c_saves_evidence_and_says_what_runs(small: Shell) -> None:
+    small("pause", "tikv0")
+    for number, code in ((signal.SIGINT, exits.INTERRUPTED), (signal.SIGTERM, exits.TERMINATED)):
+        waiting = small.begin("verify", "--wait", "--timeout", "100")
+        assert waiting.stdout is not None
+        assert waiting.stderr is not None
+        assert waiting.stdout.readline(), "it waits, for it has told that a gate is open"
+        waiting.send_signal(number)
+        assert waiting.wait(PATIENCE_S) == code
+        told = waiting.stderr.read()
+        waiting.stdout.close()
+        waiting.stderr.close()
+        assert "Traceback" not in told
+        assert "error: default: interrupted; the members keep running" in told
+        assert "state: 1 of 2 members run (tikv0 paused)" in told
+        evidence = next(line for line in told.splitlines() if line.startswith("  evidence: "))
+        check_bundle(Path(evidence.removeprefix("  evidence: ")), "pd0", "tikv0")
+    small("resume", "tikv0")
+    assert small("verify", "--wait").code == exits.OK
+
+
+def test_a_wait_that_is_too_short_says_what_was_missing(small: Shell) -> None:
+    small("stop", "tikv0")
+    ran = small("verify", "--wait", "--timeout", "0.5", "--json")
+    assert ran.code == exits.NOT_READY
+    error = ran.document["error"]
+    assert error["kind"] == "not-ready"
+    assert error["gate"] == "processes"
+    assert error["lacks"] == ["tikv0 is not running: it was stopped with `drillyard stop`"]
+    assert error["next_command"] == "drillyard start tikv0"
+    evidence_of(error)
+
+
+def test_prove_starts_from_nothing(small: Shell) -> None:
+    ran = small("prove", "--name", "default", "--json")
+    assert ran.code == exits.BAD_INPUT
+    assert "exists, and a proof starts from nothing" in ran.document["error"]["text"]
+    assert small("verify").code == exits.OK, "it was left alone"
+
+
+def test_a_taken_port_is_named_with_its_owner(small: Shell) -> None:
+    topology = str(small.topology_path)
+    ran = small("up", "--topology", topology, "--name", "second", "--json")
+    assert ran.code == exits.COULD_NOT_START
+    assert "is taken by" in ran.document["error"]["text"]
+
+
+def test_a_deployment_that_is_down_is_not_ready_and_comes_back_the_same(small: Shell) -> None:
+    first = small("up", "--json").document["report"]
+    assert small("down").code == exits.OK
+    error = small("verify", "--json").document["error"]
+    assert error["gate"] == "processes"
+    assert error["next_command"] == "drillyard up"
+    assert len(error["lacks"]) == 2, "programs are told everything"
+    told = small("verify")
+    assert told.out == ""
+    assert told.err.splitlines() == ["error: default is down: no member is running", "  next: drillyard up"]
+    again = small("up", "--json").document["report"]
+    assert (again["cluster_id"], again["pd_endpoints"]) == (first["cluster_id"], first["pd_endpoints"])
+
+
+def test_diagnose_says_what_is_wrong_and_where_the_page_is(small: Shell) -> None:
+    """In the words of `verify`, whether nothing is wrong, a member is, or all is down."""
+    ran = small("diagnose")
+    assert ran.code == exits.OK, ran
+    assert "default is ready: 6 of 6 gates are open" in ran.out
+    check_bundle(page_of(ran.out).parent, "pd0", "tikv0")
+    small("kill", "tikv0")
+    ran = small("diagnose")
+    assert ran.code == exits.NOT_READY, ran
+    page = page_of(ran.out)
+    error = "default is not ready: regions have lost their quorum: tikv0 was killed with `drillyard kill`"
+    assert f"error: {error}" in ran.err
+    assert f"  evidence: {page.parent}" in ran.err
+    assert error in page.read_text()
+    told = small("diagnose", "--json").document
+    assert told["error"]["text"] == small("verify", "--json").document["error"]["text"] == error
+    assert told["evidence"] == told["error"]["evidence"] == str(evidence_of(told["error"]))
+    assert small("down").code == exits.OK
+    ran = small("diagnose")
+    assert ran.code == exits.NOT_READY
+    assert "is down: no member is running" in ran.err
+    assert "is down: no member is running" in page_of(ran.out).read_text()

@@ -7,11 +7,12 @@ import os
 import pty
 import re
 import subprocess
+from collections.abc import Iterator
 
 import pytest
 
 from drillyard.faces import exits
-from tests.support.shell import CLI, PATIENCE_S, Shell
+from tests.support.shell import CLI, PATIENCE_S, Shell, deployed
 
 
 def on_terminal(shell: Shell, *words: str) -> tuple[int, str]:
@@ -56,21 +57,6 @@ def test_a_reader_that_leaves_changes_neither_the_work_nor_its_exit_code(drillya
     command.stderr.close()
 
 
-@pytest.mark.parametrize("count", ["0", "1", "100000"])
-def test_following_a_quiet_cluster_ends_with_its_reader(drillyard: Shell, count: str) -> None:
-    assert drillyard("up", "--topology", str(drillyard.topology(1, 1))).code == exits.OK
-    assert drillyard("down").code == exits.OK
-    command = drillyard.begin("logs", "--follow", "--lines", count)
-    assert command.stdout is not None
-    assert command.stderr is not None
-    if count != "0":
-        assert command.stdout.readline()
-    command.stdout.close()
-    assert command.wait(PATIENCE_S) == exits.OK
-    assert command.stderr.read() == ""
-    command.stderr.close()
-
-
 def test_logs_are_followed_until_nobody_reads(drillyard: Shell) -> None:
     assert drillyard("up", "--topology", str(drillyard.topology(1, 1))).code == exits.OK
     command = drillyard.begin("logs", "tikv0", "--follow", "--lines", "1", "--json")
@@ -82,6 +68,27 @@ def test_logs_are_followed_until_nobody_reads(drillyard: Shell) -> None:
         assert line["member"] == "tikv0"
     command.stdout.close()
     drillyard("restart", "tikv0")  # new lines, which it cannot write
+    assert command.wait(PATIENCE_S) == exits.OK
+    assert command.stderr.read() == ""
+    command.stderr.close()
+
+
+@pytest.fixture(scope="module")
+def stopped(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Shell]:
+    """A deployment that has run and is down now, so its logs no longer grow."""
+    with deployed(tmp_path_factory, pd=1, tikv=1) as shell:
+        assert shell("down").code == exits.OK
+        yield shell
+
+
+@pytest.mark.parametrize("count", ["0", "1", "100000"])
+def test_following_a_quiet_cluster_ends_with_its_reader(stopped: Shell, count: str) -> None:
+    command = stopped.begin("logs", "--follow", "--lines", count)
+    assert command.stdout is not None
+    assert command.stderr is not None
+    if count != "0":
+        assert command.stdout.readline()
+    command.stdout.close()
     assert command.wait(PATIENCE_S) == exits.OK
     assert command.stderr.read() == ""
     command.stderr.close()
