@@ -43,28 +43,6 @@ for what in ("opening", "reading the manifest", "replaying the log", "checking",
 HANG = """
 time.sleep(600)
 """
-# The clock of this process is an hour slow.
-SLOW_CLOCK = """
-real_ns, real_s = time.time_ns, time.time
-time.time_ns, time.time = lambda: real_ns() - 3600 * 10**9, lambda: real_s() - 3600
-"""
-# Every sync takes longer than an answer is waited for.
-SLOW_DISK = """
-from drillyard.emulator.host.storage import Storage
-sync_once = Storage._sync_once
-def slowly(self):
-    time.sleep(2.5)
-    sync_once(self)
-Storage._sync_once = slowly
-"""
-# Says that it is well, and answers none of its clients.
-MUTE = """
-import asyncio
-from drillyard.emulator.tikv.raw import RawKv
-async def never(self, request):
-    await asyncio.sleep(600)
-RawKv.put = never
-"""
 # One CPU, and somebody more important keeps it busy.
 STARVED = """
 import os, subprocess
@@ -87,10 +65,4 @@ PORT_TAKEN = """
 import socket
 host, port = next(one.split("=", 1)[1] for one in arguments if one.startswith("--addr=")).split(":")
 somebody = socket.create_server((host, int(port)))
-"""
-# Answers everybody, and drops the Raft messages of the other stores while the file `deaf` is beside its executable.
-DEAF = """
-from drillyard.emulator.tikv.engine import Engine
-deliver, switch = Engine.deliver, pathlib.Path(sys.argv[0]).with_name("deaf")
-Engine.deliver = lambda self, packed: None if switch.exists() else deliver(self, packed)
 """

@@ -1,5 +1,7 @@
-"""A command line of its own for each test."""
+"""Command lines for the tests: with an empty home, or with a cluster that the tests of a file share."""
 
 from __future__ import annotations
 
 from tests.support.shell import drillyard as drillyard
+from tests.support.shell import full as full
+from tests.support.shell import full_deployment as full_deployment

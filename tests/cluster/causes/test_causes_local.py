@@ -1,10 +1,12 @@
-"""Every cause that processes of this machine can have, brought about for real: this one is named, and no other."""
+"""Provokes the causes that need real processes, and checks through the command line that each is the one reported.
+
+The other causes are in tests/cluster/virtual/test_causes_virtual.py.
+"""
 
 from __future__ import annotations
 
 import os
 import re
-import shutil
 import signal
 import socket
 import subprocess
@@ -13,18 +15,13 @@ import time
 from pathlib import Path
 from typing import Any
 
-import httpx
 import psutil
 import pytest
 import tikv
 from broken_members import (
-    DEAF,
     FEW_FILES,
     HANG,
-    MUTE,
     PORT_TAKEN,
-    SLOW_CLOCK,
-    SLOW_DISK,
     SLOW_START,
     SMALL_DISK,
     STARVED,
@@ -94,55 +91,9 @@ def data_of(drillyard: Shell, name: str) -> Path:
     return drillyard.home / "deployments" / "default" / "data" / name
 
 
-# --- somebody did it -------------------------------------------------------------------------------------------------
-
-
 def end(drillyard: Shell, name: str, number: int) -> None:
     os.kill(pid_of(drillyard, name), number)
     until(lambda: member(drillyard, name)["state"] == "exited", f"the end of {name}")
-
-
-@provokes("killed")
-def test_killed(drillyard: Shell) -> None:
-    bring_up(drillyard)
-    end(drillyard, "tikv1", signal.SIGKILL)
-    cause = check(drillyard)
-    assert (cause["name"], cause["members"]) == ("killed", ["tikv1"])
-    assert cause["mend"] == "`drillyard start tikv1`"
-
-
-@provokes("crashed")
-def test_crashed(drillyard: Shell) -> None:
-    bring_up(drillyard)
-    end(drillyard, "pd2", signal.SIGSEGV)
-    cause = check(drillyard)
-    assert (cause["name"], cause["members"]) == ("crashed", ["pd2"])
-
-
-@provokes("paused", "stopped", "region-quorum-lost", "pd-quorum-lost")
-def test_what_is_done_on_request_one_after_another(drillyard: Shell) -> None:
-    bring_up(drillyard)
-    assert drillyard("pause", "tikv2").code == 0
-    assert (check(drillyard)["name"], check(drillyard)["members"]) == ("paused", ["tikv2"])
-    assert drillyard("resume", "tikv2").code == 0
-    assert drillyard("stop", "tikv1").code == 0
-    assert (check(drillyard)["name"], check(drillyard)["members"]) == ("stopped", ["tikv1"])
-    assert drillyard("kill", "tikv0").code == 0
-    cause = check(drillyard)
-    assert (cause["name"], cause["members"]) == ("region-quorum-lost", ["tikv0", "tikv1"])
-    assert "tikv0 was killed with `drillyard kill`, tikv1 was stopped with `drillyard stop`" in cause["text"]
-    assert drillyard("kill", "pd0").code == 0
-    assert drillyard("pause", "pd1").code == 0
-    cause = check(drillyard)
-    assert (cause["name"], cause["members"]) == ("pd-quorum-lost", ["pd0", "pd1"])
-    assert "pd0 was killed with `drillyard kill`, pd1 is paused" in cause["text"]
-
-
-@provokes("paused")
-def test_stopped_by_a_signal_from_outside(drillyard: Shell) -> None:
-    bring_up(drillyard)
-    os.kill(pid_of(drillyard, "tikv0"), signal.SIGSTOP)
-    assert (check(drillyard)["name"], check(drillyard)["members"]) == ("paused", ["tikv0"])
 
 
 # --- how it was started ----------------------------------------------------------------------------------------------
@@ -206,17 +157,6 @@ def test_an_end_that_nobody_can_explain(drillyard: Shell, tmp_path: Path) -> Non
 
 
 @provokes("port-taken")
-def test_port_taken_by_whom(drillyard: Shell) -> None:
-    bring_up(drillyard)
-    assert drillyard("stop", "tikv1").code == 0
-    host, port = member(drillyard, "tikv1")["addresses"]["client"].split(":")
-    with socket.create_server((host, int(port))):
-        ran = drillyard("start", "tikv1")
-    assert ran.code == exits.COULD_NOT_START
-    assert f"port {port}, wanted by tikv1, is taken by pid {os.getpid()}" in ran.err
-
-
-@provokes("port-taken")
 def test_port_taken_at_the_last_moment(drillyard: Shell, tmp_path: Path) -> None:
     server = broken(tmp_path / "bin", Role.TIKV, PORT_TAKEN, only="tikv1")
     cause = cause_in(up(drillyard, "--tikv-binary", server))
@@ -226,83 +166,9 @@ def test_port_taken_at_the_last_moment(drillyard: Shell, tmp_path: Path) -> None
 # --- what is on the disk ---------------------------------------------------------------------------------------------
 
 
-def lose_data(drillyard: Shell, name: str) -> None:
-    assert drillyard("stop", name).code == 0
-    shutil.rmtree(data_of(drillyard, name))
-
-
 def cause_of_start(drillyard: Shell, name: str) -> dict[str, Any]:
     drillyard("start", name)
     return cause_in(drillyard("verify", "--wait", "--timeout", "10", "--json"))
-
-
-@provokes("cluster-id-mismatch")
-def test_cluster_id_mismatch(drillyard: Shell) -> None:
-    bring_up(drillyard)
-    assert drillyard("down").code == 0
-    for pd in ("pd0", "pd1", "pd2"):
-        shutil.rmtree(data_of(drillyard, pd))
-    cause = cause_in(up(drillyard))
-    assert cause["name"] == "cluster-id-mismatch"
-
-
-@provokes("foreign-cluster")
-def test_foreign_cluster(drillyard: Shell) -> None:
-    bring_up(drillyard)
-    assert drillyard("down").code == 0
-    for name in ("pd0", "pd1", "pd2", "tikv0", "tikv1", "tikv2"):
-        shutil.rmtree(data_of(drillyard, name))
-    cause = cause_of_up(drillyard, timeout_s=10)
-    assert cause["name"] == "foreign-cluster"
-
-
-@provokes("pd-data-lost")
-def test_pd_data_lost(drillyard: Shell) -> None:
-    bring_up(drillyard)
-    lose_data(drillyard, "pd1")
-    cause = cause_of_start(drillyard, "pd1")
-    assert (cause["name"], cause["members"]) == ("pd-data-lost", ["pd1"])
-
-
-@provokes("duplicate-store-address")
-def test_duplicate_store_address(drillyard: Shell) -> None:
-    bring_up(drillyard)
-    lose_data(drillyard, "tikv1")
-    cause = cause_of_start(drillyard, "tikv1")
-    assert (cause["name"], cause["members"]) == ("duplicate-store-address", ["tikv1"])
-
-
-@provokes("store-tombstone")
-def test_a_removed_store_that_starts_again(drillyard: Shell) -> None:
-    """The printed fix brings it back as a new one."""
-    path = drillyard.topology(pd=1, tikv=2)
-    path.write_text("pd-config = { replication = { max-replicas = 1 } }\n" + path.read_text())
-    assert up(drillyard, "--topology", str(path)).code == 0
-    address = member(drillyard, "tikv1")["addresses"]["client"]
-    with httpx.Client(base_url=f"http://{member(drillyard, 'pd0')['addresses']['client']}/pd/api/v1") as pd:
-        stores = [one["store"] for one in pd.get("/stores").json()["stores"]]
-        store = f"/store/{next(one['id'] for one in stores if one['address'] == address)}"
-        pd.delete(store).raise_for_status()
-        until(lambda: pd.get(store).json()["store"]["state_name"] == "Tombstone", "its removal")
-    assert drillyard("restart", "tikv1").code == 0
-    until(lambda: member(drillyard, "tikv1")["state"] == "exited", "its end")
-    cause = check(drillyard)
-    assert (cause["name"], cause["members"], cause["mend"]) == (
-        "store-tombstone",
-        ["tikv1"],
-        "`drillyard replace tikv1`",
-    )
-    assert drillyard("replace", "tikv1").code == 0
-
-
-@provokes("not-its-data")
-def test_not_its_data(drillyard: Shell) -> None:
-    bring_up(drillyard)
-    lose_data(drillyard, "tikv1")
-    data_of(drillyard, "tikv1").mkdir()
-    (data_of(drillyard, "tikv1") / "holiday.jpg").write_bytes(b"sand")
-    cause = cause_of_start(drillyard, "tikv1")
-    assert (cause["name"], cause["members"]) == ("not-its-data", ["tikv1"])
 
 
 @provokes("data-corrupted", "newer-format")
@@ -356,24 +222,6 @@ def test_a_disk_that_fills_up(drillyard: Shell, tmp_path: Path) -> None:
     assert (cause["name"], cause["members"]) == ("disk-full", ["tikv1"])
 
 
-@provokes("disk-full")
-def test_a_disk_that_is_too_full_for_writes(drillyard: Shell, tmp_path: Path) -> None:
-    path = drillyard.topology(tikv=1)
-    reserve = 'config = {"storage.reserve-space" = "900TB"}'  # more than any disk here has left
-    path.write_text(path.read_text().replace('name = "tikv0"', f'name = "tikv0"\n{reserve}'))
-    cause = cause_of_up(drillyard, "--topology", str(path), timeout_s=8)
-    assert (cause["name"], cause["members"]) == ("disk-full", ["tikv0"])
-
-
-@provokes("disk-full")
-def test_a_disk_without_room_for_a_replica(drillyard: Shell) -> None:
-    path = drillyard.topology()
-    reserve = 'config = {"storage.reserve-space" = "900TB"}'
-    path.write_text(path.read_text().replace('name = "tikv2"', f'name = "tikv2"\n{reserve}'))
-    cause = cause_of_up(drillyard, "--topology", str(path), timeout_s=12)
-    assert (cause["name"], cause["members"]) == ("disk-full", ["tikv2"])
-
-
 # --- members that run ------------------------------------------------------------------------------------------------
 
 
@@ -398,37 +246,6 @@ def test_hang(drillyard: Shell, tmp_path: Path) -> None:
     server = broken(tmp_path / "bin", Role.TIKV, HANG, only="tikv1")
     cause = cause_of_up(drillyard, "--tikv-binary", server, timeout_s=12)
     assert (cause["name"], cause["members"]) == ("hang", ["tikv1"])
-
-
-@provokes("not-serving")
-def test_not_serving(drillyard: Shell, tmp_path: Path) -> None:
-    server = broken(tmp_path / "bin", Role.TIKV, MUTE)
-    cause = cause_of_up(drillyard, "--tikv-binary", server, timeout_s=12)
-    assert cause["name"] == "not-serving"
-
-
-@provokes("replica-behind")
-def test_replica_behind(drillyard: Shell, tmp_path: Path) -> None:
-    bring_up(drillyard, "--tikv-binary", broken(tmp_path / "bin", Role.TIKV, DEAF, only="tikv1"))
-    (tmp_path / "bin" / "deaf").touch()
-    cause = cause_in(drillyard("verify", "--wait", "--timeout", "14", "--json"))
-    assert (cause["name"], cause["members"]) == ("replica-behind", ["tikv1"])
-    (tmp_path / "bin" / "deaf").unlink()
-    assert drillyard("verify", "--wait").code == 0
-
-
-@provokes("slow-disk")
-def test_slow_disk(drillyard: Shell, tmp_path: Path) -> None:
-    server = broken(tmp_path / "bin", Role.TIKV, SLOW_DISK)
-    cause = cause_of_up(drillyard, "--tikv-binary", server, timeout_s=15)
-    assert cause["name"] == "slow-disk"
-
-
-@provokes("clock-jump")
-def test_clock_jump(drillyard: Shell, tmp_path: Path) -> None:
-    cause = cause_of_up(drillyard, "--pd-binary", broken(tmp_path / "bin", Role.PD, SLOW_CLOCK), timeout_s=8)
-    assert cause["name"] == "clock-jump"
-    assert re.search(r"36\d\d s behind", cause["text"])
 
 
 @provokes("machine-slept")
@@ -482,9 +299,34 @@ def test_keeper_lost(drillyard: Shell) -> None:
     assert drillyard("up").code == 0
 
 
+# --- on a shared cluster; these come last, so that it does not run beside the clusters above ---
+
+
+@provokes("crashed")
+def test_crashed(full: Shell) -> None:
+    end(full, "pd2", signal.SIGSEGV)
+    cause = check(full)
+    assert (cause["name"], cause["members"]) == ("crashed", ["pd2"])
+
+
+@provokes("paused")
+def test_stopped_by_a_signal_from_outside(full: Shell) -> None:
+    os.kill(pid_of(full, "tikv0"), signal.SIGSTOP)
+    assert (check(full)["name"], check(full)["members"]) == ("paused", ["tikv0"])
+
+
+@provokes("port-taken")
+def test_port_taken_by_whom(full: Shell) -> None:
+    assert full("stop", "tikv1").code == 0
+    host, port = member(full, "tikv1")["addresses"]["client"].split(":")
+    with socket.create_server((host, int(port))):
+        ran = full("start", "tikv1")
+    assert ran.code == exits.COULD_NOT_START
+    assert f"port {port}, wanted by tikv1, is taken by pid {os.getpid()}" in ran.err
+
+
 @provokes("killed")
-def test_killed_gently(drillyard: Shell) -> None:
-    bring_up(drillyard)
-    end(drillyard, "tikv1", signal.SIGTERM)
-    cause = check(drillyard)
+def test_killed_gently(full: Shell) -> None:
+    end(full, "tikv1", signal.SIGTERM)
+    cause = check(full)
     assert (cause["name"], cause["members"]) == ("killed", ["tikv1"])
