@@ -1,33 +1,35 @@
-"""Holds `verify` to its word on a cluster of many regions.
+"""Checks the verdicts of `verify` against what a cluster with many regions really does.
 
-If it says ready, every region takes a write. If it says that a member may fail, that member is killed, and every region
-still does. After the heal it says "ready, tolerates 1" again. A write is a raw put and a transaction by a new client.
+If `verify` reports ready, every region must accept a write. If it reports that a member may fail, that member is killed
+and every region must still accept one. After healing, it must report "ready, tolerates 1" again. A write is a raw put
+and a prewrite from a new client.
 """
 
 from __future__ import annotations
 
 import asyncio
-import os
 import random
-from collections.abc import Iterator, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
-import httpx
-
 import drillyard
+from drillyard.access import ClusterAccess, Scope
 from drillyard.clients.calls import CallFailed
 from drillyard.clients.region_requests import RegionRequests, RequestEffect
+from drillyard.faces.api import Cluster
 from drillyard.faults.fault import Fault, FaultRefused
 from drillyard.judge.report import Report
-from drillyard.model.topology import Topology
+from drillyard.model.topology import Role, Topology
+from drillyard.system import environment
 from drillyard.wire import keys, kvrpcpb
-from tests.support.client_cluster import ClientCluster, settled
-from tests.support.waiting import until
+from tests.support.client_cluster import settled
+from tests.support.waiting import until_async
 
 REGIONS = 24
 WRITE_S, HEAL_S = 40.0, 120.0
+POLL_S = 0.2
 PDS = ("pd0", "pd1", "pd2")
 
 
@@ -35,91 +37,121 @@ class FalseVerdict(AssertionError):
     pass
 
 
-class ProvenCluster(ClientCluster):
+class VerdictChecker:
+    """Works on any runtime, including virtual time."""
+
     write_s = WRITE_S
+
+    def __init__(self, access: ClusterAccess) -> None:
+        self.access = access
+        self.cluster = Cluster(access.scope, access.name)
 
     @property
     def stores(self) -> list[str]:
-        return [row.name for row in self.cluster.report.members if row.role == "tikv"]
+        return [member.name for member in self.access.deployment.of_role(Role.TIKV)]
 
-    def post(self, path: str, body: object) -> bool:
-        return httpx.post(f"http://{self.pd_endpoints[0]}/pd/api/v1/{path}", json=body, timeout=60).is_success
+    async def get(self, path: str) -> Any:
+        return await self.access.pd.request("GET", f"/{path}")
 
-    def regions(self) -> list[dict[str, Any]]:
-        return until(lambda: (self.ask("regions") or {}).get("regions"), "PD lists the regions")
+    async def post(self, path: str, body: object) -> bool:
+        answer = await self.access.ask(self.access.member("pd0"), "POST", f"/pd/api/v1/{path}", body, timeout_s=60)
+        return answer.status == 200
 
-    def lead_at(self, *members: str) -> None:
-        """These stores lead all regions of which they have a replica, in equal parts."""
-        addresses = {row.addresses["client"] for row in self.cluster.report.members if row.name in members}
-        ids = {one["store"]["id"] for one in self.ask("stores")["stores"] if one["store"]["address"] in addresses}
+    async def regions(self) -> list[dict[str, Any]]:
+        return (await self.get("regions"))["regions"]
 
-        def is_done() -> bool:
+    async def split(self) -> None:
+        """Create `REGIONS` regions, and scatter them if there are more stores than replicas."""
+        # A verdict only holds for the moment when it is given, so PD must not move leaders afterwards.
+        assert await self.post("config", {"schedule.leader-schedule-limit": 0, "schedule.merge-schedule-limit": 0})
+        cuts = [keys.to_hex(keys.encode(b"k%03d" % at)) for at in range(1, REGIONS)]
+
+        async def is_split() -> bool:
+            await self.post("regions/split", {"split_keys": cuts})
+            return set(cuts) <= {region["start_key"] for region in await self.regions()}
+
+        async def is_scattered() -> bool:
+            return not await self.get("operators")
+
+        await until_async(is_split, "the regions are split", HEAL_S, POLL_S)
+        if len(self.stores) > 3:
+            await self.post("regions/scatter", {"regions_id": [region["id"] for region in await self.regions()]})
+            await until_async(is_scattered, "the regions are scattered", HEAL_S, POLL_S)
+        await self.check_healthy()
+
+    async def lead_at(self, *members: str) -> None:
+        """Make these stores lead, in equal shares, all regions that they have a replica of."""
+        addresses = {self.access.member(name).address for name in members}
+        stores = [one["store"] for one in (await self.get("stores"))["stores"]]
+        ids = {store["id"] for store in stores if store["address"] in addresses}
+
+        async def is_done() -> bool:
             moves = []
-            for at, region in enumerate(sorted(self.regions(), key=lambda region: region["start_key"])):
+            for at, region in enumerate(sorted(await self.regions(), key=lambda region: region["start_key"])):
                 places = sorted(ids & {peer["store_id"] for peer in region["peers"]})
                 if places and region["leader"].get("store_id") != (to := places[at % len(places)]):
                     moves.append({"name": "transfer-leader", "region_id": region["id"], "to_store_id": to})
-            with httpx.Client(base_url=f"http://{self.pd_endpoints[0]}/pd/api/v1", timeout=20) as pd:
-                for move in moves:
-                    pd.post("/operators", json=move)
+            for move in moves:
+                await self.post("operators", move)
             return not moves
 
-        until(is_done, f"{members} lead", timeout_s=HEAL_S)
-        self.check_healthy()
+        await until_async(is_done, f"{members} lead", HEAL_S, POLL_S)
+        await self.check_healthy()
 
-    def prove(self, faults: Sequence[Fault], chance: random.Random, victim: str = "") -> Report:
-        """What `verify` said under these faults. `victim` is killed if it may fail; else another member that may."""
+    async def prove(self, faults: Sequence[Fault], chance: random.Random, victim: str = "") -> Report:
+        """Check and return the report under these faults. Kills `victim` if it may fail, or another member that may."""
         killed = None
         try:
             for fault in faults:
                 try:
-                    self.cluster.add_fault(fault.kind, fault.target, force=True, **fault.options)
-                except FaultRefused as refused:  # it does not go together with one before
+                    await self.cluster.add_fault(fault.kind, fault.target, force=True, **fault.options)
+                except FaultRefused as refused:  # it conflicts with an earlier fault
                     print("left out:", fault, refused)
-            report = self.cluster.verify()
+            report = await self.cluster.verify()
             said = f"{faults}: ready {report.is_ready}, {report.survivability.text}"
             print(said)
             if report.is_ready:
-                self.check_writes(said)
+                await self.check_writes(said)
             if spare := may_fail(report):
                 killed = victim if victim in spare else chance.choice(spare)
-                self.cluster.kill(killed)
-                self.check_writes(f"{said}; {killed} was killed")
+                await self.cluster.kill(killed)
+                await self.check_writes(f"{said}; {killed} was killed")
         finally:
-            self.cluster.heal()
+            await self.cluster.heal()
             if killed:
-                self.cluster.start(killed)
-        self.check_healthy()
+                await self.cluster.start(killed)
+        await self.check_healthy()
         return report
 
-    def check_healthy(self) -> None:
-        report = self.cluster.verify(wait_s=HEAL_S)
+    async def check_healthy(self) -> None:
+        report = await self.cluster.verify(wait_s=HEAL_S)
         assert report.is_ready, report.trouble
         assert report.survivability.text == ("tolerates 1 PD failure and 1 TiKV failure",), report.survivability.text
 
-    def check_writes(self, said: str) -> None:
-        try:
-            asyncio.run(self._write_everywhere())
-        except CallFailed as failed:
-            raise FalseVerdict(f"{said}; but a write failed: {failed}") from None
+    async def check_writes(self, said: str) -> None:
+        client = RegionRequests(self.cluster.pd_endpoints)
+        deadline = asyncio.get_running_loop().time() + self.write_s
 
-    async def _write_everywhere(self) -> None:
-        client = RegionRequests(self.pd_endpoints)
-        until = asyncio.get_running_loop().time() + self.write_s
-
-        async def write(key: bytes) -> None:
+        async def write(region: int) -> None:
+            key = b"k%03d-%08x" % (region, environment.random().getrandbits(32))
             mutation = kvrpcpb.Mutation(key=key, value=b"v")
             for command, request in (
                 ("raw_put", kvrpcpb.RawPutRequest(key=key, value=b"v")),
                 ("prewrite", kvrpcpb.PrewriteRequest(mutations=[mutation], primary_lock=key, start_version=1 << 60)),
             ):
-                answer = await client.ask(key, command, request, until, RequestEffect.IDEMPOTENT)
+                answer = await client.ask(key, command, request, deadline, RequestEffect.IDEMPOTENT)
                 assert not getattr(answer, "error", None), answer
                 assert not getattr(answer, "errors", None), answer
 
+        writes = [asyncio.create_task(write(region)) for region in range(REGIONS)]
         try:
-            await asyncio.gather(*(write(b"k%03d-%s" % (at, os.urandom(4).hex().encode())) for at in range(REGIONS)))
+            await asyncio.gather(*writes)
+        except CallFailed as failed:
+            raise FalseVerdict(f"{said}; but a write failed: {failed}") from None
         finally:
+            for task in writes:
+                task.cancel()
+            await asyncio.gather(*writes, return_exceptions=True)
             client.close()
 
 
@@ -145,22 +177,34 @@ def random_faults(chance: random.Random, stores: Sequence[str], kinds: Sequence[
     return [fault(chance.choice(kinds)) for _ in range(chance.choice([1, 1, 2, 3]))]
 
 
+class BlockingVerdictChecker:
+    """`VerdictChecker` for synchronous tests of server processes."""
+
+    def __init__(self, home: Path, name: str, stores: list[str]) -> None:
+        self._home, self._name, self.stores = home, name, stores
+
+    def split(self) -> None:
+        self._run(VerdictChecker.split)
+
+    def lead_at(self, *members: str) -> None:
+        self._run(VerdictChecker.lead_at, *members)
+
+    def prove(self, faults: Sequence[Fault], chance: random.Random, victim: str = "") -> Report:
+        return self._run(VerdictChecker.prove, faults, chance, victim)
+
+    def _run(self, method: Callable[..., Awaitable[Any]], *arguments: object) -> Any:
+        async def call() -> Any:
+            async with Scope.of(self._home).access(self._name) as access:
+                await access.refresh()
+                return await method(VerdictChecker(access), *arguments)
+
+        return asyncio.run(call())
+
+
 @contextmanager
-def many_regions(home: Path, stores: int = 3, **binaries: str) -> Iterator[ProvenCluster]:
+def many_regions(home: Path, stores: int = 3, **binaries: str) -> Iterator[BlockingVerdictChecker]:
     topology = settled(Topology.of(tikv=stores))
     with drillyard.cluster_sync(home=home, topology=topology, timeout_s=HEAL_S, **binaries) as cluster:
-        proven = ProvenCluster(cluster)
-        # A verdict is about its moment, so PD moves no leader afterwards.
-        assert proven.post("config", {"schedule.leader-schedule-limit": 0, "schedule.merge-schedule-limit": 0})
-        cuts = [keys.to_hex(keys.encode(b"k%03d" % at)) for at in range(1, REGIONS)]
-
-        def is_split() -> bool:
-            proven.post("regions/split", {"split_keys": cuts})
-            return set(cuts) <= {region["start_key"] for region in proven.regions()}
-
-        until(is_split, "the regions are split", timeout_s=HEAL_S)
-        if stores > 3:
-            proven.post("regions/scatter", {"regions_id": [region["id"] for region in proven.regions()]})
-            until(lambda: not proven.ask("operators"), "the regions are scattered", timeout_s=HEAL_S)
-        proven.check_healthy()
-        yield proven
+        checker = BlockingVerdictChecker(home, cluster.name, [one.name for one in topology.of_role(Role.TIKV)])
+        checker.split()
+        yield checker
