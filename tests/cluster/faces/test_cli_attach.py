@@ -5,6 +5,7 @@ import json
 import signal
 from contextlib import contextmanager
 
+import httpx
 import pytest
 from mcp import Client, StdioServerParameters
 from test_cli_web import state_when
@@ -53,10 +54,12 @@ class Attached:
 
 
 @pytest.fixture
-def prod(drillyard, tmp_path):
-    attached = Attached(drillyard, tmp_path, "--topology", str(drillyard.topology()))
+def prod(full, tmp_path):
+    attached = Attached(full, tmp_path)
     assert attached.attach("--pd", attached.pd).code == exits.OK
-    return attached
+    yield attached
+    # A reset keeps PD's configuration, so undo the eviction that a test may have requested.
+    httpx.delete(f"http://{attached.pd}/pd/api/v1/schedulers/evict-leader-scheduler", timeout=20)
 
 
 async def call_every_tool(prod, store):
@@ -72,6 +75,59 @@ async def call_every_tool(prod, store):
             answer = await client.call_tool(name.replace("-", "_"), given)
             answers[name] = answer.is_error, answer.content[0].text
         return answers
+
+
+def test_another_cluster_at_the_same_addresses_is_not_followed(drillyard, tmp_path):
+    topology = "--topology", str(drillyard.topology(1, 1))
+    prod = Attached(drillyard, tmp_path, *topology)
+    assert prod.attach("--pd", prod.pd, "--allow-writes", "--allow-actions").code == exits.OK
+    drillyard("down", "--delete-data")
+    drillyard("up", *topology)
+    assert prod("verify", "--json").document["error"]["cause"]["name"] == "foreign-cluster"
+    assert prod("put", "k", "v").code != exits.OK
+    assert prod("act", "set", "setting=schedule.max-snapshot-count", "value=9", "--yes").code != exits.OK
+    assert changes_in(prod.requests()) == []
+    assert "another cluster is attached" in prod.attach("--pd", prod.pd.replace("127.0.0.1", "localhost")).err
+
+
+@pytest.mark.parametrize(("host", "code"), [("", exits.OK), ("elsewhere.invalid", exits.NOT_READY)])
+def test_tls_needs_certificates_for_the_addresses(drillyard, tmp_path, host, code):
+    write_certificate(tmp_path, host)
+    topology = drillyard.topology(1, 1)
+    topology.write_text(security(tmp_path) + topology.read_text())
+    prod = Attached(drillyard, tmp_path, "--topology", str(topology))
+    assert "--cacert" in prod.attach("--pd", prod.pd).err
+    files = "--cacert", f"{tmp_path}/cert.pem", "--cert", f"{tmp_path}/cert.pem", "--key", f"{tmp_path}/key.pem"
+    ran = prod.attach("--pd", f"https://{prod.pd}", *files)
+    assert ran.code == code
+    if code == exits.OK:
+        assert prod("verify", "--wait").code == exits.OK
+        assert "scheme: https" in prod("render", "prometheus").out
+    else:
+        assert "certificate" in ran.err
+
+
+@pytest.mark.parametrize(
+    ("words", "code", "why"),
+    [
+        (("prod",), 2, "--pd HOST:PORT"),
+        (("Prod!", "--pd", "127.0.0.1:1"), 2, "not a valid deployment name"),
+        (("prod", "--pd", "127.0.0.1"), 2, "HOST:PORT"),
+        (("prod", "--pd", "127.0.0.1:70000"), 2, "HOST:PORT"),
+        (("prod", "--pd", ""), 2, "HOST:PORT"),
+        (("prod", "--pd", "https://127.0.0.1:1"), 2, "--cacert"),
+        (("prod", "--pd", "127.0.0.1:1", "--cacert", "ca.pem"), 2, "three files"),
+        (("prod", "--pd", "127.0.0.1:1", "--cacert", "a", "--cert", "b", "--key", "c"), 2, "cannot be used"),
+        (("prod", "--pd", "127.0.0.1:{free}"), 4, "nothing listens"),
+    ],
+)
+def test_a_refusal_leaves_nothing(drillyard, words, code, why):
+    ran = drillyard("attach", *(word.format(free=free_port()) for word in words))
+    assert (ran.code, why in ran.err) == (code, True), ran
+    assert not list(drillyard.home.glob("deployments/*"))
+
+
+# --- on a shared cluster; these come last, so that it does not run beside the clusters above ---
 
 
 def test_nothing_is_written_or_changed_without_permission(prod):
@@ -165,53 +221,3 @@ def test_a_watcher_follows_members_that_come_and_go(prod):
         assert prod.owner("scale", "--tikv", "3").code == exits.OK
         next(event for event in events if (event["event"], event.get("key")) == ("closed", key))
     assert len(prod("verify", "--wait", "--json").document["report"]["members"]) == 6
-
-
-def test_another_cluster_at_the_same_addresses_is_not_followed(drillyard, tmp_path):
-    topology = "--topology", str(drillyard.topology(1, 1))
-    prod = Attached(drillyard, tmp_path, *topology)
-    assert prod.attach("--pd", prod.pd, "--allow-writes", "--allow-actions").code == exits.OK
-    drillyard("down", "--delete-data")
-    drillyard("up", *topology)
-    assert prod("verify", "--json").document["error"]["cause"]["name"] == "foreign-cluster"
-    assert prod("put", "k", "v").code != exits.OK
-    assert prod("act", "set", "setting=schedule.max-snapshot-count", "value=9", "--yes").code != exits.OK
-    assert changes_in(prod.requests()) == []
-    assert "another cluster is attached" in prod.attach("--pd", prod.pd.replace("127.0.0.1", "localhost")).err
-
-
-@pytest.mark.parametrize(("host", "code"), [("", exits.OK), ("elsewhere.invalid", exits.NOT_READY)])
-def test_tls_needs_certificates_for_the_addresses(drillyard, tmp_path, host, code):
-    write_certificate(tmp_path, host)
-    topology = drillyard.topology(1, 1)
-    topology.write_text(security(tmp_path) + topology.read_text())
-    prod = Attached(drillyard, tmp_path, "--topology", str(topology))
-    assert "--cacert" in prod.attach("--pd", prod.pd).err
-    files = "--cacert", f"{tmp_path}/cert.pem", "--cert", f"{tmp_path}/cert.pem", "--key", f"{tmp_path}/key.pem"
-    ran = prod.attach("--pd", f"https://{prod.pd}", *files)
-    assert ran.code == code
-    if code == exits.OK:
-        assert prod("verify", "--wait").code == exits.OK
-        assert "scheme: https" in prod("render", "prometheus").out
-    else:
-        assert "certificate" in ran.err
-
-
-@pytest.mark.parametrize(
-    ("words", "code", "why"),
-    [
-        (("prod",), 2, "--pd HOST:PORT"),
-        (("Prod!", "--pd", "127.0.0.1:1"), 2, "not a valid deployment name"),
-        (("prod", "--pd", "127.0.0.1"), 2, "HOST:PORT"),
-        (("prod", "--pd", "127.0.0.1:70000"), 2, "HOST:PORT"),
-        (("prod", "--pd", ""), 2, "HOST:PORT"),
-        (("prod", "--pd", "https://127.0.0.1:1"), 2, "--cacert"),
-        (("prod", "--pd", "127.0.0.1:1", "--cacert", "ca.pem"), 2, "three files"),
-        (("prod", "--pd", "127.0.0.1:1", "--cacert", "a", "--cert", "b", "--key", "c"), 2, "cannot be used"),
-        (("prod", "--pd", "127.0.0.1:{free}"), 4, "nothing listens"),
-    ],
-)
-def test_a_refusal_leaves_nothing(drillyard, words, code, why):
-    ran = drillyard("attach", *(word.format(free=free_port()) for word in words))
-    assert (ran.code, why in ran.err) == (code, True), ran
-    assert not list(drillyard.home.glob("deployments/*"))

@@ -25,12 +25,12 @@ def keys_of_ours(pd_endpoints: list[str]) -> list[bytes]:
     return asyncio.run(run())
 
 
-def test_an_outage_is_measured_told_and_cleaned_up_after(drillyard: Shell) -> None:
-    up = drillyard("up", "--topology", str(drillyard.topology()), "--json")
+def test_an_outage_is_measured_told_and_cleaned_up_after(full: Shell) -> None:
+    up = full("up", "--json")
     assert up.code == exits.OK, up
     leaders = []
     for member in ("tikv0", "tikv1", "tikv2"):
-        ran = drillyard("kill", member, "--measure", "--json")
+        ran = full("kill", member, "--measure", "--json")
         assert ran.code == exits.OK, ran
         told = ran.document
         assert (told["member"]["state"], told["member"]["exit"]["signal"]) == ("stopped", "SIGKILL"), "it stays killed"
@@ -41,10 +41,10 @@ def test_an_outage_is_measured_told_and_cleaned_up_after(drillyard: Shell) -> No
         if region["outage_s"] is not None:
             assert region["first_good_at"] - region["last_good_at"] > 0
             leaders.append(member)
-        drillyard("start", member)
-        assert drillyard("verify", "--wait").code == exits.OK
+        full("start", member)
+        assert full("verify", "--wait").code == exits.OK
     assert leaders, "one of three led the region when it was killed"
-    ran = drillyard("restart", "pd0", "--measure")
+    ran = full("restart", "pd0", "--measure")
     assert ran.code == exits.OK, ran
     assert "pd0 restarted at " in ran.out
     assert "timestamps: " in ran.out
@@ -52,42 +52,41 @@ def test_an_outage_is_measured_told_and_cleaned_up_after(drillyard: Shell) -> No
     assert keys_of_ours(up.document["report"]["pd_endpoints"]) == []
 
 
-def test_the_keys_are_deleted_also_when_pd_is_gone(drillyard: Shell) -> None:
-    up = drillyard("up", "--topology", str(drillyard.topology()), "--json")
+def test_the_keys_are_deleted_also_when_pd_is_gone(full: Shell) -> None:
+    up = full("up", "--json")
     assert up.code == exits.OK, up
     leader = up.document["report"]["pd_leader"]
     follower = "pd1" if leader == "pd0" else "pd0"
-    assert drillyard("kill", follower).code == exits.OK
-    outage = drillyard("kill", leader, "--measure", "--timeout", "10", "--json").document["outage"]
+    assert full("kill", follower).code == exits.OK
+    outage = full("kill", leader, "--measure", "--timeout", "10", "--json").document["outage"]
     assert (outage["timestamps"]["is_served"], outage["keys_left"]) == (False, [])
-    assert [drillyard("start", member).code for member in (leader, follower)] == [exits.OK] * 2
-    assert drillyard("verify", "--wait").code == exits.OK
+    assert [full("start", member).code for member in (leader, follower)] == [exits.OK] * 2
+    assert full("verify", "--wait").code == exits.OK
     assert keys_of_ours(up.document["report"]["pd_endpoints"]) == []
 
 
-def test_a_lost_quorum_is_told_by_its_exit_code_and_an_interruption_by_what_is_known(drillyard: Shell) -> None:
-    assert drillyard("up", "--topology", str(drillyard.topology())).code == exits.OK
-    drillyard("kill", "tikv0")
-    assert drillyard("verify").code == exits.NOT_READY
-    ran = drillyard("pause", "tikv1", "--measure", "--timeout", "3")
+def test_a_lost_quorum_is_told_by_its_exit_code_and_an_interruption_by_what_is_known(full: Shell) -> None:
+    full("kill", "tikv0")
+    assert full("verify").code == exits.NOT_READY
+    ran = full("pause", "tikv1", "--measure", "--timeout", "3")
     assert ran.code == exits.NOT_READY, ran
     assert "error: not served again within 3 s: region " in ran.err
     assert "next: drillyard verify" in ran.err
     assert "not served again within " in ran.out
     assert "keys of ours that may be left" in ran.out
 
-    refused = drillyard("kill", "tikv2", "--measure", "--timeout", "1", "--json").document
+    refused = full("kill", "tikv2", "--measure", "--timeout", "1", "--json").document
     assert refused["exit_code"] == exits.COULD_NOT_START
     assert "nothing was done to tikv2" in refused["error"]["text"]
-    assert {row["name"]: row["state"] for row in drillyard("status", "--json").document["deployment"]["members"]}[
+    assert {row["name"]: row["state"] for row in full("status", "--json").document["deployment"]["members"]}[
         "tikv2"
     ] == "running"
 
-    drillyard("resume", "tikv1")
-    drillyard("start", "tikv0")
-    assert drillyard("verify", "--wait").code == exits.OK
-    drillyard("stop", "tikv0")
-    measuring = drillyard.begin("kill", "tikv1", "--measure", "--timeout", "100")
+    full("resume", "tikv1")
+    full("start", "tikv0")
+    assert full("verify", "--wait").code == exits.OK
+    full("stop", "tikv0")
+    measuring = full.begin("kill", "tikv1", "--measure", "--timeout", "100")
     assert measuring.stdout is not None
     while "not served: region " not in (line := measuring.stdout.readline()):
         assert line, "it ended before it was interrupted"

@@ -2,22 +2,22 @@
 
 from __future__ import annotations
 
-import time
-
 from drillyard.faces import exits
 from tests.support.shell import PATIENCE_S, Shell
+from tests.support.waiting import until
 
 ANY_ONE = ["tolerates 1 PD failure and 1 TiKV failure"]
 
 
 def until_told(drillyard: Shell, *text: str) -> None:
     """`status` says so before long: just after a change a member may be electing or not yet heard of."""
-    deadline = time.monotonic() + PATIENCE_S
-    while True:
-        told = drillyard("status", "--json").document["deployment"]["survivability"]["text"]
-        if len(told) == len(text) and all(one.startswith(start) for one, start in zip(told, text, strict=True)):
-            return
-        assert time.monotonic() < deadline, told
+    told: list[str] = []
+
+    def matches() -> bool:
+        told[:] = drillyard("status", "--json").document["deployment"]["survivability"]["text"]
+        return len(told) == len(text) and all(one.startswith(start) for one, start in zip(told, text, strict=True))
+
+    until(matches, lambda: f"{text}, but status reports {told}", timeout_s=PATIENCE_S)
 
 
 def healed(drillyard: Shell, *members: str) -> None:
