@@ -5,8 +5,6 @@ from __future__ import annotations
 import asyncio
 import json
 import urllib.request
-from collections.abc import Iterator
-from pathlib import Path
 from typing import Any
 
 import pytest
@@ -15,15 +13,16 @@ from drillyard.access import Scope
 from drillyard.faults import inject
 from drillyard.faults.fault import Fault, Injected
 from drillyard.runtimes.local.controls import secret_headers
-from tests.support.client_cluster import ClientCluster, started
+from tests.support.client_cluster import ClientCluster
 
 
 class Faults:
     """What a program does with faults, and what others see at the members' own interfaces."""
 
-    def __init__(self, home: Path, cluster: ClientCluster) -> None:
-        self.home = home
-        self.yard = Scope.of(home)
+    def __init__(self, cluster: ClientCluster) -> None:
+        assert cluster.home is not None
+        self.home = cluster.home
+        self.yard = Scope.of(self.home)
         self.at = cluster
         self.name = cluster.cluster.name
         self.directory = self.yard.runtime.home.directory(self.name)
@@ -57,7 +56,5 @@ class Faults:
 
 
 @pytest.fixture(scope="module")
-def faults(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Faults]:
-    home = tmp_path_factory.mktemp("faults") / "home"
-    with started(home) as cluster:
-        yield Faults(home, cluster)
+def faults(shared_cluster: ClientCluster) -> Faults:
+    return Faults(shared_cluster)

@@ -8,37 +8,30 @@ here, over few kills; `./yard bench ruler` compares fifty and tells every differ
 from __future__ import annotations
 
 import statistics
-from collections.abc import Iterator
 
 import pytest
 
 from bench.independent import Independent
 from drillyard.flows.measure import OutageReport
 from drillyard.judge.report import Ending
-from tests.support.client_cluster import ClientCluster, started
+from tests.support.client_cluster import ClientCluster
 
 AGREED_S = 0.05
 ROUNDS = {"kill": 8, "pause": 4}
 UNDO = {"kill": "start", "pause": "resume"}
 
 
-@pytest.fixture(scope="module")
-def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ClientCluster]:
-    with started(tmp_path_factory.mktemp("ruler")) as cluster:
-        yield cluster
-
-
 @pytest.mark.alone
 @pytest.mark.timeout(300)
-def test_it_agrees_with_an_independent_client(cluster: ClientCluster) -> None:
+def test_it_agrees_with_an_independent_client(shared_cluster: ClientCluster) -> None:
     reports: list[OutageReport] = []
-    with Independent(cluster.pd_endpoints) as witness:
+    with Independent(shared_cluster.pd_endpoints) as witness:
         for operation, rounds in ROUNDS.items():
             for _ in range(rounds):
-                member = cluster.region_leader()
-                reports.append(cluster.cluster.measure(operation, member, timeout_s=60))
-                getattr(cluster.cluster, UNDO[operation])(member)
-                cluster.heal()
+                member = shared_cluster.region_leader()
+                reports.append(shared_cluster.cluster.measure(operation, member, timeout_s=60))
+                getattr(shared_cluster.cluster, UNDO[operation])(member)
+                shared_cluster.heal()
     compared = []
     for report in reports:
         (one,) = report.regions
