@@ -3,7 +3,6 @@ namespaces, and stores are removed from a real PD. Each cause is named, and no o
 
 from __future__ import annotations
 
-import time
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -15,6 +14,7 @@ from links import Cuts, containers
 from real_pd import executable
 
 from tests.support.shell import Shell
+from tests.support.waiting import until
 
 NAME = "cut"
 PROJECT = f"drillyard-{NAME}"
@@ -46,10 +46,14 @@ def cause(yard: Shell, *name: str) -> dict[str, Any]:
 
 def wait_for_cause(yard: Shell, name: str) -> dict[str, Any]:
     """What is cut shows after a while; then this cause is named, and it stays."""
-    deadline, seen = time.monotonic() + 90, dict[str, None]()
-    while (found := cause(yard, "--name", NAME))["name"] != name:
-        seen[found["name"]] = None
-        assert time.monotonic() < deadline, f"{name} was never named, but {', '.join(seen)}"
+    seen: dict[str, dict[str, Any]] = {}
+
+    def look() -> dict[str, Any] | None:
+        latest = cause(yard, "--name", NAME)
+        seen[latest["name"]] = latest
+        return seen.get(name)
+
+    found = until(look, lambda: f"the cause {name}, after {', '.join(seen)}", timeout_s=90)
     again = cause(yard, "--name", NAME)
     assert again["name"] == name, again
     return found
@@ -118,10 +122,8 @@ def test_a_store_that_is_removed(tmp_path: Path) -> None:
             assert (found["name"], found["members"]) == ("store-offline", [member])
             pd.post("/config", json={"replica-schedule-limit": 64}).raise_for_status()
         log = Path(next(one["log_path"] for one in members if one["name"] == member))
-        deadline = time.monotonic() + 90
-        while "store is tombstone" not in log.read_text():  # PD lists it no more, and tells it with its next heartbeat
-            assert time.monotonic() < deadline, cause(yard)
-            time.sleep(0.1)
+        # PD no longer lists the store, and says so in the response to its next heartbeat.
+        until(lambda: "store is tombstone" in log.read_text(), lambda: str(cause(yard)), 90, interval_s=0.1)
         found = cause(yard)
         assert (found["name"], found["members"]) == ("store-tombstone", [member])
     finally:

@@ -5,7 +5,6 @@ from __future__ import annotations
 import os
 import signal
 import subprocess
-import time
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -15,6 +14,7 @@ from compose_subject import EMULATED, REAL_PD, docker, inspect, objects_of, remo
 import drillyard
 from drillyard.faces import exits
 from tests.support.shell import Shell
+from tests.support.waiting import until
 
 ROOT = Path(__file__).resolve().parents[2]
 FILE = ROOT / "subjects" / "tikv" / "docker-compose.yaml"
@@ -156,10 +156,7 @@ def test_a_relay_ends_with_a_command_that_was_killed(yard: Shell) -> None:
     assert relays()
     waiting.send_signal(signal.SIGKILL)
     waiting.communicate(timeout=30)
-    deadline = time.monotonic() + 30
-    while relays():
-        assert time.monotonic() < deadline, "the relay outlived its command"
-        time.sleep(0.1)
+    until(lambda: not relays(), "the relay exits with its command", interval_s=0.1)
 
 
 def test_logs_are_followed_through_a_restart(yard: Shell) -> None:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 import signal
-import time
 from collections.abc import Iterator
 from pathlib import Path
 from urllib.parse import urlsplit
@@ -14,6 +13,7 @@ import pytest
 
 from drillyard.faces import exits
 from tests.support.shell import Shell
+from tests.support.waiting import until
 from tools.browser import Browser, browser
 
 MEMBERS = ("pd0", "pd1", "pd2", "tikv0", "tikv1", "tikv2")
@@ -38,9 +38,7 @@ def bundle(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
         assert ran.code == exits.OK, ran
         tikv1 = next(one for one in ran.document["report"]["members"] if one["name"] == "tikv1")
         os.kill(tikv1["pid"], signal.SIGKILL)
-        deadline = time.monotonic() + 60
-        while "exited" not in yard("status").out:
-            assert time.monotonic() < deadline
+        until(lambda: "exited" in yard("status").out, timeout_s=60)
         with Path(tikv1["log_path"]).open("a") as log:
             log.write(f"{HOSTILE}\n{FATAL}\n")
         ran = yard("diagnose")

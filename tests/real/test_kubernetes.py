@@ -1,4 +1,4 @@
-"""The Kubernetes runtime on a real Kubernetes. CI runs one path; the others are `long`."""
+"""The Kubernetes runtime on a real Kubernetes. The lane `kubernetes` runs one path; the others are `long`."""
 
 import json
 import signal

@@ -17,6 +17,7 @@ from drillyard.drills.secrecy import Ticket, TrialNotice
 from drillyard.faces import exits
 from drillyard.judge.causes.catalogue import CAUSES
 from tests.support.shell import PATIENCE_S, Shell
+from tests.support.waiting import until
 from tools.browser import Browser, browser
 
 HOSTILE = "<script>document.title='owned'</script><img src=x onerror=\"document.title='owned'\">"
@@ -38,11 +39,7 @@ class Live:
 
     def wait(self, expression: str) -> Any:
         """What the expression is worth in the page, once it is worth something."""
-        deadline = time.monotonic() + PATIENCE_S
-        while not (value := self.page.value(expression)):
-            assert time.monotonic() < deadline, f"never came: {expression}\n{self.text('body')}"
-            time.sleep(0.05)
-        return value
+        return until(lambda: self.page.value(expression), lambda: f"{expression}\n{self.text('body')}", PATIENCE_S)
 
     def text(self, selector: str) -> str:
         return str(self.page.value(f"document.querySelector({json.dumps(selector)}).innerText"))

@@ -5,7 +5,6 @@ from __future__ import annotations
 
 import json
 import subprocess
-import time
 import urllib.parse
 import urllib.request
 from collections.abc import Iterator
@@ -21,6 +20,7 @@ from drillyard.monitoring.queries import without_leader
 from tests.support.ports import free_port
 from tests.support.shell import Shell
 from tests.support.tls_files import security, write_certificate
+from tests.support.waiting import until
 
 # With TLS, `watch` and a scrape each second, the cluster needs more than one core.
 pytestmark = [pytest.mark.timeout(300), pytest.mark.alone]
@@ -99,10 +99,10 @@ def ask(address: str, query: str) -> list[Any]:
 
 
 def wait_for(address: str, query: str, wanted: str) -> None:
-    deadline = time.monotonic() + PATIENCE_S
-    while (found := [one["value"][1] for one in ask(address, query)]) != [wanted]:
-        assert time.monotonic() < deadline, f"{query} is {found}"
-        time.sleep(0.2)
+    def values() -> list[str]:
+        return [one["value"][1] for one in ask(address, query)]
+
+    until(lambda: values() == [wanted], lambda: f"{query} is {wanted}, not {values()}", PATIENCE_S, interval_s=0.2)
 
 
 @pytest.mark.parametrize("query", QUERIES)
@@ -119,10 +119,7 @@ def test_a_killed_store_fires_an_alert_and_every_panel_has_data(prometheus: tupl
     wait_for(address, FIRING, "1")
     for query in (*OF_DASHBOARD, *(annotation.query for annotation in ANNOTATIONS)):
         asked = query.replace("$cluster", "default").replace("$__rate_interval", "1m")
-        deadline = time.monotonic() + PATIENCE_S
-        while not (found := ask(address, asked)):
-            assert time.monotonic() < deadline, f"no data: {asked}"
-            time.sleep(0.2)
+        found = until(lambda asked=asked: ask(address, asked), f"data for {asked}", PATIENCE_S, interval_s=0.2)
         assert all(one["value"][1] != "NaN" for one in found), asked
     assert yard("start", "tikv1").code == exits.OK
     wait_for(address, 'up{member="tikv1"}', "1")

@@ -21,6 +21,7 @@ from drillyard.watch.alertmanager import Alertmanager
 from drillyard.watch.receiver import Receiver
 from drillyard.watch.webhook import Webhook
 from tests.support.ports import free_port
+from tests.support.waiting import until
 
 SCRIPT = Path(__file__).parents[2] / "scripts" / "prometheus"
 PATIENCE_S = 50
@@ -100,11 +101,8 @@ def test_receivers_get_the_same_from_us_and_from_alertmanager(
 
 def wait_for_repetitions(url: str) -> None:
     """Until the alert was received three times; it is one alert all the same."""
-    deadline = time.monotonic() + PATIENCE_S
     count = re.compile(r'_alerts_received_total{status="firing",version="v2"} (\d+)')
-    while (found := count.search(get(f"{url}/metrics"))) is None or int(found[1]) < 3:
-        assert time.monotonic() < deadline
-        time.sleep(0.1)
+    until(lambda: any(int(n) >= 3 for n in count.findall(get(f"{url}/metrics"))), timeout_s=PATIENCE_S, interval_s=0.1)
     assert len(json.loads(get(f"{url}/api/v2/alerts"))) == 1
 
 

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import re
-import time
-from collections.abc import Iterable
-from pathlib import Path
+from collections.abc import Callable
+
+from tests.support.waiting import until_async
 
 WORD = r'"(?:[^"\\]|\\.)*"|[^]="]*'
 LINE = re.compile(rf"\[(INFO|WARN|ERROR)\] \[[^]]+\] \[({WORD})\](.*)")
@@ -20,9 +20,10 @@ def forms_in(text: str) -> set[str]:
     }
 
 
-def wait_for_forms(logs: Iterable[Path], wanted: str) -> None:
-    """Until each line of `wanted` is the form of a line in one of the logs."""
-    paths, deadline = list(logs), time.monotonic() + 45
-    while missing := set(wanted.strip().splitlines()) - forms_in("".join(path.read_text() for path in paths)):
-        assert time.monotonic() < deadline, f"not logged: {sorted(missing)}"
-        time.sleep(0.1)
+async def wait_for_forms(read_logs: Callable[[], str], wanted: str) -> None:
+    """Wait until each line of `wanted` is the form of a line in the logs."""
+
+    def missing() -> set[str]:
+        return set(wanted.strip().splitlines()) - forms_in(read_logs())
+
+    await until_async(lambda: not missing(), lambda: f"the lines {sorted(missing())}", timeout_s=45, interval_s=0.2)

@@ -2,8 +2,8 @@
 
 A `sh` block is run as one script with `sh -eu` from the top of the checkout; a `python` block as a program. What a line
 prints is stated behind it as `# prints: ...` (a whole line of its output), or `# says: ...` (a part of a line, of its
-output or its errors). Blocks that call the test commands themselves are run by `.ci/run`, those that need Docker by the
-tier that has it.
+output or its errors). Blocks that call the test commands themselves are left out, and those that need Docker run in
+the lane `containers`.
 """
 
 from __future__ import annotations

@@ -22,6 +22,7 @@ from drillyard.faces import exits
 from drillyard.faces.api import Yard
 from drillyard.load import feed
 from tests.support.shell import CLI, PATIENCE_S, Shell
+from tests.support.waiting import until
 
 DRILL = """
 format = 2
@@ -86,11 +87,8 @@ def read_until(stream: IO[str] | None, words: str) -> str:
 
 
 def when(ask: Callable[[], Any], is_so: Callable[[Any], object]) -> Any:
-    deadline = time.monotonic() + PATIENCE_S
-    while not is_so(found := ask()):
-        assert time.monotonic() < deadline, found
-        time.sleep(0.2)
-    return found
+    [answer] = until(lambda: is_so(found := ask()) and [found], lambda: str(ask()), PATIENCE_S, interval_s=0.2)
+    return answer
 
 
 @contextmanager

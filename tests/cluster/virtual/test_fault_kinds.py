@@ -11,7 +11,6 @@ from drillyard.flows.survey import concerns
 from drillyard.flows.up import verify
 from drillyard.model.topology import Profile, Topology
 from tests.support.pd_steps import PDS, leader, log_of, timestamp
-from tests.support.virtual_cluster import on_virtual_cluster
 
 
 async def cause_of(cluster):
@@ -23,7 +22,7 @@ async def is_ready(cluster):
     return (await verify(cluster, 120)).is_ready
 
 
-def test_a_store_over_its_memory_limit_is_killed(tmp_path):
+def test_a_store_over_its_memory_limit_is_killed(virtual_cluster):
     async def read_forever(client):
         while True:
             await client.get(b"key")
@@ -41,10 +40,10 @@ def test_a_store_over_its_memory_limit_is_killed(tmp_path):
             reading.cancel()
         assert await is_ready(cluster)
 
-    on_virtual_cluster(tmp_path, steps, Topology.of(tikv=1))
+    virtual_cluster(steps, Topology.of(tikv=1))
 
 
-def test_a_slow_start_ends_when_the_store_serves(tmp_path):
+def test_a_slow_start_ends_when_the_store_serves(virtual_cluster):
     async def steps(cluster):
         added = await inject.add(cluster, Fault("slow-start", "tikv1", {"region_ms": 20_000}))
         assert added.has_effect
@@ -55,10 +54,10 @@ def test_a_slow_start_ends_when_the_store_serves(tmp_path):
         assert "Recovering raft logs takes 20.0" in log_of(cluster, "tikv1")
         assert not list(cluster.member("tikv1").data_dir.glob(".io"))
 
-    on_virtual_cluster(tmp_path, steps)
+    virtual_cluster(steps)
 
 
-def test_timestamps_stay_ahead_after_the_clock_is_right(tmp_path):
+def test_timestamps_stay_ahead_after_the_clock_is_right(virtual_cluster):
     async def steps(cluster):
         with pytest.raises(FaultRefused, match="is a store"):
             await inject.add(cluster, Fault("clock-ahead", "tikv0"))
@@ -69,11 +68,11 @@ def test_timestamps_stay_ahead_after_the_clock_is_right(tmp_path):
         await asyncio.sleep(3)
         assert (await timestamp(cluster, name))[0] == early[0] > (cluster.clock.now() + 7000) * 1000
 
-    on_virtual_cluster(tmp_path, steps)
+    virtual_cluster(steps)
 
 
 @pytest.mark.parametrize("keeps", ["", "pd1"])
-def test_wiped_pds_get_their_data_back(tmp_path, keeps):
+def test_wiped_pds_get_their_data_back(virtual_cluster, keeps):
     async def steps(cluster):
         fault = Fault("wipe-pd", "pd", {"keeps": keeps})
         with pytest.raises(FaultRefused, match="quorum of PD"):
@@ -85,20 +84,20 @@ def test_wiped_pds_get_their_data_back(tmp_path, keeps):
         assert await is_ready(cluster)
         assert await leader(cluster) in PDS
 
-    on_virtual_cluster(tmp_path, steps)
+    virtual_cluster(steps)
 
 
-def test_wiped_pds_get_their_data_back_while_the_survivor_still_leads(tmp_path):
+def test_wiped_pds_get_their_data_back_while_the_survivor_still_leads(virtual_cluster):
     async def steps(cluster):
         async with inject.during(cluster, Fault("wipe-pd", "pd", {"keeps": await leader(cluster)}), force=True):
             pass
         assert await is_ready(cluster)
 
-    on_virtual_cluster(tmp_path, steps, Topology.of(profile=Profile.UPSTREAM))
+    virtual_cluster(steps, Topology.of(profile=Profile.UPSTREAM))
 
 
 @pytest.mark.parametrize("renews", [False, True])
-def test_only_a_living_service_renews_its_safe_point(tmp_path, renews):
+def test_only_a_living_service_renews_its_safe_point(virtual_cluster, renews):
     async def expiry(cluster):
         listed = (await cluster.pd.request("GET", "/gc/safepoint"))["service_gc_safe_points"]
         return next((one["expired_at"] for one in listed if one["service_id"] == "feed"), None)
@@ -110,11 +109,11 @@ def test_only_a_living_service_renews_its_safe_point(tmp_path, renews):
             assert (await expiry(cluster) > before) == renews
         assert await expiry(cluster) is None
 
-    on_virtual_cluster(tmp_path, steps)
+    virtual_cluster(steps)
 
 
 @pytest.mark.provokes("pd-quota-full")
-def test_a_job_fills_etcd(tmp_path):
+def test_a_job_fills_etcd(virtual_cluster):
     async def steps(cluster):
         fault = Fault("job", "tool", {"into": "etcd", "value_bytes": "64KiB", "rate": 20})
         async with inject.during(cluster, fault, force=True):
@@ -124,10 +123,10 @@ def test_a_job_fills_etcd(tmp_path):
     topology = Topology.of()
     for name in PDS:
         topology = topology.with_config(name, {"quota-backend-bytes": "2MiB"})
-    on_virtual_cluster(tmp_path, steps, topology)
+    virtual_cluster(steps, topology)
 
 
-def test_concerns_tell_faults_apart_that_look_alike(tmp_path):
+def test_concerns_tell_faults_apart_that_look_alike(virtual_cluster):
     faults = {
         "locks-left": Fault("lock-left", "usertable:"),
         "long-transaction": Fault("batch", "usertable:", {"ttl_s": 20}),
@@ -143,4 +142,4 @@ def test_concerns_tell_faults_apart_that_look_alike(tmp_path):
             assert await is_ready(cluster)
             assert await concerns(cluster) == ()
 
-    on_virtual_cluster(tmp_path, steps)
+    virtual_cluster(steps)

@@ -8,7 +8,6 @@ from drillyard.clients.calls import CallFailed
 from drillyard.runtimes.local.controls import ask_emulator
 from drillyard.wire.controls import CLOCK
 from tests.support.pd_steps import PDS, ask, coded, etcd, leader, log_of, metric, number_at, restart, timestamp
-from tests.support.virtual_cluster import on_virtual_cluster
 
 HOUR_MS = 3_600_000
 SLOW = 'pd_tso_events{dc="global",group="0",type="system_time_slow"}'
@@ -23,7 +22,7 @@ def ahead_ms(cluster, stamp):
     return stamp[0] - cluster.clock.now() * 1000
 
 
-def test_timestamps_stay_in_the_future_until_their_key_is_deleted(tmp_path):
+def test_timestamps_stay_in_the_future_until_their_key_is_deleted(virtual_cluster):
     async def steps(cluster):
         first = await leader(cluster)
         state = await shift(cluster, first, offset_s=3600, ttl_s=5)
@@ -56,10 +55,10 @@ def test_timestamps_stay_in_the_future_until_their_key_is_deleted(tmp_path):
         await restart(cluster, second)
         assert abs(ahead_ms(cluster, await timestamp(cluster, await leader(cluster)))) < 1000
 
-    on_virtual_cluster(tmp_path, steps)
+    virtual_cluster(steps)
 
 
-def test_timestamps_are_reset_only_forwards_and_bad_offsets_are_refused(tmp_path):
+def test_timestamps_are_reset_only_forwards_and_bad_offsets_are_refused(virtual_cluster):
     async def steps(cluster):
         name = await leader(cluster)
         now_ms = (await timestamp(cluster, name))[0]
@@ -80,4 +79,4 @@ def test_timestamps_are_reset_only_forwards_and_bad_offsets_are_refused(tmp_path
             with pytest.raises(CallFailed):
                 await shift(cluster, name, **bad)
 
-    on_virtual_cluster(tmp_path, steps)
+    virtual_cluster(steps)

@@ -6,7 +6,6 @@ import json
 from drillyard.actions.executor import ActionExecutor
 from drillyard.actions.requests import Outcome, Policy
 from tests.support.pd_steps import PDS, leader
-from tests.support.virtual_cluster import on_virtual_cluster
 
 LIMIT = "schedule.leader-schedule-limit"
 
@@ -21,7 +20,7 @@ async def post(cluster, path, body):
     await do(cluster, "pd-send", method="POST", path=path, body=json.dumps(body))
 
 
-def test_a_temporary_setting_outlives_the_leader_and_ends_by_time_or_request(tmp_path):
+def test_a_temporary_setting_outlives_the_leader_and_ends_by_time_or_request(virtual_cluster):
     async def steps(cluster):
         await post(cluster, "/config?ttlSecond=20", {LIMIT: 0})
         await post(cluster, "/config?ttlSecond=600", {"schedule.max-snapshot-count": 1})
@@ -40,10 +39,10 @@ def test_a_temporary_setting_outlives_the_leader_and_ends_by_time_or_request(tmp
         await asyncio.sleep(25)
         assert "temporary" not in await do(cluster, "config")
 
-    on_virtual_cluster(tmp_path, steps)
+    virtual_cluster(steps)
 
 
-def test_the_label_scheduler_moves_leaders_off_a_store_that_rejects_them(tmp_path):
+def test_the_label_scheduler_moves_leaders_off_a_store_that_rejects_them(virtual_cluster):
     async def leading(cluster):
         return [one["member"] for one in (await do(cluster, "stores"))["stores"] if one["status"].get("leader_count")]
 
@@ -58,13 +57,13 @@ def test_the_label_scheduler_moves_leaders_off_a_store_that_rejects_them(tmp_pat
         await post(cluster, "/schedulers/label-scheduler", {"delay": 60})
         assert [one["name"] for one in await do(cluster, "schedulers") if one.get("is_paused")] == ["label-scheduler"]
 
-    on_virtual_cluster(tmp_path, steps)
+    virtual_cluster(steps)
 
 
-def test_a_path_may_have_coded_characters(tmp_path):
+def test_a_path_may_have_coded_characters(virtual_cluster):
     async def steps(cluster):
         rule = {"id": "import/1", "labels": [{"key": "schedule", "value": "deny"}], "rule_type": "key-range"}
         await post(cluster, "/config/region-label/rule", rule | {"data": [{"start_key": "", "end_key": ""}]})
         assert (await do(cluster, "pd-get", path="/config/region-label/rule/import%2F1"))["id"] == "import/1"
 
-    on_virtual_cluster(tmp_path, steps)
+    virtual_cluster(steps)

@@ -4,9 +4,8 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from tests.support.log_forms import forms_in
+from tests.support.log_forms import wait_for_forms
 from tests.support.virtual_pds import VirtualPds, on_virtual_pds
-from tests.support.waiting import until_async
 
 LEADER_KILLED = """
 INFO "peer became active" peer-id
@@ -35,19 +34,12 @@ ERROR "failed to pass pre-check, check pd leader later" error
 """
 
 
-async def wait_for_forms(logs: list[Path], wanted: str) -> None:
-    def missing() -> set[str]:
-        return set(wanted.strip().splitlines()) - forms_in("".join(path.read_text() for path in logs))
-
-    await until_async(lambda: not missing(), lambda: f"the lines {sorted(missing())}", timeout_s=45, interval_s=0.5)
-
-
 def test_faults_are_logged_as_pd_logs_them(tmp_path: Path) -> None:
     async def steps(servers: VirtualPds) -> None:
         await servers.kill(await servers.wait_for_leader())
         logs = [servers.log(place) for place in servers.running]
-        await wait_for_forms(logs, LEADER_KILLED)
+        await wait_for_forms(lambda: "".join(log.read_text() for log in logs), LEADER_KILLED)
         await servers.kill(*set(servers.running) - {await servers.wait_for_leader()})
-        await wait_for_forms(logs, QUORUM_LOST)
+        await wait_for_forms(lambda: "".join(log.read_text() for log in logs), QUORUM_LOST)
 
     on_virtual_pds(tmp_path, steps)

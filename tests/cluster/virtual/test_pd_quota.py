@@ -9,7 +9,6 @@ from drillyard.flows.up import verify
 from drillyard.judge.report import Ending
 from drillyard.model.topology import Topology
 from tests.support.pd_steps import PDS, ask, coded, etcd, leader, log_of, metric, restart, timestamp
-from tests.support.virtual_cluster import on_virtual_cluster
 
 NO_SPACE = "etcdserver: mvcc: database space exceeded"
 SIZE, IN_USE = "etcd_mvcc_db_total_size_in_bytes", "etcd_mvcc_db_total_size_in_use_in_bytes"
@@ -41,7 +40,7 @@ async def disarm(cluster, name):
         assert await etcd(cluster, name, "maintenance/alarm", action="DEACTIVATE", **alarm) == {"alarms": [alarm]}
 
 
-def test_a_full_database_takes_the_leader_away_until_it_is_repaired(tmp_path):
+def test_a_full_database_takes_the_leader_away_until_it_is_repaired(virtual_cluster):
     async def steps(cluster):
         first = await leader(cluster)
         before = await timestamp(cluster, first)
@@ -75,10 +74,10 @@ def test_a_full_database_takes_the_leader_away_until_it_is_repaired(tmp_path):
         assert await timestamp(cluster, await leader(cluster)) > before
         assert (await verify(cluster, 60)).ending is Ending.OK
 
-    on_virtual_cluster(tmp_path, steps, with_quota("2MiB"))
+    virtual_cluster(steps, with_quota("2MiB"))
 
 
-def test_the_alarm_comes_back_while_the_database_is_over_its_quota(tmp_path):
+def test_the_alarm_comes_back_while_the_database_is_over_its_quota(virtual_cluster):
     async def steps(cluster):
         assert await fill(cluster, "pd0") is None
         for name in PDS:
@@ -90,10 +89,10 @@ def test_the_alarm_comes_back_while_the_database_is_over_its_quota(tmp_path):
         assert await leader(cluster) is None
         assert (await etcd(cluster, "pd0", "maintenance/alarm"))["alarms"]
 
-    on_virtual_cluster(tmp_path, steps)
+    virtual_cluster(steps)
 
 
-def test_leases_end_during_an_alarm(tmp_path):
+def test_leases_end_during_an_alarm(virtual_cluster):
     async def steps(cluster):
         lease = await etcd(cluster, "pd0", "lease/grant", TTL=20)
         await etcd(cluster, "pd0", "kv/put", key=coded("held"), lease=lease["ID"])
@@ -104,4 +103,4 @@ def test_leases_end_during_an_alarm(tmp_path):
         await asyncio.sleep(12)
         assert "kvs" not in await etcd(cluster, "pd1", "kv/range", key=coded("held"))
 
-    on_virtual_cluster(tmp_path, steps)
+    virtual_cluster(steps)

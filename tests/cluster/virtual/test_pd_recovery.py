@@ -11,7 +11,6 @@ from drillyard.model.deployment import Operation
 from drillyard.wire import metapb, pdpb
 from drillyard.wire.services import PD
 from tests.support.pd_steps import PDS, STORES, act, ask, coded, etcd, leader, log_of, number_at, restart
-from tests.support.virtual_cluster import on_virtual_cluster
 
 MARGIN = 100_000_000
 
@@ -92,7 +91,7 @@ def highest_logged(cluster):
     return max(map(int, re.findall(r'"idAllocator allocates a new id"\] \[new-end=(\d+)', lines)))
 
 
-def test_one_member_with_data_becomes_the_group(tmp_path):
+def test_one_member_with_data_becomes_the_group(virtual_cluster):
     async def steps(cluster):
         resizing = cluster.runtime.resizing(cluster.name)
         await write(cluster)
@@ -125,10 +124,10 @@ def test_one_member_with_data_becomes_the_group(tmp_path):
         await asyncio.sleep(10)
         assert (await ask(cluster, "pd1", "/pd/api/v1/config")).json()["schedule"]["leader-schedule-limit"] == 7
 
-    on_virtual_cluster(tmp_path, steps)
+    virtual_cluster(steps)
 
 
-def test_members_that_were_forced_out_do_not_disturb_the_new_group(tmp_path):
+def test_members_that_were_forced_out_do_not_disturb_the_new_group(virtual_cluster):
     async def steps(cluster):
         await cluster.runtime.resizing(cluster.name).set_membership("pd0", "--force-new-cluster")
         await act(cluster, Operation.KILL, "pd0")
@@ -138,10 +137,10 @@ def test_members_that_were_forced_out_do_not_disturb_the_new_group(tmp_path):
         assert await leader(cluster) == "pd0"
         assert len((await told(cluster, "members"))["members"]) == 1
 
-    on_virtual_cluster(tmp_path, steps)
+    virtual_cluster(steps)
 
 
-def test_an_empty_group_takes_the_id_of_the_stores(tmp_path):
+def test_an_empty_group_takes_the_id_of_the_stores(virtual_cluster):
     async def steps(cluster):
         await write(cluster)
         old_id, old_peers, highest = cluster.cluster_id, await peers(cluster), highest_logged(cluster)
@@ -176,10 +175,10 @@ def test_an_empty_group_takes_the_id_of_the_stores(tmp_path):
         assert await peers(cluster) == old_peers
         assert min(await new_ids(cluster)) > highest + 5000
 
-    on_virtual_cluster(tmp_path, steps)
+    virtual_cluster(steps)
 
 
-def test_with_too_low_a_floor_ids_are_given_twice(tmp_path):
+def test_with_too_low_a_floor_ids_are_given_twice(virtual_cluster):
     async def steps(cluster):
         used = await peers(cluster)
         await act(cluster, Operation.KILL, *STORES)
@@ -190,4 +189,4 @@ def test_with_too_low_a_floor_ids_are_given_twice(tmp_path):
         await restart(cluster, *PDS)
         assert await allocate(cluster, max(used)) & used
 
-    on_virtual_cluster(tmp_path, steps)
+    virtual_cluster(steps)

@@ -8,7 +8,6 @@ from drillyard.clients.tikv import AttemptResult
 from drillyard.flows.survey import concerns
 from drillyard.judge.metric_pages import values_of
 from tests.support.pd_steps import STORES, ask
-from tests.support.virtual_cluster import on_virtual_cluster
 
 KIB = 1 << 10
 
@@ -40,7 +39,7 @@ async def write(cluster, times, size, behind_s=0):
     return cluster.clock.monotonic() - began
 
 
-def test_writes_over_the_quota_are_late(tmp_path):
+def test_writes_over_the_quota_are_late(virtual_cluster):
     async def steps(cluster):
         await set_all(cluster, "quota.foreground-write-bandwidth", "32KB")
         assert await write(cluster, 3, 8 * KIB) < 0.5
@@ -50,10 +49,10 @@ def test_writes_over_the_quota_are_late(tmp_path):
         await set_all(cluster, "quota.foreground-write-bandwidth", "0KB")
         assert await write(cluster, 20, 8 * KIB) < 1
 
-    on_virtual_cluster(tmp_path, steps)
+    virtual_cluster(steps)
 
 
-def test_writes_wait_for_compaction(tmp_path):
+def test_writes_wait_for_compaction(virtual_cluster):
     async def steps(cluster):
         assert await concerns(cluster) == ()
         await set_all(cluster, "rocksdb.rate-bytes-per-sec", "16KB")
@@ -66,10 +65,10 @@ def test_writes_wait_for_compaction(tmp_path):
         assert await writing < 2
         assert await concerns(cluster) == ()
 
-    on_virtual_cluster(tmp_path, steps)
+    virtual_cluster(steps)
 
 
-def test_gc_keeps_what_is_younger_and_compaction_frees_the_rest(tmp_path):
+def test_gc_keeps_what_is_younger_and_compaction_frees_the_rest(virtual_cluster):
     async def versions_at(cluster, behind_s):
         async with cluster.transactions() as client:
             client.timestamps.behind_ms = 1000 * behind_s
@@ -87,4 +86,4 @@ def test_gc_keeps_what_is_younger_and_compaction_frees_the_rest(tmp_path):
         assert await total(cluster, "tikv_engine_size_bytes") < before / 3
         assert await versions_at(cluster, 1800) == bytes([119]) * 32 * KIB
 
-    on_virtual_cluster(tmp_path, steps)
+    virtual_cluster(steps)

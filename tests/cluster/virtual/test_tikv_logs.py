@@ -5,7 +5,7 @@ from contextlib import closing
 from drillyard.clients.http import HttpClient
 from drillyard.model.deployment import Operation
 from drillyard.runtimes.local.controls import ask_emulator
-from tests.support.log_forms import forms_in
+from tests.support.log_forms import wait_for_forms
 from tests.support.virtual_stores import on_virtual_stores
 from tests.support.waiting import until_async
 
@@ -44,21 +44,12 @@ DISK = (
 )
 
 
-async def wait_for_forms(stores, names, wanted):
-    """Wait until each line of `wanted` is the form of a line that one of these stores has logged."""
-
-    def missing():
-        return set(wanted.strip().splitlines()) - forms_in(stores.log_text(*names))
-
-    await until_async(lambda: not missing(), lambda: f"the lines {sorted(missing())}", timeout_s=45, interval_s=0.1)
-
-
 def test_faults_are_logged_as_tikv_logs_them(tmp_path):
     async def steps(stores):
         await stores.start_all()
         first, others = stores.leader(), stores.followers()
         await stores.act(Operation.KILL, first)
-        await wait_for_forms(stores, others, LEADER_KILLED)
+        await wait_for_forms(lambda: stores.log_text(*others), LEADER_KILLED)
 
         await until_async(lambda: stores.leader() != first, "PD knows the new leader")
         last = await stores.member(stores.leader())
@@ -70,9 +61,9 @@ def test_faults_are_logged_as_tikv_logs_them(tmp_path):
             (None, "AlreadyFull", "Normal"),
         ):
             await ask_emulator(stores.plan.directory, last, "/drillyard/space", {"limit_bytes": limit, "ttl_s": 100})
-            await wait_for_forms(stores, [last.name], DISK.format(*levels))
-        await wait_for_forms(stores, [last.name], QUORUM_LOST)
-        await wait_for_forms(stores, [last.name], PD_LOST)
+            await wait_for_forms(lambda: stores.log_text(last.name), DISK.format(*levels))
+        await wait_for_forms(lambda: stores.log_text(last.name), QUORUM_LOST)
+        await wait_for_forms(lambda: stores.log_text(last.name), PD_LOST)
         with closing(HttpClient(last.status_address)) as client:
             assert b"\ntikv_raftstore_leader_missing 1\n" in (await client.get("/metrics", timeout_s=20)).body
 

@@ -10,7 +10,6 @@ from drillyard.model.deployment import Operation
 from drillyard.model.topology import Topology
 from tests.support import lost_stores as lost
 from tests.support.lost_stores import FINISHED, KEYS, PATH
-from tests.support.virtual_cluster import on_virtual_cluster
 
 
 async def stores_of_a_region(cluster):
@@ -19,7 +18,7 @@ async def stores_of_a_region(cluster):
 
 
 @pytest.mark.parametrize("seed", [1, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(2, 6))])
-def test_two_of_five_stores_are_lost_under_load(tmp_path, seed):
+def test_two_of_five_stores_are_lost_under_load(virtual_cluster, seed):
     async def steps(cluster):
         *failed, survivor = await stores_of_a_region(cluster)
         log = cluster.member((await cluster.store_names())[survivor]).log_path
@@ -44,10 +43,10 @@ def test_two_of_five_stores_are_lost_under_load(tmp_path, seed):
         await lost.forget(cluster, names)
         assert "Unsafe recovery, enter force leader state" in log.read_text()
 
-    on_virtual_cluster(tmp_path, steps, Topology.of(tikv=5), seed)
+    virtual_cluster(steps, Topology.of(tikv=5), seed)
 
 
-def test_keys_that_lost_every_replica_get_an_empty_region_that_survives_a_restart(tmp_path):
+def test_keys_that_lost_every_replica_get_an_empty_region_that_survives_a_restart(virtual_cluster):
     async def steps(cluster):
         failed = await stores_of_a_region(cluster)
         gone = await lost.keys_only_on(cluster, failed)
@@ -64,10 +63,10 @@ def test_keys_that_lost_every_replica_get_an_empty_region_that_survives_a_restar
         await lost.refilled(cluster, failed)
         await lost.forget(cluster, names)
 
-    on_virtual_cluster(tmp_path, steps, Topology.of(tikv=6))
+    virtual_cluster(steps, Topology.of(tikv=6))
 
 
-def test_a_survivor_that_is_behind_brings_back_old_data_and_an_old_range(tmp_path):
+def test_a_survivor_that_is_behind_brings_back_old_data_and_an_old_range(virtual_cluster):
     async def steps(cluster):
         failed = [(await cluster.store_of(name)).store_id for name in ("tikv0", "tikv1")]
         await lost.write_all(cluster, b"old")
@@ -82,10 +81,10 @@ def test_a_survivor_that_is_behind_brings_back_old_data_and_an_old_range(tmp_pat
         assert await lost.read_all(cluster) == dict.fromkeys(KEYS, b"old")
         assert await cluster.pd.region_count() == 1
 
-    on_virtual_cluster(tmp_path, steps)
+    virtual_cluster(steps)
 
 
-def test_a_dead_store_that_is_not_named_is_waited_for_until_the_timeout(tmp_path):
+def test_a_dead_store_that_is_not_named_is_waited_for_until_the_timeout(virtual_cluster):
     async def steps(cluster):
         named, unnamed, alive = sorted(await cluster.store_names())
         await lost.write_all(cluster, b"before")
@@ -106,10 +105,10 @@ def test_a_dead_store_that_is_not_named_is_waited_for_until_the_timeout(tmp_path
         assert (await lost.outcome(cluster))[-1]["info"] == FINISHED
         assert await lost.read_all(cluster) == dict.fromkeys(KEYS, b"before")
 
-    on_virtual_cluster(tmp_path, steps)
+    virtual_cluster(steps)
 
 
-def test_a_new_leader_of_pd_needs_the_request_again(tmp_path):
+def test_a_new_leader_of_pd_needs_the_request_again(virtual_cluster):
     async def steps(cluster):
         failed = sorted(await cluster.store_names())[:2]
         await lost.write_all(cluster, b"before")
@@ -127,4 +126,4 @@ def test_a_new_leader_of_pd_needs_the_request_again(tmp_path):
         assert (await lost.outcome(cluster))[-1]["info"] == FINISHED
         assert await lost.read_all(cluster) == dict.fromkeys(KEYS, b"before")
 
-    on_virtual_cluster(tmp_path, steps)
+    virtual_cluster(steps)

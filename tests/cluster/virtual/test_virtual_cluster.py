@@ -54,7 +54,7 @@ def test_the_same_seed_gives_the_same_logs_and_metrics(tmp_path):
     assert on_virtual_cluster(tmp_path / "a", steps, seed=2) != first
 
 
-def test_pd_calls_a_store_down_after_its_real_30_minutes(tmp_path):
+def test_pd_calls_a_store_down_after_its_real_30_minutes(virtual_cluster):
     async def steps(cluster):
         await act(cluster, "tikv2", Operation.KILL)
         states = []
@@ -63,11 +63,11 @@ def test_pd_calls_a_store_down_after_its_real_30_minutes(tmp_path):
             states.append((await cluster.store_of("tikv2")).state)
         return states
 
-    states = on_virtual_cluster(tmp_path, steps, Topology.of(profile=Profile.UPSTREAM))
+    states = virtual_cluster(steps, Topology.of(profile=Profile.UPSTREAM))
     assert states == ["Disconnected", "Disconnected", "Down"]
 
 
-def test_a_replacement_and_an_undo_are_finished_when_their_caller_leaves(tmp_path):
+def test_a_replacement_and_an_undo_are_finished_when_their_caller_leaves(virtual_cluster):
     async def cut_short(work, has_begun):
         task = asyncio.create_task(work)
         await asyncio.sleep(0)
@@ -92,10 +92,10 @@ def test_a_replacement_and_an_undo_are_finished_when_their_caller_leaves(tmp_pat
         await executor.finish()
         return len(await cluster.pd.schedulers_named("evict-leader-scheduler"))
 
-    assert on_virtual_cluster(tmp_path, steps) == 2
+    assert virtual_cluster(steps) == 2
 
 
-def test_members_end_as_processes_do(tmp_path):
+def test_members_end_as_processes_do(virtual_cluster):
     async def steps(cluster):
         await act(cluster, "pd1", Operation.PAUSE)
         with pytest.raises(WrongState, match="paused already"):
@@ -110,11 +110,11 @@ def test_members_end_as_processes_do(tmp_path):
         with pytest.raises(WrongState, match="does not run"):
             await act(cluster, "tikv1", Operation.KILL)
 
-    on_virtual_cluster(tmp_path, steps)
+    virtual_cluster(steps)
 
 
 @pytest.mark.parametrize("kind", [kind for kind in KINDS if kind not in WITH_OWN_SET_UP])
-def test_each_fault_has_its_effect_and_is_undone(tmp_path, kind):
+def test_each_fault_has_its_effect_and_is_undone(virtual_cluster, kind):
     async def steps(cluster):
         [leader] = [store.store_id for store in await cluster.pd.stores() if store.leader_count]
         target = TARGETS.get(kind) or (await cluster.store_names())[leader]
@@ -122,15 +122,15 @@ def test_each_fault_has_its_effect_and_is_undone(tmp_path, kind):
             assert fault.effect
         assert (await verify(cluster, 60)).ending is Ending.OK
 
-    on_virtual_cluster(tmp_path, steps)
+    virtual_cluster(steps)
 
 
-def test_a_world_removes_its_files_and_those_of_one_that_was_killed(tmp_path):
+def test_a_world_removes_its_files_and_those_of_one_that_was_killed(virtual_cluster, tmp_path):
     async def steps(cluster):
         return [path.name for path in (tmp_path / "virtual").iterdir() if path.is_dir()], cluster.home.name
 
     (tmp_path / "virtual" / "left" / "deployments").mkdir(parents=True)
-    there, own = on_virtual_cluster(tmp_path, steps)
+    there, own = virtual_cluster(steps)
     assert there == [own]
     assert [path.name for path in (tmp_path / "virtual").iterdir()] == ["world.lock"]
 
@@ -141,7 +141,7 @@ def test_up_is_refused(tmp_path):
     assert not (tmp_path / "deployments").exists()
 
 
-def test_a_watch_follows_members_that_come_and_go(tmp_path):
+def test_a_watch_follows_members_that_come_and_go(virtual_cluster):
     async def steps(cluster):
         seen = []
         async with watching(cluster) as watcher:
@@ -152,13 +152,13 @@ def test_a_watch_follows_members_that_come_and_go(tmp_path):
                 seen.append((len(members), watcher.last.readiness.is_ready, watcher.open_incidents.open))
         return seen
 
-    assert [(count, is_ready, len(open_)) for count, is_ready, open_ in on_virtual_cluster(tmp_path, steps)] == [
+    assert [(count, is_ready, len(open_)) for count, is_ready, open_ in virtual_cluster(steps)] == [
         (7, True, 0),
         (6, True, 0),
     ]
 
 
-def test_no_action_points_a_member_outside_its_deployment(tmp_path):
+def test_no_action_points_a_member_outside_its_deployment(virtual_cluster):
     settings = ("storage.data-dir", "rocksdb.titan.dirname", "pd.endpoints", "security.ca-path", "backup.hadoop.home")
     paths = (
         "/plugin",
@@ -180,10 +180,10 @@ def test_no_action_points_a_member_outside_its_deployment(tmp_path):
         executor = ActionExecutor(cluster, Policy.ALL)
         return [call for call in calls if (await executor.call(*call)).outcome is Outcome.DONE]
 
-    assert on_virtual_cluster(tmp_path, steps) == []
+    assert virtual_cluster(steps) == []
 
 
-def test_what_pd_send_changes_in_pd_is_in_the_state_of_a_trial(tmp_path):
+def test_what_pd_send_changes_in_pd_is_in_the_state_of_a_trial(virtual_cluster):
     resources = "/resource-manager/api/v1/config"
     group = {"name": "batch", "mode": 1, "r_u_settings": {"r_u": {"settings": {"fill_rate": 50}}}}
     changes = {
@@ -206,4 +206,4 @@ def test_what_pd_send_changes_in_pd_is_in_the_state_of_a_trial(tmp_path):
         assert (await executor.call("pd-get", {"path": "/pd/api/v2/keyspaces/shop"})).value["state"] == "ENABLED"
         return (await reader.read(is_whole=True)).was
 
-    assert set(changes) <= set(on_virtual_cluster(tmp_path, steps))
+    assert set(changes) <= set(virtual_cluster(steps))

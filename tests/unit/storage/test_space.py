@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import json
-import time
 from pathlib import Path
 from typing import Any
 
@@ -13,6 +12,7 @@ import pytest
 from drillyard.emulator.host.http import HttpRequest
 from drillyard.emulator.host.space import Limit, Space
 from drillyard.emulator.host.storage import Batch, Storage, StorageOptions
+from tests.support.waiting import until_async
 
 MIB = 1 << 20
 OPTIONS = StorageOptions(memtable_bytes=MIB, reserve_bytes=0, low_water_bytes=8 * MIB)
@@ -51,10 +51,7 @@ def test_a_limit_ends_by_itself(tmp_path: Path) -> None:
         storage = Storage.open(tmp_path, "tikv", OPTIONS)
         Space(storage).limit(Limit(0, ttl_s=0.05))
         assert storage.is_full()
-        deadline = time.monotonic() + 20
-        while storage.limit_bytes is not None:
-            assert time.monotonic() < deadline
-            await asyncio.sleep(0.01)
+        await until_async(lambda: storage.limit_bytes is None)
         assert not storage.is_full()
         storage.close()
 

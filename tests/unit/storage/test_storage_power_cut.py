@@ -13,13 +13,13 @@ import random
 import signal
 import subprocess
 import sys
-import time
 from collections.abc import Callable
 from pathlib import Path
 
 import pytest
 
 from drillyard.emulator.host.storage import Storage, StorageOptions
+from tests.support.waiting import until
 
 WRITER = Path(__file__).with_name("storage_writer.py")
 PAGE = 4096
@@ -64,11 +64,8 @@ class Machine:
     def run_until_cut(self, *arguments: str, batches: int = 0) -> None:
         """Runs until so many batches are acknowledged, or until it dies of its own disk."""
         child = subprocess.Popen([*self.command, *arguments])
-        deadline = time.monotonic() + 60
         try:
-            while child.poll() is None and (batches == 0 or len(self.acknowledged()) < batches):
-                assert time.monotonic() < deadline
-                time.sleep(0.01)
+            until(lambda: child.poll() is not None or 0 < batches <= len(self.acknowledged()), timeout_s=60)
         finally:
             child.kill()
             child.wait()
