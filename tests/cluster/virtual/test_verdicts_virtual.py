@@ -24,12 +24,6 @@ BETWEEN_FOLLOWERS = Fault("cut", "tikv1", {"peer": "tikv2"})
 ALMOST_FULL = Fault("low-space", "tikv1", {"left_mb": 48})
 
 
-@pytest.fixture(autouse=True)
-def _poll_less_often(monkeypatch):
-    """Each poll runs all health checks, which is most of what a long wait costs on virtual time."""
-    monkeypatch.setattr("drillyard.watch.observer.POLL_S", 0.5)
-
-
 @pytest.fixture
 def on_many_regions(virtual_cluster):
     """Runs `await steps(checker)` on a virtual cluster that is split into many regions."""
