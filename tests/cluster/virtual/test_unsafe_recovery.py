@@ -10,6 +10,7 @@ from drillyard.model.deployment import Operation
 from drillyard.model.topology import Topology
 from tests.support import lost_stores as lost
 from tests.support.lost_stores import FINISHED, KEYS, PATH
+from tests.support.waiting import until_async
 
 
 async def stores_of_a_region(cluster):
@@ -118,7 +119,7 @@ def test_a_new_leader_of_pd_needs_the_request_again(virtual_cluster):
         async def is_forcing():
             return len(await cluster.pd.request("GET", f"{PATH}/show")) > 2
 
-        await lost.until("the force leader stage", is_forcing)
+        await until_async(is_forcing, "the force leader stage", timeout_s=120, interval_s=0.25)
         await operate(cluster, Operation.KILL, await cluster.pd.leader())
         await asyncio.sleep(5)
         assert await cluster.pd.request("GET", f"{PATH}/show") == [{"info": "No on-going recovery."}]
