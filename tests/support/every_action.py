@@ -298,20 +298,13 @@ class Tour:
         assert "tikv0" not in (await self.state())[2]
 
 
-def topology_with(api_version):
-    storage = "{ api-version = 2, enable-ttl = true }" if api_version == 2 else "{}"
-    return parse_topology(f"pd = 3\ntikv = 3\ntikv-config.storage = {storage}")
-
-
 async def try_every_action(home, api_version, **binaries):
-    """Start server processes and run the tour on them."""
-    topology = topology_with(api_version)
-    async with drillyard.cluster(home=home, topology=topology, timeout_s=WAIT_S, **binaries) as cluster:
-        await run_tour(cluster, api_version)
-
-
-async def run_tour(cluster, api_version):
-    async with cluster.executor("all") as executor:
+    storage = "{ api-version = 2, enable-ttl = true }" if api_version == 2 else "{}"
+    topology = parse_topology(f"pd = 3\ntikv = 3\ntikv-config.storage = {storage}")
+    async with (
+        drillyard.cluster(home=home, topology=topology, timeout_s=WAIT_S, **binaries) as cluster,
+        cluster.executor("all") as executor,
+    ):
         tour = Tour(cluster, executor, api_version)
         rows = await tour.split_and_fill()
         await tour.transactions()

@@ -30,6 +30,7 @@ from tests.support.waiting import until_async
 REGIONS = 24
 WRITE_S, HEAL_S = 40.0, 120.0
 POLL_S = 0.2
+FAULT_KINDS = ("cut", "cut", "cut", "low-space", "latency", "pause", "kill")
 PDS = ("pd0", "pd1", "pd2")
 
 

@@ -40,9 +40,9 @@ def test_a_port_that_is_taken_is_refused(small: Shell) -> None:
     assert f"port {port} is taken by pid" in ran.err
 
 
-def test_the_page_follows_its_cluster(small: Shell) -> None:
-    """This adds a store to the shared cluster, which a reset does not remove."""
-    with small.begin("web", "--policy", "look") as serving:
+def test_the_page_follows_its_cluster(drillyard: Shell) -> None:
+    assert drillyard("up", "--topology", str(drillyard.topology(1, 1))).code == exits.OK
+    with drillyard.begin("web", "--policy", "look") as serving:
         try:
             assert serving.stdout is not None
             address = serving.stdout.readline().removeprefix("live page: ").strip()
@@ -50,16 +50,16 @@ def test_the_page_follows_its_cluster(small: Shell) -> None:
             assert names(state) == ["pd0", "tikv0"]
             assert {tuple(member["can"]) for member in state["members"]} == {()}, "it is for looking"
 
-            small("load", "--rate", "20", "--keys", "10", "--duration", "3")
+            drillyard("load", "--rate", "20", "--keys", "10", "--duration", "3")
             assert state_when(address, lambda state: sum(second[1] for second in state["load"]))
 
-            small("stop", "tikv0")
+            drillyard("stop", "tikv0")
             head = state_when(address, lambda state: state["head"]["tone"] == "bad")["head"]
             assert head["members"] == ["tikv0"]
             assert "drillyard start tikv0" in head["fix"]
-            small("start", "tikv0")
+            drillyard("start", "tikv0")
 
-            assert small("scale", "--tikv", "2").code == exits.OK
+            assert drillyard("scale", "--tikv", "2").code == exits.OK
             state = state_when(address, lambda state: len(state["members"]) == 3 and "last" in state["head"])
             assert names(state) == ["pd0", "tikv0", "tikv1"]
             assert "tikv0" in state["head"]["last"]["text"], "what happened before is still known"

@@ -1,26 +1,16 @@
-"""An operator's actions on a running cluster: every action with its undo, and the repair of a killed store."""
+"""An operator watches a running cluster, repairs a killed store, and undoes an action."""
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator
 
-import pytest
-
-from drillyard import Cluster
 from drillyard.access import ClusterAccess
 from drillyard.actions.executor import ActionExecutor
 from drillyard.actions.requests import Outcome, Policy
 from drillyard.judge.incidents import Change, IncidentEvent
 from drillyard.model.deployment import Operation
 from drillyard.watch.watcher import Health, watching
-from tests.support.every_action import run_tour, topology_with
-
-
-@pytest.mark.timeout(600)
-def test_every_action_and_undo_on_many_regions(virtual_cluster):
-    """With API version 2. `tests/real` runs the same tour on processes."""
-    virtual_cluster(lambda access: run_tour(Cluster(access.scope, access.name), 2), topology_with(api_version=2))
 
 
 async def _until_one_store_may_fail(changes: AsyncIterator[IncidentEvent | Health]) -> None:

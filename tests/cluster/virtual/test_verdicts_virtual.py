@@ -12,14 +12,13 @@ from drillyard.model.topology import Topology
 from drillyard.probes.links import LinkProbe
 from drillyard.probes.space import SpaceProbe
 from tests.support.pd_steps import leader as pd_leader
-from tests.support.verdict_proofs import PDS, FalseVerdict, VerdictChecker, random_faults
+from tests.support.verdict_proofs import FAULT_KINDS, PDS, FalseVerdict, VerdictChecker, random_faults
 
 pytestmark = pytest.mark.timeout(600)
 provokes = pytest.mark.provokes
 FIRST, LAST = map(int, os.environ.get("DRILLYARD_VERDICT_SEEDS", "1-1").split("-"))
 LONG = [pytest.param(seed, marks=pytest.mark.long) for seed in range(LAST + 1, LAST + 10)]
 ROUNDS = 5
-KINDS = ("cut", "cut", "cut", "low-space", "latency", "pause", "kill")
 BETWEEN_FOLLOWERS = Fault("cut", "tikv1", {"peer": "tikv2"})
 ALMOST_FULL = Fault("low-space", "tikv1", {"left_mb": 48})
 
@@ -54,7 +53,7 @@ def test_verdicts_hold_after_random_faults(on_many_regions, seed):
     async def steps(checker):
         for _ in range(ROUNDS):
             await checker.lead_at(*chance.sample(checker.stores, chance.randint(1, 3)))
-            await checker.prove(random_faults(chance, checker.stores, KINDS), random.Random(chance.random()))
+            await checker.prove(random_faults(chance, checker.stores, FAULT_KINDS), random.Random(chance.random()))
 
     on_many_regions(steps, stores=3 if seed % 2 else 5, seed=seed)
 
