@@ -12,6 +12,7 @@ import shutil
 import subprocess
 import sys
 import tarfile
+from importlib.util import find_spec
 from pathlib import Path
 
 import pytest
@@ -57,6 +58,7 @@ def test_fixtures_of_0_1_0(tmp_path: Path) -> None:
     run(sys.executable, "-m", "pytest", *options, "fixtures_program.py", DRILLYARD_HOME=str(tmp_path))
 
 
+@pytest.mark.skipif(not find_spec("tikv_client"), reason="tikv-client has a wheel only for Python 3.11 on x86-64 Linux")
 def test_data_of_0_1_0(tmp_path: Path) -> None:
     with tarfile.open(RELEASE / "0.1.0.tar.xz") as archive:
         archive.extractall(tmp_path, filter="data")

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import re
+import sys
 from pathlib import Path
 
 import pytest
@@ -88,6 +89,7 @@ def test_it_appends(tmp_path: Path) -> None:
     assert (tmp_path / "x.log").read_text().count("[m]") == 2
 
 
+@pytest.mark.skipif(sys.platform != "linux", reason="needs /dev/full")
 def test_lines_that_a_full_disk_took_are_counted_and_said() -> None:
     full = os.open("/dev/full", os.O_WRONLY)
     reader, writer = os.pipe()
