@@ -1,1 +1,1 @@
-"""What makes the documentation: generated pages, the site, pictures of a terminal. Not part of what is installed."""
+"""Development tools: the documentation build, the tape recorder and the test lanes. They are not installed."""
