@@ -44,7 +44,7 @@ def first(name, kind):
     return [proof for proof in proofs_of(name, 1) if proof.kind == kind][:1]
 
 
-@pytest.mark.parametrize("name", [*ONCALL, *HARD])
+@pytest.mark.parametrize("name", [*catalogue.names("basics"), *ONCALL, *HARD])
 def test_every_solution_passes(tmp_path, name):
     checked(tmp_path, [proof for proof in proofs_of(name, 1) if proof.must_pass])
 
