@@ -7,6 +7,7 @@ and the total does not depend on timing.
 
 from __future__ import annotations
 
+import re
 import threading
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
@@ -15,9 +16,14 @@ from pathlib import Path
 import psutil
 
 INTERVAL_S = 0.1  # less than a server needs to start
+# Stand-ins for servers do not count: they cost little, and can exit before they are seen.
+SERVER = re.compile(r"drillyard\.emulator\.|\b(pd|tikv)-server")
 
 
 def data_directory(command: Sequence[str]) -> Path | None:
+    """The data directory in a server's command line, or None if the command is not a server."""
+    if not any(SERVER.search(word) for word in command):
+        return None
     for word, following in zip(command, [*command[1:], ""], strict=False):
         option, equals, value = word.partition("=")
         if option == "--data-dir":

@@ -49,7 +49,12 @@ def test_the_nightly_workflow_runs_every_other_lane():
 
 @pytest.mark.parametrize(
     ("command", "expected"),
-    [("pd --data-dir=/a", Path("/a")), ("tikv --data-dir /b --x", Path("/b")), ("ls --data-directory /c", None)],
+    [
+        ("/bin/pd-server-81 --data-dir=/a", Path("/a")),
+        ("python -m drillyard.emulator.tikv.server --data-dir /b --x", Path("/b")),
+        ("python standin.py --data-dir /c", None),
+        ("tikv-server --version", None),
+    ],
 )
 def test_a_server_is_known_by_its_data_directory(command, expected):
     assert data_directory(command.split()) == expected
@@ -139,7 +144,7 @@ def test_an_interrupted_run_resumes_but_only_on_the_same_code(project):
 
 
 def test_a_lane_fails_above_its_budget_of_servers(project):
-    server = "[sys.executable, '-c', 'import time; time.sleep(2)', f'--data-dir={tmp_path}/{name}']"
+    server = "[sys.executable, '-c', 'import time; time.sleep(2)', 'pd-server', f'--data-dir={tmp_path}/{name}']"
     project.test("servers", f"[one.wait() for one in [subprocess.Popen({server}) for name in 'abb']]")
     project.lane("small", "test_all.py", more="max_servers = 1")
     assert project.run() == 1
