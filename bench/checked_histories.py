@@ -5,8 +5,8 @@ from __future__ import annotations
 import random
 from dataclasses import replace
 
-from drillyard.judge.consistency import ClientOperation, ClientOperationKind, Outcome
-from drillyard.judge.transactions import ClientTransaction
+from drillyard.consistency.linearizability import ClientOperation, ClientOperationKind, Outcome
+from drillyard.consistency.serializability import ClientTransaction
 
 CLIENTS = 16
 OPERATION_S = 0.004  # mean

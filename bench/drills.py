@@ -19,9 +19,9 @@ from bench import trials
 from bench.figures import Figure, Results
 from bench.plan import BenchFailed
 from bench.residue import CALM_S, PDS, STORES, Killer
-from drillyard.faces.api import Cluster, Yard
-from drillyard.judge.incidents import Change, IncidentEvent
-from drillyard.judge.report import Ending
+from drillyard.api import Cluster, Yard
+from drillyard.health.incidents import Change, IncidentEvent
+from drillyard.health.report import Ending
 from drillyard.load import LoadPlan
 from drillyard.model.deployment import DEFAULT_NAME
 from drillyard.runtimes.home import Home

@@ -12,11 +12,11 @@ from bench import figures
 from bench.deployment import Deployment, pd_addresses, standing
 from bench.figures import Results
 from bench.plan import BenchFailed
+from drillyard.api import Yard
 from drillyard.clients import calls
 from drillyard.clients.calls import CallFailed
 from drillyard.clients.pd import PdClient
 from drillyard.clients.tikv import RawClient
-from drillyard.faces.api import Yard
 
 PROBE_S = 0.5  # the longest that one attempt may take
 PAUSE_S = 0.005

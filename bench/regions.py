@@ -19,8 +19,8 @@ from bench.failover import PROBE_S, region_leader
 from bench.figures import Figure, Results
 from bench.plan import BenchFailed, spans
 from bench.splitting import ask, post, split, stores
+from drillyard.api import Yard
 from drillyard.clients.tikv import Route, Stores
-from drillyard.faces.api import Yard
 from drillyard.wire import kvrpcpb, metapb, services
 
 COUNTS = (1, 100, 1000)

@@ -39,7 +39,7 @@ CALM_S = 40.0  # within which a cluster is as it was
 DRILLYARD = (sys.executable, "-m", "drillyard")
 PROGRAM = """
 import asyncio, json, sys
-from drillyard.faces.api import Yard
+from drillyard.api import Yard
 async def main():
     async with Yard().cluster().fault(sys.argv[1], sys.argv[2], force=True):
         await asyncio.sleep(float(sys.argv[3]))

@@ -10,8 +10,8 @@ from bench import checked_histories, figures
 from bench.deployment import Deployment
 from bench.figures import Results
 from bench.plan import BenchFailed
-from drillyard.judge import consistency, transactions
-from drillyard.judge.consistency import ClientOperation, HistoryVerdict
+from drillyard.consistency import linearizability, serializability
+from drillyard.consistency.linearizability import ClientOperation, HistoryVerdict
 
 # So many seeds that the start of the processes, and the wait for the last of them, hardly count: 0.3 s.
 RUNS = (
@@ -40,18 +40,18 @@ def checker(results: Results) -> None:
     _judge_registers(results, figures.TROUBLED, troubled)
     history, opening = checked_histories.of_a_bank(TRANSACTIONS, seed=1)
     began = time.perf_counter()
-    judged = transactions.check(history, initial=opening)
+    judged = serializability.check(history, initial=opening)
     results.add(figures.BANK, time.perf_counter() - began)
     _expect_fine(judged)
 
 
 def _judge_registers(results: Results, figure: figures.Figure, operations: list[ClientOperation]) -> None:
     began = time.perf_counter()
-    judged = consistency.check(operations)
+    judged = linearizability.check(operations)
     results.add(figure, time.perf_counter() - began)
     _expect_fine(judged)
 
 
-def _expect_fine(judged: consistency.Linearizability | transactions.Serializability) -> None:
+def _expect_fine(judged: linearizability.Linearizability | serializability.Serializability) -> None:
     if judged.verdict is not HistoryVerdict.LINEARIZABLE:
         raise BenchFailed(f"the history is of a correct store, but was judged {judged.explain()}")

@@ -29,10 +29,10 @@ from bench.deployment import (
 from bench.failover import PD_SERVES
 from bench.figures import Figure, Results
 from bench.plan import BenchFailed
+from drillyard.api import Yard
+from drillyard.api.options import ClusterOptions
 from drillyard.clients.tikv import RawClient
-from drillyard.faces.api import Yard
-from drillyard.faces.api.wanted import ClusterOptions
-from drillyard.judge.report import Ending
+from drillyard.health.report import Ending
 
 MEMBER, SERVER = "tikv0", "drillyard.emulator.tikv.server"
 COMMANDS = ("list", "connect", "logs", "verify", "diagnose", f"restart {MEMBER}", f"kill {MEMBER}", f"start {MEMBER}")

@@ -16,9 +16,9 @@ import psutil
 from bench.figures import Figure, Results
 from bench.plan import BenchFailed
 from drillyard.access import Scope
-from drillyard.flows.up import up
-from drillyard.judge.report import Ending
+from drillyard.health.report import Ending
 from drillyard.model.topology import Profile, Topology
+from drillyard.operations.up import up
 from drillyard.runtimes.choice import Runtimes
 from drillyard.runtimes.contract import UpRequest
 from drillyard.runtimes.registry import VIRTUAL

@@ -28,7 +28,7 @@ class Queue(LoadScopeScheduling):
     """One queue for all workers. A file stays with one worker, because its tests may share a cluster or names in
     Docker. Those of `APART` share nothing."""
 
-    APART = re.compile(r"tests/(unit|cluster/(campaigns|causes|compat|docs|drills|virtual))/")
+    APART = re.compile(r"tests/(unit|cluster/(campaigns|compat|docs|drills|health|virtual))/")
     SAME_NAMES = re.compile(r"tests/real/test_compose_(examples|life)\.py")
 
     def _split_scope(self, nodeid: str) -> str:

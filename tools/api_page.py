@@ -14,22 +14,21 @@ import typing
 from collections.abc import Iterator
 from typing import Any
 
-from drillyard import errors
+from drillyard import api, errors
 from drillyard.actions.executor import ActionExecutor
 from drillyard.actions.requests import Policy
+from drillyard.conformance.results import ConformanceReport
 from drillyard.drills.replay import Replay
 from drillyard.drills.run import GradedTrial
-from drillyard.faces import api
 from drillyard.faults.fault import Injected
-from drillyard.flows.conformance.table import ConformanceReport
-from drillyard.flows.measure import OutageReport
-from drillyard.judge.causes.cause import Cause
-from drillyard.judge.incidents import IncidentEvent
+from drillyard.health.causes.cause import Cause
+from drillyard.health.incidents import IncidentEvent
 from drillyard.load import Line, LoadEnd, LoadPlan, Running
 from drillyard.model.tape import EVENTS, TapeEvent
 from drillyard.model.topology import TopologyError
+from drillyard.operations.measure_outage import OutageReport
+from drillyard.operators.registry import Operate, Operator, OperatorOptions
 from drillyard.operators.session import OperatorSession
-from drillyard.operators.table import Operate, Operator, OperatorOptions
 from drillyard.watch.watcher import Health
 
 INTRODUCTION = """\
@@ -66,7 +65,19 @@ Two families of error: misuse and refusals are raised, with the problem and the 
 """
 ENTRANCE = ("cluster", "cluster_sync")
 HANDLES = ("Cluster", "SyncCluster", "Yard", "Wanted")
-_FOLDERS = ("actions", "drills", "faces", "faults", "flows", "judge", "load", "model.tape", "operators", "watch")
+_FOLDERS = (
+    "actions",
+    "drills",
+    "api",
+    "conformance",
+    "faults",
+    "operations",
+    "health",
+    "load",
+    "model.tape",
+    "operators",
+    "watch",
+)
 RECORD_MODULES = tuple(f"drillyard.{name}." for name in _FOLDERS)
 # The API knows these by name until it is asked.
 _LATE = (

@@ -8,15 +8,15 @@ from __future__ import annotations
 
 import re
 
-from drillyard.flows import survey
-from drillyard.judge.causes import concerns, ends, search
-from drillyard.judge.causes.catalogue import OF_DUPLICATE_ADDRESS, OF_THE_SETUP, OF_VERIFY, WIDER, WITH_OPEN_GATES
-from drillyard.judge.causes.cause import Cause
-from drillyard.judge.causes.end_rules import END_RULES, EndRule
-from drillyard.judge.causes.state_rules import STATE_RULES, StateRule
-from drillyard.judge.exits import EndedMember
+from drillyard.health.causes import exit_diagnosis, search, warning_rules
+from drillyard.health.causes.catalogue import OF_DUPLICATE_ADDRESS, OF_THE_SETUP, OF_VERIFY, WIDER, WITH_OPEN_GATES
+from drillyard.health.causes.cause import Cause
+from drillyard.health.causes.exit_rules import END_RULES, EndRule
+from drillyard.health.causes.state_rules import STATE_RULES, StateRule
+from drillyard.health.exits import EndedMember
 from drillyard.model.member import DeployedMember, EndedBy, Exit
 from drillyard.model.topology import Role
+from drillyard.operations import survey
 
 INTRODUCTION = """\
 # Causes
@@ -48,7 +48,7 @@ Some trouble closes no gate, or lies behind the cause of a closed one. Where PD'
 and directories decide it, `verify` and `watch` print a line `concern:` with its name and the fix, and
 `Cluster.concerns()` returns it:
 
-{", ".join(f"`{name}`" for name in concerns.NAMES)}.
+{", ".join(f"`{name}`" for name in warning_rules.NAMES)}.
 
 - A concern changes no exit code, and is not sent to a webhook, Alertmanager or `--metrics`.
 - There are none where only a relay reaches the containers. Locks are searched while all members run, in at most
@@ -267,7 +267,11 @@ def _made_in_code(name: str) -> Cause | None:
         "crashed": Exit(None, 11, False, 0.0),
         "killed": Exit(None, 9, False, 0.0),
     }
-    return ends.cause_of(EndedMember(DeployedMember(MEMBER, Role.TIKV, exit=ended[name]))) if name in ended else None
+    return (
+        exit_diagnosis.cause_of(EndedMember(DeployedMember(MEMBER, Role.TIKV, exit=ended[name])))
+        if name in ended
+        else None
+    )
 
 
 def _filled(name: str, text: str, data: str, fix: str) -> Cause:

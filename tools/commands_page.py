@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 import click
 
-from drillyard.faces.cli import EXIT_CODES, app
+from drillyard.cli.main import EXIT_CODES, app
 
 INTRODUCTION = """\
 # Commands

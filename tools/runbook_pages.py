@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 from drillyard.drills import catalogue
+from drillyard.drills.reports.text_report import truth_words
 from drillyard.drills.run import request_for
 from drillyard.drills.spec.drill import Drill
 from drillyard.drills.spec.format_2 import REQUEST
-from drillyard.drills.story import truth_words
 from drillyard.errors import Misuse
 from drillyard.runtimes.contract import UpRequest
 

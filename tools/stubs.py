@@ -5,7 +5,7 @@ from __future__ import annotations
 import inspect
 
 import drillyard
-from drillyard.faces.api.action_methods import ActionMethods, BlockingActionMethods
+from drillyard.api.action_methods import ActionMethods, BlockingActionMethods
 
 HEAD = """\
 # Generated from the table of actions by `./yard docs pages`.
@@ -14,7 +14,7 @@ HEAD = """\
 
 from typing import Any
 
-from drillyard.judge.report import MemberRow, Report
+from drillyard.health.report import MemberRow, Report
 """
 
 
@@ -32,7 +32,7 @@ def of_action_methods() -> str:
 
 
 def of_package() -> str:
-    homes = {name: getattr(getattr(drillyard, name), "__module__", "drillyard.faces.api") for name in drillyard.__all__}
+    homes = {name: getattr(getattr(drillyard, name), "__module__", "drillyard.api") for name in drillyard.__all__}
     imports = [f"from {home} import {name} as {name}" for name, home in homes.items()]
     head = "# Generated from `__all__` by `./yard docs pages`.\n# fmt: off\n# isort: skip_file\n"
     return "\n".join([head, *imports, "", "__version__: str", ""])

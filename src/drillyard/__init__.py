@@ -32,7 +32,7 @@ _HOMES = {  # the public names, by the module that has them
         "StartRefused",
         "WrongState",
     ),
-    "faces.api": (
+    "api": (
         "Cluster",
         "Connection",
         "DEFAULT_NAME",
@@ -65,14 +65,14 @@ _HOMES = {  # the public names, by the module that has them
     ),
     "faults.fault": ("Fault", "Injected"),
     "faults.ledger": ("FaultState",),
-    "flows.conformance.table": ("Check", "ConformanceReport", "Result", "Row"),
-    "flows.measure": ("Order", "OutageReport"),
-    "judge.causes.cause": ("Cause",),
-    "judge.incidents": ("Change", "Finding", "Incident", "IncidentEvent", "Symptom"),
-    "judge.outage": ("Gap", "Move", "Outage", "Strike"),
-    "judge.readiness": ("Gate", "Lack", "Readiness", "Status", "Verdict"),
-    "judge.report": ("Entry", "GateRow", "Happened", "Picture", "Saved", "Trouble"),
-    "judge.survivability": ("Loss", "Margin", "Quorums"),
+    "conformance.results": ("Check", "ConformanceReport", "Result", "Row"),
+    "operations.measure_outage": ("Order", "OutageReport"),
+    "health.causes.cause": ("Cause",),
+    "health.incidents": ("Change", "Finding", "Incident", "IncidentEvent", "Symptom"),
+    "health.outage": ("Gap", "Move", "Outage", "Strike"),
+    "health.checks": ("Gate", "Lack", "Readiness", "Status", "Verdict"),
+    "health.report": ("Entry", "GateRow", "Happened", "Picture", "Saved", "Trouble"),
+    "health.survivability": ("Loss", "Margin", "Quorums"),
     "load.control": ("LoadEnd", "Running"),
     "load.plan": ("LoadPlan",),
     "load.properties": ("Core",),
@@ -95,7 +95,7 @@ _HOMES = {  # the public names, by the module that has them
         "Truth",
     ),
     "operators.session": ("OperatorSession", "Page"),
-    "operators.table": ("Operator", "OperatorOptions"),
+    "operators.registry": ("Operator", "OperatorOptions"),
     "watch.watcher": ("Health",),
 }
 __all__ = [name for names in _HOMES.values() for name in names]
@@ -114,7 +114,7 @@ class _MovedModules:
 
     @staticmethod
     def find_spec(name: str, path: object = None, target: object = None) -> Any:
-        return import_module("drillyard.released").spec_of(name) if name.startswith("drillyard.") else None
+        return import_module("drillyard.released").find_old_module(name) if name.startswith("drillyard.") else None
 
 
 sys.meta_path.append(_MovedModules)

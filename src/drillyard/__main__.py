@@ -2,6 +2,6 @@
 
 from __future__ import annotations
 
-from drillyard.faces.cli import main
+from drillyard.cli.main import main
 
 main()

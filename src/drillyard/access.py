@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Any
 from drillyard.clients import calls
 from drillyard.clients.calls import CallFailed
 from drillyard.errors import NotAllowed, NotServed, WrongState
-from drillyard.judge.report import Entry, Listener, Silence
+from drillyard.health.report import Entry, Listener, Silence
 from drillyard.model.deployment import BELONGS_TO_TIDB, TIDB_UNKNOWN, Deployment, TidbPresence, name_option
 from drillyard.model.member import DeployedMember
 from drillyard.model.observation import Failure, Observation, Probe, Reading, StoreSeen, store_at

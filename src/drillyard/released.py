@@ -1,6 +1,7 @@
-"""Names of earlier releases that have moved or changed. Programs that use them keep working.
+"""Backward compatibility: keeps the module, class and attribute names of earlier releases working.
 
-An old module has the public names of the modules that took its place, and the old names of what was renamed.
+When you move or rename something public, add it to a table here. A moved module can still be imported, and run with
+`python -m`, under its old name. A module that stays in place but renames a public class calls `add_old_names`.
 """
 
 from __future__ import annotations
@@ -9,41 +10,64 @@ from dataclasses import dataclass
 from importlib import import_module
 from importlib.abc import Loader
 from importlib.machinery import ModuleSpec
-from types import ModuleType
+from types import CodeType, ModuleType
 from typing import Any, TypeVar
 
 from drillyard.errors import RuntimeRefusal
 
-MOVED = {
+MOVED = {  # old module -> the modules that replace it
     "asgi_server": ("system.asgi_server",),
+    "drills.grading.course": ("drills.grading.history",),
+    "drills.recording": ("drills.trial.tape_file",),
+    "faces.api": ("api",),
+    "faces.api.blocking": ("api.blocking",),
+    "faces.api.context": ("api.context",),
+    "faces.api.handle": ("api.cluster_handle",),
+    "faces.api.wanted": ("api.options",),
+    "faces.api.yard": ("api.yard",),
+    "faces.cli": ("cli.main",),
+    "faces.harbor.container": ("integrations.harbor.container",),
+    "faces.inspect_tasks": ("integrations.inspect_tasks",),
+    "faces.pytest_plugin": ("integrations.pytest_plugin",),
+    "flows.conformance.table": ("conformance.results",),
+    "flows.inspect": ("operations.status",),
+    "flows.measure": ("operations.measure_outage",),
     "http_server": ("system.http_server",),
-    "judge.campaigns": ("drills.campaigns",),
-    "judge.ends": ("judge.exits", "judge.causes.cause", "judge.causes.ends"),
+    "judge.campaigns": ("drills.reports.statistics",),
+    "judge.causes.cause": ("health.causes.cause",),
+    "judge.ends": ("health.exits", "health.causes.cause", "health.causes.exit_diagnosis"),
     "judge.grading": ("drills.grading", "model.tape"),
+    "judge.incidents": ("health.incidents",),
+    "judge.outage": ("health.outage",),
+    "judge.readiness": ("health.checks",),
+    "judge.report": ("health.report",),
+    "judge.survivability": ("health.survivability",),
     "ledger": ("faults.ledger",),
     "member": ("model.member",),
     "observation": ("model.observation",),
     "operators.actions": ("actions.cost", "actions.parameters", "actions.table", "actions.pd", "released"),
     "operators.audit": ("actions.audit",),
-    "operators.causes": ("judge.causes.catalogue",),
+    "operators.bridge": ("operators.transports.stdio_bridge",),
+    "operators.causes": ("health.causes.catalogue",),
     "operators.desk": ("operators.session",),
     "operators.door": ("actions.requests", "actions.executor"),
+    "operators.table": ("operators.registry",),
     "outage_clients": ("probes.outage_clients",),
-    "report": ("judge.report",),
+    "report": ("health.report",),
     "resize": ("model.resize",),
     "scope": ("access",),
-    "tape": ("model.tape", "drills.recording"),
+    "tape": ("model.tape", "drills.trial.tape_file"),
     "topology": ("model.topology",),
     "topology_file": ("inputs.topology_file",),
     "waiting": ("system.waiting",),
 }
-RENAMED = {  # the name today -> the released one
+RENAMED = {  # current name -> old name
     "ActionExecutor": "Door",
     "OperatorSession": "Desk",
     "ParameterType": "Type",
     "UndoneBy": "By",
 }
-ATTRIBUTES = {  # by class: the released name -> the name today
+ATTRIBUTES = {  # for each class: old name -> current name
     "Cluster": {"door": "executor"},
     "OperatorSession": {"door": "executor", "ring": "notify"},
 }
@@ -51,7 +75,17 @@ ATTRIBUTES = {  # by class: the released name -> the name today
 C = TypeVar("C", bound=type)
 
 
+def add_old_names(namespace: dict[str, Any]) -> None:
+    """Add an alias to a module's globals for each renamed class or function in them."""
+    for new, old in RENAMED.items():
+        if new in namespace:
+            namespace.setdefault(old, namespace[new])
+            if new in namespace.get("__all__", ()):
+                namespace["__all__"] = [*namespace["__all__"], old]
+
+
 def with_old_attributes(owner: C) -> C:
+    """Class decorator that adds aliases for the class's renamed attributes."""
     for old, new in ATTRIBUTES.get(owner.__name__, {}).items():
         setattr(owner, old, getattr(owner, new))
     if owner.__name__ == "ActionExecutor":
@@ -60,7 +94,7 @@ def with_old_attributes(owner: C) -> C:
 
 
 class MadeByKind(type):
-    """`TapeEvent(at, kind, fields)` gives the record of that kind."""
+    """Metaclass that supports the old call `TapeEvent(at, kind, fields)` by building the subclass for `kind`."""
 
     def __call__(cls, *given: Any, **named: Any) -> Any:
         if cls.__name__ != "TapeEvent":
@@ -70,23 +104,36 @@ class MadeByKind(type):
         return import_module("msgspec").convert({**named.get("fields", {}), "at": named["at"]}, kind)
 
 
-def spec_of(name: str) -> ModuleSpec | None:
-    """For a module that the package does not have."""
-    return ModuleSpec(name, _OldModule()) if name.removeprefix("drillyard.") in MOVED else None
+def find_old_module(name: str) -> ModuleSpec | None:
+    """Return an import spec if `name` is a module that has moved, or a package that contained one."""
+    relative = name.removeprefix("drillyard.")
+    is_package = any(old.startswith(f"{relative}.") for old in MOVED)
+    if relative not in MOVED and not is_package:
+        return None
+    return ModuleSpec(name, _OldModuleLoader(MOVED.get(relative, ())), origin=__file__, is_package=is_package)
 
 
-class _OldModule(Loader):
+class _OldModuleLoader(Loader):
+    def __init__(self, replacements: tuple[str, ...]) -> None:
+        self._replacements = [f"drillyard.{name}" for name in replacements]
+
     def exec_module(self, module: ModuleType) -> None:
-        for moved in MOVED[module.__name__.removeprefix("drillyard.")]:
-            for name, value in vars(import_module(f"drillyard.{moved}")).items():
-                if not name.startswith("_"):
-                    setattr(module, name, value)
-                    setattr(module, RENAMED.get(name, name), value)
+        namespace = vars(module)
+        for replacement in self._replacements:
+            for name, value in vars(import_module(replacement)).items():
+                if not name.startswith("__") or name == "__all__":
+                    namespace[name] = value
+        add_old_names(namespace)
         if module.__name__ == "drillyard.operators.actions":
-            vars(module).update(ACTIONS=module.actions())
+            namespace["ACTIONS"] = module.actions()
+
+    def get_code(self, name: str) -> CodeType:
+        """Return the code that `python -m OLD_NAME` runs."""
+        source = f"import runpy; runpy.run_module({self._replacements[0]!r}, run_name='__main__', alter_sys=True)"
+        return compile(source, name, "exec")
 
 
-# ---- `Door.hands`, which `ClusterAccess` has replaced ----
+# ---- Adapter for the old `Door.hands` interface, on top of `ClusterAccess` ----
 
 Failed = RuntimeRefusal
 

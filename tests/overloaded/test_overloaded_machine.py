@@ -11,9 +11,9 @@ import pytest
 
 from drillyard import load
 from drillyard.access import Scope
+from drillyard.api import Wanted, Yard
 from drillyard.drills.check import check, proofs_of
 from drillyard.drills.grading import GradeResult
-from drillyard.faces.api import Wanted, Yard
 from drillyard.runtimes.contract import UpRequest
 
 pytestmark = pytest.mark.timeout(1200)

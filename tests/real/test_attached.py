@@ -9,8 +9,8 @@ import pytest
 from real_pd import RealPd, executable
 
 from bench.fed_cluster import Shape, fed
+from drillyard.api import Yard
 from drillyard.clients import http
-from drillyard.faces.api import Yard
 from tests.support.sent_requests import Recorder, changes_in
 from tests.support.shell import Shell
 from tests.support.shell import drillyard as drillyard

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 from compose_subject import REAL_PD, ComposeSubject, objects_of
 
-from drillyard.faces.api import Ending, Wanted, Yard
+from drillyard.api import Ending, Wanted, Yard
 from drillyard.runtimes.compose.compose_file import default_topology
 from drillyard.runtimes.compose.runtime import ComposeRuntime
 from tests.support.runtime_contract import SCENARIOS, Subject, run

@@ -18,7 +18,7 @@ from typing import Any
 import pytest
 from compose_subject import EMULATED, REAL_PD, docker, inspect, objects_of, remove_project
 
-from drillyard.faces import exits
+from drillyard.cli import exit_codes
 from drillyard.runtimes.compose.docker import refusal_of
 from tests.support.shell import Ran, Shell
 from tests.support.waiting import until
@@ -44,7 +44,7 @@ def up(yard: Shell, *words: str) -> Ran:
 
 def bring_up(yard: Shell, *words: str) -> None:
     ran = up(yard, *words)
-    assert ran.code == exits.OK, ran
+    assert ran.code == exit_codes.OK, ran
 
 
 def container(member: str) -> str:
@@ -85,7 +85,7 @@ def test_docker_kill_is_no_accident_of_the_member(yard: Shell) -> None:
     bring_up(yard)
     docker("kill", container("tikv1"))
     ran = yard("verify", "--name", NAME, "--json")
-    assert ran.code == exits.NOT_READY
+    assert ran.code == exit_codes.NOT_READY
     error = ran.document["error"]
     assert (error["gate"], error["culprit"], error["cause"]["name"]) == ("processes", "tikv1", "killed")
     tikv1 = member_of(yard("status", "--name", NAME, "--json").document, "tikv1")
@@ -102,7 +102,7 @@ def test_a_crash_that_the_policy_makes_good_is_counted_and_told(yard: Shell) -> 
     pd2 = member_of(yard("status", "--name", NAME, "--json").document, "pd2")
     assert (pd2["state"], pd2["restarts"]) == ("running", 1)
     ran = yard("verify", "--name", NAME, "--wait", "--json")
-    assert ran.code == exits.OK, ran
+    assert ran.code == exit_codes.OK, ran
     assert "pd2 was restarted once by its policy" in ran.document["report"]["gates"][0]["found"]
     assert "restarted 1x" in yard("status", "--name", NAME).out
 
@@ -117,7 +117,7 @@ def test_a_crash_during_the_wait_ends_it_though_the_policy_makes_it_good(yard: S
             break
     crash("tikv2")
     out, err = waiting.communicate(timeout=60)
-    assert waiting.returncode == exits.MEMBER_EXITED, out + err
+    assert waiting.returncode == exit_codes.MEMBER_EXITED, out + err
     assert "tikv2 was ended by an outside signal (SIGKILL)" in err
     check_evidence(err.partition("evidence: ")[2].splitlines()[0], "tikv2")
 
@@ -132,7 +132,7 @@ def test_a_restart_by_hand_during_the_wait_ends_it_too(yard: Shell) -> None:
             break
     docker("restart", container("pd2"))
     out, err = waiting.communicate(timeout=60)
-    assert waiting.returncode == exits.MEMBER_EXITED, out + err
+    assert waiting.returncode == exit_codes.MEMBER_EXITED, out + err
     seen_while_stopped = "pd2 was ended with `docker kill` or `docker stop`"
     assert seen_while_stopped in err or "pd2 was ended by an outside signal" in err
 
@@ -145,15 +145,15 @@ def test_a_container_that_was_removed_is_named(yard: Shell) -> None:
     assert (error["culprit"], error["cause"]["name"]) == ("tikv1", "removed")
     tikv1 = member_of(yard("status", "--name", NAME, "--json").document, "tikv1")
     assert (tikv1["kind"], tikv1["state"]) == ("emulated", "exited")
-    assert yard("down", "--name", NAME).code == exits.OK
-    assert up(yard).code == exits.OK
+    assert yard("down", "--name", NAME).code == exit_codes.OK
+    assert up(yard).code == exit_codes.OK
 
 
 def test_a_flag_that_a_server_refuses(yard: Shell, tmp_path: Path) -> None:
     topology = tmp_path / "topology.toml"
     topology.write_text('pd = 3\n[[tikv]]\n[[tikv]]\nflags = ["--no-such-flag=1"]\n[[tikv]]\n')
     ran = yard("up", "--runtime", "compose", "--name", NAME, "--topology", str(topology), "--json")
-    assert ran.code == exits.MEMBER_EXITED
+    assert ran.code == exit_codes.MEMBER_EXITED
     error = ran.document["error"]
     assert (error["culprit"], error["cause"]["name"]) == ("tikv1", "bad-flag")
     assert "--no-such-flag" in error["cause"]["text"]
@@ -164,7 +164,7 @@ def test_a_flag_that_a_server_refuses(yard: Shell, tmp_path: Path) -> None:
 def test_too_little_memory(yard: Shell) -> None:
     yard.env["TIKV_MEMORY"] = "12m"
     ran = up(yard)
-    assert ran.code == exits.MEMBER_EXITED
+    assert ran.code == exit_codes.MEMBER_EXITED
     error = ran.document["error"]
     assert error["cause"]["name"] == "out-of-memory"
     assert "TIKV_MEMORY" in error["cause"]["mend"]
@@ -174,10 +174,10 @@ def test_too_little_memory(yard: Shell) -> None:
 
 def test_volumes_of_another_cluster(yard: Shell) -> None:
     bring_up(yard)
-    assert yard("down", "--name", NAME).code == exits.OK
+    assert yard("down", "--name", NAME).code == exit_codes.OK
     docker("volume", "rm", *(f"{PROJECT}_pd{at}-data" for at in range(3)))
     ran = up(yard)
-    assert ran.code == exits.MEMBER_EXITED
+    assert ran.code == exit_codes.MEMBER_EXITED
     error = ran.document["error"]
     assert error["cause"]["name"] == "cluster-id-mismatch"
     assert error["culprit"].startswith("tikv")
@@ -187,7 +187,7 @@ def test_volumes_of_another_cluster(yard: Shell) -> None:
 def test_too_few_open_files_are_refused_before_anything_is_made(yard: Shell) -> None:
     yard.env["TIKV_OPEN_FILES"] = "1024"
     ran = up(yard)
-    assert ran.code == exits.COULD_NOT_START
+    assert ran.code == exit_codes.COULD_NOT_START
     assert ran.document["error"]["text"] == "a TiKV needs 1768 open files, and TIKV_OPEN_FILES is 1024"
     assert objects_of(PROJECT) == []
 
@@ -198,7 +198,7 @@ def test_a_port_that_somebody_has(yard: Shell) -> None:
         taken.listen()
         yard.env["PD_PORT"] = str(taken.getsockname()[1])
         ran = up(yard)
-        assert ran.code == exits.COULD_NOT_START
+        assert ran.code == exit_codes.COULD_NOT_START
         assert (
             f"port {yard.env['PD_PORT']}, wanted by pd0, is taken by pid {os.getpid()}" in ran.document["error"]["text"]
         )
@@ -211,7 +211,7 @@ def test_a_port_that_a_container_has(yard: Shell) -> None:
         yard.env["TIKV_PORT"] = docker("port", holder, "9").rpartition(":")[2]
         ran = up(yard)
         name = inspect(holder)["Name"].lstrip("/")
-        assert ran.code == exits.COULD_NOT_START
+        assert ran.code == exit_codes.COULD_NOT_START
         assert f"wanted by tikv0, is taken by container {name}" in ran.document["error"]["text"]
     finally:
         docker("rm", "-f", holder)
@@ -248,7 +248,7 @@ def test_a_tikv_that_lost_the_race_for_a_timestamp_is_started_once_more(
 ) -> None:
     yard.env["TIKV_IMAGE"] = racing_image(1)
     ran = up(yard)
-    assert ran.code == exits.OK, ran
+    assert ran.code == exit_codes.OK, ran
     told = [entry["text"] for entry in ran.document["report"]["timeline"]]
     for member in ("tikv0", "tikv1", "tikv2"):
         assert any(text.startswith(member) and "started once more" in text for text in told), told
@@ -258,7 +258,7 @@ def test_a_tikv_that_lost_the_race_for_a_timestamp_is_started_once_more(
 def test_a_tikv_that_loses_it_again_is_not(racing_image: Callable[[int], str], yard: Shell) -> None:
     yard.env["TIKV_IMAGE"] = racing_image(9)
     ran = up(yard)
-    assert ran.code == exits.MEMBER_EXITED
+    assert ran.code == exit_codes.MEMBER_EXITED
     assert ran.document["error"]["cause"]["name"] == "timestamp-race"
 
 
@@ -295,20 +295,20 @@ def test_a_disk_that_is_nearly_full_is_up_but_not_replicated(yard: Shell, small_
         docker("volume", "create", *options, f"{PROJECT}_{member}-data")
     try:
         ran = up(yard, "--timeout", "20")
-        assert ran.code == exits.NOT_READY, ran
+        assert ran.code == exit_codes.NOT_READY, ran
         error = ran.document["error"]
         assert error["gate"] == "replicated"
         assert (error["cause"]["name"], error["cause"]["members"]) == ("low-space", ["tikv1", "tikv2"])
         for member in ("tikv1", "tikv2"):
             assert any(f"{member} is low on space" in lack for lack in error["lacks"]), error["lacks"]
     finally:
-        assert yard("down", "--name", NAME, "--delete-data").code == exits.OK
+        assert yard("down", "--name", NAME, "--delete-data").code == exit_codes.OK
 
 
 def test_an_image_that_is_nowhere(yard: Shell) -> None:
     yard.env["TIKV_IMAGE"] = "drillyard/no-such-image:1"
     ran = up(yard)
-    assert ran.code == exits.COULD_NOT_START
+    assert ran.code == exit_codes.COULD_NOT_START
     error = ran.document["error"]
     assert "image drillyard/no-such-image:1 is not here and cannot be pulled" in error["text"]
     assert error["mend"]
@@ -353,7 +353,7 @@ def foreign_image(tmp_path: Path) -> Iterator[str]:
 def test_an_image_for_another_architecture(foreign_image: str, yard: Shell) -> None:
     yard.env["TIKV_IMAGE"] = foreign_image
     ran = up(yard)
-    assert ran.code == exits.COULD_NOT_START, ran
+    assert ran.code == exit_codes.COULD_NOT_START, ran
     error = ran.document["error"]
     assert f"{foreign_image} is made for " in error["text"]
     assert "multi-architecture" in error["mend"]
@@ -363,7 +363,10 @@ def test_an_image_for_another_architecture(foreign_image: str, yard: Shell) -> N
 def test_no_docker(yard: Shell, tmp_path: Path) -> None:
     yard.env["PATH"] = str(tmp_path)
     ran = up(yard)
-    assert (ran.code, ran.document["error"]["text"]) == (exits.COULD_NOT_START, "there is no `docker` command here")
+    assert (ran.code, ran.document["error"]["text"]) == (
+        exit_codes.COULD_NOT_START,
+        "there is no `docker` command here",
+    )
 
 
 def test_no_daemon(yard: Shell, tmp_path: Path) -> None:
@@ -372,7 +375,7 @@ def test_no_daemon(yard: Shell, tmp_path: Path) -> None:
     for words in (("up", *QUICK), ("status", "--name", NAME), ("verify", "--name", NAME), ("down", "--name", NAME)):
         ran = yard(*words, "--json")
         told = f"no Docker daemon answers at {yard.env['DOCKER_HOST']}"
-        assert (ran.code, ran.document["error"]["text"]) == (exits.COULD_NOT_START, told), words
+        assert (ran.code, ran.document["error"]["text"]) == (exit_codes.COULD_NOT_START, told), words
     listed = yard("list", "--json").document
     assert listed["unreachable"][0]["deployment"] == NAME
     del yard.env["DOCKER_HOST"]
@@ -381,7 +384,7 @@ def test_no_daemon(yard: Shell, tmp_path: Path) -> None:
 def test_no_compose_plugin(yard: Shell, tmp_path: Path) -> None:
     yard.env["DOCKER_CONFIG"] = str(tmp_path)
     ran = up(yard)
-    assert ran.code == exits.COULD_NOT_START
+    assert ran.code == exit_codes.COULD_NOT_START
     assert ran.document["error"]["text"] == "`docker compose` is missing or older than v2"
 
 
@@ -399,7 +402,7 @@ def test_ctrl_c_saves_evidence_and_leaves_a_cluster_that_can_be_taken_down(yard:
     waiting.send_signal(signal.SIGINT)
     out, _ = waiting.communicate(timeout=60)
     told = json.loads(out)
-    assert told["exit_code"] == exits.INTERRUPTED
+    assert told["exit_code"] == exit_codes.INTERRUPTED
     assert "evidence" in told["error"], told
     assert (Path(told["error"]["evidence"]) / "docker" / "pd0.json").exists()
     down = yard("down", "--name", NAME, "--delete-data", "--json").document["down"]

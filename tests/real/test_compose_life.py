@@ -12,7 +12,7 @@ import pytest
 from compose_subject import EMULATED, REAL_PD, docker, inspect, objects_of, remove_project
 
 import drillyard
-from drillyard.faces import exits
+from drillyard.cli import exit_codes
 from tests.support.shell import Shell
 from tests.support.waiting import until
 
@@ -50,21 +50,21 @@ def test_a_cluster_that_plain_compose_started_is_adopted_operated_and_taken_down
     yard: Shell, plain_project: str
 ) -> None:
     adopted = yard("adopt", plain_project, "--name", "mine", "--json")
-    assert adopted.code == exits.OK, adopted
+    assert adopted.code == exit_codes.OK, adopted
     assert [one["name"] for one in adopted.document["deployment"]["members"]] == [
         *(f"pd{at}" for at in range(3)),
         *(f"tikv{at}" for at in range(3)),
     ]
-    assert yard("verify", "--wait", "--name", "mine").code == exits.OK
+    assert yard("verify", "--wait", "--name", "mine").code == exit_codes.OK
     assert yard("connect", "--name", "mine", "--json").document["network"]["published"] == {
         "pd0:2379": "127.0.0.1:14379",
         "tikv0:20160": "127.0.0.1:14160",
         "tikv0:20180": "127.0.0.1:14180",
     }
     assert yard("kill", "tikv1", "--name", "mine", "--json").document["member"]["state"] == "stopped"
-    assert yard("verify", "--name", "mine").code == exits.NOT_READY
-    assert yard("restart", "tikv1", "--name", "mine").code == exits.OK
-    assert yard("verify", "--wait", "--name", "mine").code == exits.OK
+    assert yard("verify", "--name", "mine").code == exit_codes.NOT_READY
+    assert yard("restart", "tikv1", "--name", "mine").code == exit_codes.OK
+    assert yard("verify", "--wait", "--name", "mine").code == exit_codes.OK
     down = yard("down", "--name", "mine", "--delete-data", "--json").document["down"]
     assert (down["is_clean"], down["checked_containers"], len(down["stopped"])) == (True, 6, 6)
     assert objects_of(plain_project) == []
@@ -72,7 +72,7 @@ def test_a_cluster_that_plain_compose_started_is_adopted_operated_and_taken_down
 
 def test_what_is_no_project_is_refused_with_those_that_there_are(yard: Shell, plain_project: str) -> None:
     ran = yard("adopt", "no-such-project", "--json")
-    assert ran.code == exits.BAD_INPUT
+    assert ran.code == exit_codes.BAD_INPUT
     assert plain_project in ran.document["error"]["mend"]
 
 
@@ -82,50 +82,50 @@ def test_deployments_side_by_side_have_ports_of_their_own(yard: Shell) -> None:
     published = []
     for name in names:
         ran = yard("up", *QUICK, "--name", name, "--pd", "1", "--tikv", "1", "--json")
-        assert ran.code == exits.OK, ran
+        assert ran.code == exit_codes.OK, ran
         published.append(set(yard("connect", "--name", name, "--json").document["network"]["published"].values()))
     assert not published[0] & published[1]
-    assert [yard("verify", "--name", name).code for name in names] == [exits.OK] * 2
-    assert yard("down", "--name", "left", "--delete-data").code == exits.OK
-    assert yard("verify", "--name", "right").code == exits.OK, "the other one is not touched"
+    assert [yard("verify", "--name", name).code for name in names] == [exit_codes.OK] * 2
+    assert yard("down", "--name", "left", "--delete-data").code == exit_codes.OK
+    assert yard("verify", "--name", "right").code == exit_codes.OK, "the other one is not touched"
 
 
 def test_what_is_another_homes_is_not_touched(yard: Shell, tmp_path: Path) -> None:
     small = (*QUICK, "--pd", "1", "--tikv", "1")
-    assert yard("up", *small).code == exits.OK
+    assert yard("up", *small).code == exit_codes.OK
     other = Shell(tmp_path / "other")
     other.env |= {"PD_IMAGE": EMULATED.pd or "", "TIKV_IMAGE": EMULATED.tikv or ""}
     ran = other("up", *small, "--json")
-    assert ran.code == exits.BAD_INPUT
+    assert ran.code == exit_codes.BAD_INPUT
     assert "not from this home" in ran.document["error"]["text"]
-    assert yard("down").code == exits.OK
-    assert other("up", *small).code == exits.BAD_INPUT, "its volumes are its own too"
+    assert yard("down").code == exit_codes.OK
+    assert other("up", *small).code == exit_codes.BAD_INPUT, "its volumes are its own too"
     plan = other.home / "deployments" / "default" / "compose.json"
     plan.parent.mkdir(parents=True)
     plan.write_text((yard.home / "deployments" / "default" / "compose.json").read_text())
-    assert yard("up").code == exits.OK
+    assert yard("up").code == exit_codes.OK
     for words in (("status",), ("kill", "tikv0"), ("up",), ("down", "--delete-data")):
-        assert other(*words).code == exits.BAD_INPUT, words
-    assert yard("verify").code == exits.OK
+        assert other(*words).code == exit_codes.BAD_INPUT, words
+    assert yard("verify").code == exit_codes.OK
     plan.unlink()
 
 
 def test_what_compose_run_makes_is_no_member(yard: Shell) -> None:
-    assert yard("up", *QUICK, "--pd", "1", "--tikv", "1").code == exits.OK
+    assert yard("up", *QUICK, "--pd", "1", "--tikv", "1").code == exit_codes.OK
     directory = yard.home / "deployments" / "default"
     files = ("-p", "drillyard-default", "--project-directory", str(directory))
     run = ("run", "-d", "--no-deps", "--entrypoint", "sleep", "tikv0", "60")
     subprocess.run(["docker", "compose", *files, *run], env=yard.env, check=True, capture_output=True)
-    assert yard("verify").code == exits.OK
-    assert yard("restart", "tikv0").code == exits.OK
+    assert yard("verify").code == exit_codes.OK
+    assert yard("restart", "tikv0").code == exit_codes.OK
     assert yard("down", "--delete-data", "--json").document["down"]["is_clean"]
     assert objects_of("drillyard-default") == []
 
 
 def test_the_same_name_on_another_runtime_is_refused(yard: Shell) -> None:
-    assert yard("up", *QUICK, "--pd", "1", "--tikv", "1").code == exits.OK
+    assert yard("up", *QUICK, "--pd", "1", "--tikv", "1").code == exit_codes.OK
     ran = yard("up", "--runtime", "local", "--json")
-    assert ran.code == exits.BAD_INPUT
+    assert ran.code == exit_codes.BAD_INPUT
     assert "exists on the compose runtime" in ran.document["error"]["text"]
 
 
@@ -136,18 +136,18 @@ def relays() -> str:
 def test_where_addresses_cannot_be_reached_a_relay_proves_the_same(yard: Shell) -> None:
     yard.env |= RELAY
     ran = yard("up", *QUICK, "--json")
-    assert ran.code == exits.OK, ran
+    assert ran.code == exit_codes.OK, ran
     assert any("through the relay" in entry["text"] for entry in ran.document["report"]["timeline"])
     assert relays() == "", "it lives no longer than the command"
     docker("kill", "drillyard-default-tikv2-1")
     ran = yard("verify", "--json")
-    assert (ran.code, ran.document["error"]["culprit"]) == (exits.NOT_READY, "tikv2")
+    assert (ran.code, ran.document["error"]["culprit"]) == (exit_codes.NOT_READY, "tikv2")
 
 
 def test_a_relay_ends_with_a_command_that_was_killed(yard: Shell) -> None:
     yard.env |= RELAY
-    assert yard("up", *QUICK, "--pd", "1", "--tikv", "1").code == exits.OK
-    assert yard("pause", "tikv0").code == exits.OK
+    assert yard("up", *QUICK, "--pd", "1", "--tikv", "1").code == exit_codes.OK
+    assert yard("pause", "tikv0").code == exit_codes.OK
     waiting = yard.begin("verify", "--wait")
     assert waiting.stdout is not None
     for line in waiting.stdout:
@@ -160,12 +160,12 @@ def test_a_relay_ends_with_a_command_that_was_killed(yard: Shell) -> None:
 
 
 def test_logs_are_followed_through_a_restart(yard: Shell) -> None:
-    assert yard("up", *QUICK, "--pd", "1", "--tikv", "1").code == exits.OK
+    assert yard("up", *QUICK, "--pd", "1", "--tikv", "1").code == exit_codes.OK
     following = yard.begin("logs", "tikv0", "--follow", "--lines", "1")
     assert following.stdout is not None
     try:
         following.stdout.readline()  # the last that was written before; from here on it follows
-        assert yard("restart", "tikv0").code == exits.OK
+        assert yard("restart", "tikv0").code == exit_codes.OK
         told = []
         for line in following.stdout:
             told.append(line)
@@ -186,11 +186,11 @@ def members_by_hand(yard: Shell, name: str = "default") -> list[str]:
 
 def test_a_cluster_grows_and_shrinks_with_its_compose_file_and_keeps_its_data(yard: Shell) -> None:
     """Also when a change is killed on its way."""
-    assert yard("up", *QUICK, "--pd", "1", "--tikv", "1").code == exits.OK
+    assert yard("up", *QUICK, "--pd", "1", "--tikv", "1").code == exit_codes.OK
     assert members_by_hand(yard) == ["pd0", "tikv0"]
-    assert yard("put", "cart", "3 bolts").code == exits.OK
+    assert yard("put", "cart", "3 bolts").code == exit_codes.OK
     grown = yard("scale", "--tikv", "3", "--json")
-    assert grown.code == exits.OK, grown
+    assert grown.code == exit_codes.OK, grown
     assert grown.document["report"]["survivability"]["tikv"]["may_fail"] == 1, "three replicas"
     assert members_by_hand(yard) == ["pd0", "tikv0", "tikv1", "tikv2"]
     shrinking = yard.begin("scale", "--tikv", "2")
@@ -198,7 +198,7 @@ def test_a_cluster_grows_and_shrinks_with_its_compose_file_and_keeps_its_data(ya
     assert any("PD moves the regions" in line for line in shrinking.stdout)
     shrinking.kill()
     shrinking.communicate()
-    assert yard("scale", "--tikv", "2").code == exits.OK
+    assert yard("scale", "--tikv", "2").code == exit_codes.OK
     assert members_by_hand(yard) == ["pd0", "tikv0", "tikv1"]
     assert yard("get", "cart").out == "3 bolts\n"
     assert yard("down", "--delete-data", "--json").document["down"]["is_clean"]
@@ -208,10 +208,10 @@ def test_a_cluster_grows_and_shrinks_with_its_compose_file_and_keeps_its_data(ya
 @pytest.mark.timeout(300)
 def test_several_real_pds_join_and_leave_at_once(yard: Shell) -> None:
     yard.env["PD_IMAGE"] = REAL_PD.pd or ""
-    assert yard("up", "-n", "sized", *QUICK, "--pd", "1", "--tikv", "1").code == exits.OK
+    assert yard("up", "-n", "sized", *QUICK, "--pd", "1", "--tikv", "1").code == exit_codes.OK
     for pds in (["pd0", "pd1", "pd2"], ["pd0"]):
         scaled = yard("scale", "-n", "sized", "--pd", str(len(pds)))
-        assert scaled.code == exits.OK, scaled
+        assert scaled.code == exit_codes.OK, scaled
         assert members_by_hand(yard, "sized") == [*pds, "tikv0"]
 
 
@@ -219,10 +219,10 @@ def test_no_emulated_member_is_added_from_a_rebuilt_image(yard: Shell) -> None:
     image = yard.env["TIKV_IMAGE"] = f"drillyard/rebuilt:{os.urandom(4).hex()}"
     docker("tag", EMULATED.tikv or "", image)
     try:
-        assert yard("up", "-n", "sized", *QUICK, "--pd", "1", "--tikv", "1").code == exits.OK
+        assert yard("up", "-n", "sized", *QUICK, "--pd", "1", "--tikv", "1").code == exit_codes.OK
         docker("tag", EMULATED.pd or "", image)
         refused = yard("scale", "-n", "sized", "--tikv", "2")
-        assert refused.code == exits.BAD_INPUT
+        assert refused.code == exit_codes.BAD_INPUT
         assert "another release" in refused.err
         assert members_by_hand(yard, "sized") == ["pd0", "tikv0"]
     finally:
@@ -230,17 +230,17 @@ def test_no_emulated_member_is_added_from_a_rebuilt_image(yard: Shell) -> None:
 
 
 def test_containers_that_were_stopped_by_hand_come_up_again(yard: Shell) -> None:
-    assert yard("up", *QUICK).code == exits.OK
+    assert yard("up", *QUICK).code == exit_codes.OK
     names = docker("ps", "-q", "--filter", "label=com.docker.compose.project=drillyard-default").split()
     docker("stop", *names)
-    assert yard("verify").code == exits.NOT_READY
+    assert yard("verify").code == exit_codes.NOT_READY
     ran = yard("up", "--json")
-    assert ran.code == exits.OK, ran
+    assert ran.code == exit_codes.OK, ran
     assert [member["state"] for member in ran.document["report"]["members"]] == ["running"] * 6
 
 
 def test_an_adopted_cluster_is_forgotten_when_it_is_down(yard: Shell, plain_project: str) -> None:
-    assert yard("adopt", plain_project, "--name", "mine").code == exits.OK
+    assert yard("adopt", plain_project, "--name", "mine").code == exit_codes.OK
     down = yard("down", "--name", "mine", "--json").document["down"]
     assert (down["is_clean"], down["is_data_deleted"], len(down["kept"])) == (True, False, 6)
     assert yard("list", "--json").document["deployments"] == []

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 from compose_subject import REAL_PD, kill_project, remove_project
 
-from drillyard.faces import exits
+from drillyard.cli import exit_codes
 from tests.support.ports import free_ports
 from tests.support.shell import Shell
 
@@ -33,7 +33,7 @@ def yard(tmp_path: Path) -> Iterator[Shell]:
 
 def measured(yard: Shell, operation: str, member: str) -> dict[str, Any]:
     ran = yard(operation, member, "--measure", "--name", NAME, "--json")
-    assert ran.code == exits.OK, ran
+    assert ran.code == exit_codes.OK, ran
     outage: dict[str, Any] = ran.document["outage"]
     assert (outage["keys_left"], outage["regions_left_out"]) == ([], 0)
     assert all((region["is_served"], region["lost"]) == (True, 0) for region in outage["regions"]), outage
@@ -43,7 +43,7 @@ def measured(yard: Shell, operation: str, member: str) -> dict[str, Any]:
 @pytest.mark.timeout(400)
 def test_members_are_killed_and_paused_and_what_that_costs_is_told(yard: Shell) -> None:
     up = yard("up", "--runtime", "compose", "--profile", "laptop", "--name", NAME, "--json")
-    assert up.code == exits.OK, up
+    assert up.code == exit_codes.OK, up
     proven = [up.document["report"]["proven"]]
     left = {}
     for operation, undo, member in zip(("kill", "pause", "restart"), ("start", "resume", "verify"), TIKVS, strict=True):
@@ -51,7 +51,7 @@ def test_members_are_killed_and_paused_and_what_that_costs_is_told(yard: Shell) 
         left[member] = [one["leader_moved"] for one in outage["regions"] if one["outage_s"] is not None]
         yard(undo, *([] if undo == "verify" else [member]), "--name", NAME)
         verified = yard("verify", "--wait", "--timeout", "100", "--name", NAME, "--json")
-        assert verified.code == exits.OK, verified
+        assert verified.code == exit_codes.OK, verified
         proven.append(verified.document["report"]["proven"])
     assert all(words.startswith("real PD") for words in proven), proven
     assert any(words.startswith("real PD 8.1") for words in proven), "no gate waits for a version, but PD reports one"
@@ -62,7 +62,7 @@ def test_members_are_killed_and_paused_and_what_that_costs_is_told(yard: Shell) 
         assert fault["effect"].startswith(f"container drillyard-{NAME}-tikv1-1 ")
         (healed,) = yard("fault", "heal", "--all", "--name", NAME, "--json").document["faults"]
         assert healed["state"] == "undone"
-        assert yard("verify", "--wait", "--timeout", "100", "--name", NAME).code == exits.OK
+        assert yard("verify", "--wait", "--timeout", "100", "--name", NAME).code == exit_codes.OK
 
     leader = yard("verify", "--name", NAME, "--json").document["report"]["pd_leader"]
     outage = measured(yard, "kill", leader)

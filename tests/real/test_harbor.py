@@ -17,13 +17,14 @@ from compose_subject import docker, objects_of, remove_project
 
 from drillyard.access import Scope
 from drillyard.clients.http import HttpClient
-from drillyard.drills import catalogue, solving
+from drillyard.drills import catalogue
 from drillyard.drills.grading import GradeResult
-from drillyard.drills.recording import LiveTape
 from drillyard.drills.run import TrialOrder, grade_tape, run_drill
-from drillyard.operators import endpoint
+from drillyard.drills.trial import solution_requests
+from drillyard.drills.trial.tape_file import LiveTape
+from drillyard.operators.registry import Operator
 from drillyard.operators.session import OperatorSession
-from drillyard.operators.table import Operator
+from drillyard.operators.transports import http_api
 from drillyard.runtimes.contract import UpRequest
 
 pytestmark = pytest.mark.timeout(1800)
@@ -105,11 +106,11 @@ def test_the_requests_of_the_oracle_pass(name: str, tmp_path: Path) -> None:
     seed, tapes, statuses = catalogue.seed_in_suite(name, 1), list[LiveTape](), set[int]()
 
     async def operate(session: OperatorSession) -> None:
-        async with endpoint.serving(session) as address:
+        async with http_api.serving(session) as address:
             url = urlsplit(address)
             client = HttpClient(url.netloc)
             try:
-                for path, body in solving.requests_of(catalogue.load(name, seed), tapes[0]):
+                for path, body in solution_requests.requests_of(catalogue.load(name, seed), tapes[0]):
                     statuses.add((await client.send("POST", url.path + path, body, timeout_s=1200)).status)
                     if 410 in statuses:
                         break

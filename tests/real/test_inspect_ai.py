@@ -15,7 +15,7 @@ import pytest
 from drillyard.drills import catalogue
 from drillyard.drills.grading import GradeResult
 from drillyard.drills.run import grade_tape
-from drillyard.judge.causes.catalogue import CAUSES
+from drillyard.health.causes.catalogue import CAUSES
 from drillyard.operators.tools import action_tools, trial_tools
 
 pytestmark = pytest.mark.timeout(1200)
@@ -27,7 +27,7 @@ OPTIONS = "--model", "mockllm/model", "--display", "none", "--log-format", "json
 # The model reads the member from the page. Two of its calls are wrong, and it is told so.
 REPAIRING = """
 import json, sys
-from drillyard.faces.inspect_tasks import tools
+from drillyard.integrations.inspect_tasks import tools
 from inspect_ai import eval
 from inspect_ai.agent import react
 from inspect_ai.model import ModelOutput, ModelUsage, get_model

@@ -11,8 +11,8 @@ import yaml
 from compose_subject import EMULATED, REAL_PD
 from kubernetes_node import running
 
+from drillyard.cli import exit_codes
 from drillyard.drills import catalogue
-from drillyard.faces import exits
 from drillyard.runtimes.kubernetes.namespace import PERMISSIONS
 from tests.support.waiting import until
 
@@ -56,7 +56,7 @@ def up(node, yard, *more):
 
 def ready(yard):
     ran = yard("verify", "--wait", "--timeout", "180")
-    assert ran.code == exits.OK, ran
+    assert ran.code == exit_codes.OK, ran
 
 
 def cause(yard):
@@ -70,13 +70,13 @@ def test_data_survives_all_pods_and_down_until_it_is_deleted(node, shell):
     assert (report["is_ready"], len(report["members"])) == (True, 6), report
     rendered = yard("render", "kubernetes", "--profile", "laptop").out
     assert node.kubectl("diff", "--server-side", "--field-manager=drillyard", "-f", "-", given=rendered) == ""
-    assert yard("put", "cart", "3 bolts").code == exits.OK
+    assert yard("put", "cart", "3 bolts").code == exit_codes.OK
 
     assert yard("kill", "tikv1", "--json").document["member"]["exit"]["signal"] == "SIGKILL"
     assert "Welcome to TiKV" in yard("logs", "tikv1", "--tail", "999").out  # also while its next container starts
     assert cause(yard)["name"] == "stopped"
     assert "Welcome to TiKV" in yard("logs", "tikv1", "--tail", "999").out
-    assert yard("start", "tikv1").code == exits.OK
+    assert yard("start", "tikv1").code == exit_codes.OK
     ready(yard)
 
     before = {one["metadata"]["uid"] for one in node.items(namespace, "pods")}
@@ -85,14 +85,14 @@ def test_data_survives_all_pods_and_down_until_it_is_deleted(node, shell):
     assert before.isdisjoint(one["metadata"]["uid"] for one in node.items(namespace, "pods"))
     assert yard("get", "cart").out == "3 bolts\n"
 
-    assert yard("down").code == exits.OK
+    assert yard("down").code == exit_codes.OK
     assert node.names(namespace, KINDS) == ["kube-root-ca.crt"]
     assert len(node.names(namespace, "persistentvolumeclaims")) == 6
     assert yard("logs", "pd0").out
-    assert yard("up", "--timeout", "180").code == exits.OK
+    assert yard("up", "--timeout", "180").code == exit_codes.OK
     assert yard("get", "cart").out == "3 bolts\n"
 
-    assert yard("down", "--delete-data").code == exits.OK
+    assert yard("down", "--delete-data").code == exit_codes.OK
     assert namespace not in node.names("default", "namespaces")
     until(
         lambda: not [one for one in node.items("default", "pv") if one["spec"]["claimRef"]["namespace"] == namespace],
@@ -105,29 +105,29 @@ def test_data_survives_all_pods_and_down_until_it_is_deleted(node, shell):
 @pytest.mark.long
 def test_members_faults_load_and_clients(node, shell, tmp_path):
     yard = named(shell, "work")
-    assert up(node, yard).code == exits.OK
+    assert up(node, yard).code == exit_codes.OK
     until(lambda: "tolerates   1 PD failure and 1 TiKV failure" in yard("status").out, timeout_s=180, interval_s=1)
-    assert yard("pause", "pd1").code == exits.OK
+    assert yard("pause", "pd1").code == exit_codes.OK
     assert cause(yard)["name"] == "paused"
-    assert yard("resume", "pd1").code == exits.OK
+    assert yard("resume", "pd1").code == exit_codes.OK
     assert yard("stop", "tikv2", "--json").document["member"]["exit"] == {
         "code": 0,
         "signal": None,
         "asked": True,
         "oom": False,
     }
-    assert yard("stop", "tikv2").code == exits.BAD_INPUT
+    assert yard("stop", "tikv2").code == exit_codes.BAD_INPUT
     assert [yard(*words).code for words in (("start", "tikv2"), ("restart", "pd2"))] == [0, 0]
     ready(yard)
 
     for kind, name in (("kill", "killed"), ("pause", "paused")):
-        assert yard("fault", "add", kind, "tikv0").code == exits.OK
+        assert yard("fault", "add", kind, "tikv0").code == exit_codes.OK
         assert (cause(yard)["name"], cause(yard)["members"]) == (name, ["tikv0"])
         load = yard("load", "a", "--duration", "3", "--rate", "50", "--keys", "20", "--json").document["load"]
         assert (load["acknowledged"] > 0, load["lost"]) == (True, 0)
-        assert yard("fault", "heal", "--all").code == exits.OK
+        assert yard("fault", "heal", "--all").code == exit_codes.OK
         ready(yard)
-    assert yard("diagnose").code == exits.OK
+    assert yard("diagnose").code == exit_codes.OK
 
     yard("put", "cart", "3 bolts")
     (tmp_path / "hosts").touch()
@@ -149,11 +149,11 @@ def test_members_faults_load_and_clients(node, shell, tmp_path):
 @pytest.mark.long
 def test_a_cluster_grows_and_shrinks_with_its_claims(node, shell):
     yard = named(shell, "size")
-    assert up(node, yard, "--pd", "1", "--tikv", "1").code == exits.OK
+    assert up(node, yard, "--pd", "1", "--tikv", "1").code == exit_codes.OK
     yard("put", "cart", "3 bolts")
     for pd, tikv in ((3, 3), (2, 1)):
         ran = yard("scale", "--pd", str(pd), "--tikv", str(tikv))
-        assert ran.code == exits.OK, ran
+        assert ran.code == exit_codes.OK, ran
         assert [len(node.names("drillyard-size", kind)) for kind in ("pods", "pvc")] == [pd + tikv] * 2
     assert yard("get", "cart").out == "3 bolts\n"
 
@@ -182,7 +182,9 @@ def test_basics_are_graded(node, shell, name):
 def test_a_pod_that_does_not_start_has_its_cause(node, shell, variable, value, name):
     shell.env[variable] = value
     document = up(node, named(shell, "stuck"), "--pd", "1", "--tikv", "1", "--json").document
-    assert (document["exit_code"], document["error"]["cause"]["name"]) == (exits.MEMBER_EXITED, name), document["error"]
+    assert (document["exit_code"], document["error"]["cause"]["name"]) == (exit_codes.MEMBER_EXITED, name), document[
+        "error"
+    ]
 
 
 @pytest.mark.long
@@ -192,7 +194,7 @@ def test_a_server_that_ends_after_each_start_has_its_cause(node, shell, tmp_path
     (tmp_path / "t.toml").write_text(f'pd = 1\n[[tikv]]\nname = "only"\nflags = ["{flag}"]\n')
     yard = named(shell, "loop")
     words = "up", "--runtime", "kubernetes", "--context", node.context, "--topology", str(tmp_path / "t.toml")
-    assert yard(*words, "--timeout", "180").code == exits.MEMBER_EXITED
+    assert yard(*words, "--timeout", "180").code == exit_codes.MEMBER_EXITED
     until(lambda: (cause(yard)["name"], cause(yard)["members"]) == (name, ["only"]), timeout_s=180, interval_s=1)
 
 
@@ -203,7 +205,10 @@ def test_the_listed_permissions_are_needed_and_enough(node, shell):
     yard = named(shell, "rbac")
     start = partial(yard, "up", "--runtime", "kubernetes", "--context", "visitor", "--pd", "1", "--tikv", "1", "--json")
     document = start().document
-    assert (document["exit_code"], document["error"]["cause"]["name"]) == (exits.COULD_NOT_START, "missing-permission")
+    assert (document["exit_code"], document["error"]["cause"]["name"]) == (
+        exit_codes.COULD_NOT_START,
+        "missing-permission",
+    )
     assert shell("list", "--json").document["deployments"] == []
     rules = [
         {"apiGroups": ["", "apps", "batch", "policy"], "resources": [one], "verbs": verbs}
@@ -213,7 +218,7 @@ def test_the_listed_permissions_are_needed_and_enough(node, shell):
     node.kubectl("apply", "-f", "-", given=json.dumps(role | {"rules": rules}))
     node.kubectl("create", "clusterrolebinding", "visitor", "--clusterrole=visitor", "--user=visitor")
     try:
-        assert start("--timeout", "180").code == exits.OK
+        assert start("--timeout", "180").code == exit_codes.OK
         assert [yard(*words).code for words in (("restart", "tikv0"), ("logs",), ("down", "--delete-data"))] == [
             0,
             0,
@@ -227,12 +232,12 @@ def test_the_listed_permissions_are_needed_and_enough(node, shell):
 def test_objects_of_others_are_left_alone(node, shell, tmp_path):
     yard, namespace = named(shell, "shared"), "drillyard-shared"
     assert "--context" in yard("up", "--runtime", "kubernetes").err
-    assert up(node, yard, "--pd", "1", "--tikv", "1").code == exits.OK
+    assert up(node, yard, "--pd", "1", "--tikv", "1").code == exit_codes.OK
     with node.shell(tmp_path / "other") as other:
         assert "is not of this deployment" in up(node, named(other, "shared")).err
     node.kubectl("-n", namespace, "create", "configmap", "theirs")
     ran = yard("down", "--delete-data")
-    assert (ran.code, "configmaps/theirs" in ran.out) == (exits.OK, True), ran
+    assert (ran.code, "configmaps/theirs" in ran.out) == (exit_codes.OK, True), ran
     assert node.names(namespace, f"{KINDS},pvc") == ["kube-root-ca.crt", "theirs"]
     node.kubectl("delete", "namespace", namespace)
 
@@ -272,12 +277,12 @@ def test_pods_of_an_operator_are_adopted_and_only_read(node, shell, prefix, key)
     node.kubectl("create", "namespace", "tidb")
     try:
         node.kubectl("-n", "tidb", "apply", "-f", "-", given=yaml.safe_dump_all(in_shape_of_operator(prefix, key)))
-        until(lambda: shell("adopt", "basic", *place).code == exits.OK, timeout_s=180, interval_s=1)
+        until(lambda: shell("adopt", "basic", *place).code == exit_codes.OK, timeout_s=180, interval_s=1)
         assert "there are: basic" in shell("adopt", "other", *place).err
-        assert yard("act", "set", "setting=replication.max-replicas", "value=1", "--yes").code == exits.BAD_INPUT
-        assert shell("attach", "basic", "--allow-actions").code == exits.OK
+        assert yard("act", "set", "setting=replication.max-replicas", "value=1", "--yes").code == exit_codes.BAD_INPUT
+        assert shell("attach", "basic", "--allow-actions").code == exit_codes.OK
         until(
-            lambda: yard("act", "set", "setting=replication.max-replicas", "value=1", "--yes").code == exits.OK,
+            lambda: yard("act", "set", "setting=replication.max-replicas", "value=1", "--yes").code == exit_codes.OK,
             timeout_s=180,
             interval_s=1,
         )

@@ -11,7 +11,7 @@ import pytest
 from real_pd import executable
 
 import drillyard
-from drillyard.faces.api import Cluster, Ending, Wanted, Yard
+from drillyard.api import Cluster, Ending, Wanted, Yard
 from drillyard.model.topology import Topology
 from drillyard.runtimes.local.plans import Executable, Executables
 from drillyard.runtimes.local.runtime import LocalRuntime

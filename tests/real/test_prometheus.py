@@ -14,7 +14,7 @@ from typing import Any
 import pytest
 from real_pd import executable
 
-from drillyard.faces import exits
+from drillyard.cli import exit_codes
 from drillyard.monitoring.panels import ANNOTATIONS, CLUSTER, WATCHER
 from drillyard.monitoring.queries import without_leader
 from tests.support.ports import free_port
@@ -64,7 +64,7 @@ def prometheus(
     address, watched = f"127.0.0.1:{free_port()}", str(free_port())
     try:
         up = yard("up", "--timeout", "100", *options_of(kind, directory, yard.topology(), request))
-        assert up.code == exits.OK, up.out + up.err
+        assert up.code == exit_codes.OK, up.out + up.err
         config = directory / "prometheus.yaml"
         interval = "5" if kind == "real" else "1"  # also the time-out of a scrape, and a real store has many series
         options = ("--interval", interval, "--metrics", watched, "--rules", str(directory / "rules.yaml"))
@@ -112,33 +112,33 @@ def test_prometheus_has_the_figures_of_every_member(prometheus: tuple[Shell, str
 
 def test_a_killed_store_fires_an_alert_and_every_panel_has_data(prometheus: tuple[Shell, str]) -> None:
     yard, address = prometheus
-    assert yard("load", "a", "--duration", "1", "--keys", "10").code == exits.OK
-    assert yard("fault", "add", "evict-leaders", "tikv0").code == exits.OK
-    assert yard("kill", "tikv1").code == exits.OK
+    assert yard("load", "a", "--duration", "1", "--keys", "10").code == exit_codes.OK
+    assert yard("fault", "add", "evict-leaders", "tikv0").code == exit_codes.OK
+    assert yard("kill", "tikv1").code == exit_codes.OK
     wait_for(address, 'up{member="tikv1"}', "0")
     wait_for(address, FIRING, "1")
     for query in (*OF_DASHBOARD, *(annotation.query for annotation in ANNOTATIONS)):
         asked = query.replace("$cluster", "default").replace("$__rate_interval", "1m")
         found = until(lambda asked=asked: ask(address, asked), f"data for {asked}", PATIENCE_S, interval_s=0.2)
         assert all(one["value"][1] != "NaN" for one in found), asked
-    assert yard("start", "tikv1").code == exits.OK
+    assert yard("start", "tikv1").code == exit_codes.OK
     wait_for(address, 'up{member="tikv1"}', "1")
 
 
 def test_lost_quorums_are_alerts_and_one_lost_store_is_none(prometheus: tuple[Shell, str], kind: str) -> None:
     yard, address = prometheus
     regions = 'count(ALERTS{alertname="RegionsWithoutLeader"%s}) or vector(0)'
-    assert yard("fault", "heal", "--all").code == exits.OK
-    assert yard("verify", "--wait").code == exits.OK
-    assert yard("kill", "tikv2").code == exits.OK
+    assert yard("fault", "heal", "--all").code == exit_codes.OK
+    assert yard("verify", "--wait").code == exit_codes.OK
+    assert yard("kill", "tikv2").code == exit_codes.OK
     wait_for(address, FIRING.replace("tikv1", "tikv2"), "1")
     wait_for(address, without_leader(), "0")
     wait_for(address, regions % "", "0")
-    assert yard("kill", "tikv1").code == exits.OK
+    assert yard("kill", "tikv1").code == exit_codes.OK
     wait_for(address, f"{without_leader()} > bool 0", "1")
     wait_for(address, regions % (', alertstate="firing"' if kind == "real" else ""), "1")  # pending saves half a minute
     wait_for(address, "sum(tikv_raftstore_leader_missing)", "0")
-    assert yard("start", "tikv1").code == exits.OK
+    assert yard("start", "tikv1").code == exit_codes.OK
     wait_for(address, regions % "", "0")
-    assert yard("down").code == exits.OK
+    assert yard("down").code == exit_codes.OK
     wait_for(address, 'count(ALERTS{alertname="PdWithoutLeader", alertstate="firing"})', "1")

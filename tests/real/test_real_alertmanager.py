@@ -14,7 +14,7 @@ from typing import Any
 
 import pytest
 
-from drillyard.judge.incidents import Change, Finding, Incident, IncidentEvent, Symptom
+from drillyard.health.incidents import Change, Finding, Incident, IncidentEvent, Symptom
 from drillyard.system.http_server import Response, ServerRequest, serving
 from drillyard.watch import alertmanager
 from drillyard.watch.alertmanager import Alertmanager

@@ -13,9 +13,9 @@ from typing import Any
 import pytest
 from real_pd import executable
 
+from drillyard.api import Yard
 from drillyard.clients.pd_api import EVICTION
-from drillyard.faces.api import Yard
-from drillyard.flows import pd_joining
+from drillyard.operations import pd_joining
 from tests.support.shell import Shell
 from tests.support.waiting import until
 

@@ -14,8 +14,8 @@ from typing import Any
 import pytest
 from real_pd import executable
 
+from drillyard.cli import exit_codes
 from drillyard.clients.tikv import RawClient
-from drillyard.faces import exits
 from drillyard.wire import kvrpcpb, services
 from tests.support.shell import CLI, Shell
 from tests.support.waiting import until
@@ -38,7 +38,7 @@ def yard(tmp_path: Path) -> Iterator[Shell]:
 
 def succeed(yard: Shell, *words: str) -> dict[str, Any]:
     ran = yard(*words, "--json")
-    assert ran.code == exits.OK, ran
+    assert ran.code == exit_codes.OK, ran
     return ran.document
 
 
@@ -77,10 +77,10 @@ def test_one_file_too_few_is_refused_and_the_demand_is_enough(binaries: tuple[st
         return subprocess.run([*command, *binaries], env=yard.env, capture_output=True, text=True, check=False)
 
     refused = up(1767)
-    assert refused.returncode == exits.COULD_NOT_START
+    assert refused.returncode == exit_codes.COULD_NOT_START
     assert "tikv0 needs 1768 open files, and the limit is 1767" in refused.stderr
     started = up(1768)
-    assert started.returncode == exits.OK, started.stderr
+    assert started.returncode == exit_codes.OK, started.stderr
 
 
 async def ask_for_a_ttl(pd: str) -> None:

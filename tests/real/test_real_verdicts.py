@@ -8,7 +8,7 @@ import pytest
 from real_pd import executable
 
 import drillyard
-from drillyard.faces.api import NotReady
+from drillyard.api import NotReady
 from drillyard.inputs.topology_file import parse_topology
 from tests.support.verdict_proofs import many_regions, random_faults
 

@@ -13,8 +13,8 @@ from pathlib import Path
 from typing import Any
 
 import drillyard
-from drillyard.faces.api import SyncCluster
-from drillyard.judge.report import Ending
+from drillyard.api import SyncCluster
+from drillyard.health.report import Ending
 from drillyard.model.topology import PURPOSES, Topology
 from tests.support.ports import free_port
 from tests.support.waiting import until

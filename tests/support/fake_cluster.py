@@ -14,7 +14,7 @@ from drillyard.clients.http import HttpAnswer
 from drillyard.clients.pd_api import EVICTION, PdApi
 from drillyard.clients.pd_requests import PdRefusal
 from drillyard.errors import RuntimeRefusal
-from drillyard.judge.report import Silence
+from drillyard.health.report import Silence
 from drillyard.model.deployment import Deployment, LogTail, Operation
 from drillyard.model.member import DeployedMember, Exit
 from drillyard.model.observation import PeerRole, PeerSeen, Probe, RegionSeen, RegionsSeen

@@ -4,10 +4,10 @@ import asyncio
 from contextlib import asynccontextmanager, suppress
 
 from drillyard.clients.pd_requests import PdRefusal
-from drillyard.flows.operate import operate
-from drillyard.flows.up import verify
-from drillyard.judge.report import Ending
+from drillyard.health.report import Ending
 from drillyard.model.deployment import Operation
+from drillyard.operations.operate import operate
+from drillyard.operations.up import verify
 from tests.support.waiting import until_async
 
 PATH = "/admin/unsafe/remove-failed-stores"

@@ -15,8 +15,8 @@ from typing import Any
 from drillyard.access import ClusterAccess
 from drillyard.actions.executor import ActionExecutor
 from drillyard.model.tape import Kind
+from drillyard.operators.registry import OperatorOptions, operator_of
 from drillyard.operators.session import OperatorSession, SessionTerms
-from drillyard.operators.table import OperatorOptions, operator_of
 from tests.support.fake_cluster import troubled
 from tests.support.waiting import until
 

@@ -17,7 +17,7 @@ from typing import Any
 
 from drillyard.emulator.store.mvcc import LOGICAL_BITS, MAX_TS
 
-RECORDED = Path(__file__).parents[1] / "cluster" / "tikv" / "recorded"
+RECORDED = Path(__file__).parents[1] / "cluster" / "emulator" / "tikv" / "recorded"
 SETS = sorted(path.name.removeprefix("answers-").partition(".")[0] for path in RECORDED.glob("answers-*"))
 FIRST_TS = 2_200_000_000_000 << LOGICAL_BITS  # in 2039, so that PD's own timestamps change no answer
 CASE_TS = 1 << 36

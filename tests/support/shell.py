@@ -16,7 +16,7 @@ from typing import Any
 
 import pytest
 
-from drillyard.faces.api import Ending, Yard
+from drillyard.api import Ending, Yard
 from tests.support.ports import free_ports
 from tests.support.schema_check import problems
 

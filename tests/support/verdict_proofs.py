@@ -16,11 +16,11 @@ from typing import Any
 
 import drillyard
 from drillyard.access import ClusterAccess, Scope
+from drillyard.api import Cluster
 from drillyard.clients.calls import CallFailed
 from drillyard.clients.region_requests import RegionRequests, RequestEffect
-from drillyard.faces.api import Cluster
 from drillyard.faults.fault import Fault, FaultRefused
-from drillyard.judge.report import Report
+from drillyard.health.report import Report
 from drillyard.model.topology import Role, Topology
 from drillyard.system import environment
 from drillyard.wire import keys, kvrpcpb

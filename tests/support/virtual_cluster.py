@@ -4,8 +4,8 @@ import asyncio
 from dataclasses import replace
 
 from drillyard.access import Scope
-from drillyard.flows.up import up
-from drillyard.judge.report import Ending
+from drillyard.health.report import Ending
+from drillyard.operations.up import up
 from drillyard.runtimes.choice import Runtimes
 from drillyard.runtimes.contract import UpRequest
 from drillyard.runtimes.virtual import world

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
     from drillyard.access import ClusterAccess
-    from drillyard.judge.survivability import Survivability
+    from drillyard.health.survivability import Survivability
     from drillyard.model.observation import Observation
     from drillyard.model.topology import Role
 
@@ -51,7 +51,7 @@ class Cost:
 
 async def observe(cluster: ClusterAccess, *roles: Role) -> tuple[Observation, Survivability]:
     """With more patience if it is not known at first which members of these roles may fail."""
-    from drillyard.judge.survivability import survivability_of
+    from drillyard.health.survivability import survivability_of
 
     for timeout_s in ANSWER_S:
         seen = await cluster.observe(timeout_s)

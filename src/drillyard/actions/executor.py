@@ -21,9 +21,9 @@ from drillyard.actions.requests import Answer, Outcome, Policy, Prediction, Requ
 from drillyard.actions.table import Action, Call, action, action_named, actions
 from drillyard.clients.calls import CallFailed
 from drillyard.errors import DrillyardError, Misuse, RuntimeRefusal, WrongState
-from drillyard.flows.hosts import check_host
+from drillyard.health.report import MemberRow, Report, state_of
 from drillyard.inputs.documents import storable
-from drillyard.judge.report import MemberRow, Report, state_of
+from drillyard.operations.hosts import check_host
 
 NO_CHANGES = "the policy allows no changes"
 

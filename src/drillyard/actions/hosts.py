@@ -35,8 +35,8 @@ async def host(cluster: ClusterAccess, member: MemberName) -> dict[str, Any]:
     """Show a member's process and files: how it last ended, its flags, its listener, and its data directories."""
     import asyncio
 
-    from drillyard.flows.hosts import memory_limit_of
-    from drillyard.judge.report import state_of
+    from drillyard.health.report import state_of
+    from drillyard.operations.hosts import memory_limit_of
     from drillyard.runtimes.data_dirs import directories_of
 
     one = (await cluster.refresh()).member(member)
@@ -69,7 +69,7 @@ async def host(cluster: ClusterAccess, member: MemberName) -> dict[str, Any]:
 @action(changes=False, is_on_host=True)
 async def ping(cluster: ClusterAccess, member: MemberName) -> dict[str, Any]:
     """Show the round-trip times from a member to each other member and to clients."""
-    from drillyard.flows.ping import ping
+    from drillyard.operations.ping import ping
 
     return await ping(cluster, member)
 

@@ -11,7 +11,7 @@ from drillyard.errors import WrongState
 
 if TYPE_CHECKING:
     from drillyard.access import ClusterAccess
-    from drillyard.judge.report import MemberRow, Report
+    from drillyard.health.report import MemberRow, Report
 
 DOWN, ALIVE = ("stopped", "exited", "not started"), ("running", "paused")
 RETURNS = OwnCommand(takes_several=True)
@@ -19,8 +19,8 @@ LEAVES = OwnCommand(takes_several=True, is_measurable=True)
 
 
 async def _operate(cluster: ClusterAccess, operation: str, member: str) -> MemberRow:
-    from drillyard.flows.operate import operate
     from drillyard.model.deployment import Operation
+    from drillyard.operations.operate import operate
 
     return await operate(cluster, Operation(operation), member)
 
@@ -76,7 +76,7 @@ async def pause(cluster: ClusterAccess, member: MemberName) -> MemberRow:
 
 
 async def _cost_of_replacing(cluster: ClusterAccess, member: str) -> Cost:
-    from drillyard.flows.replace import check_replacement
+    from drillyard.operations.replace import check_replacement
 
     await check_replacement(cluster, member)
     one = cluster.member(member)
@@ -88,7 +88,7 @@ async def replace(cluster: ClusterAccess, member: MemberName) -> Report:
     """Start a member anew, without its old data.
 
     PD is told that the old member is gone for good, and the new one is filled from the others."""
-    from drillyard.flows.replace import replace_member
+    from drillyard.operations.replace import replace_member
 
     return await replace_member(cluster, member)
 
@@ -109,7 +109,7 @@ async def _cost_of_restarting_all(cluster: ClusterAccess) -> Cost:
 @action(cost=_cost_of_restarting_all, command=OwnCommand(option_of="restart"))
 async def rolling_restart(cluster: ClusterAccess) -> Report:
     """Restart all members, one after the other."""
-    from drillyard.flows.rolling_restart import restart_all
+    from drillyard.operations.rolling_restart import restart_all
 
     return await restart_all(cluster)
 
@@ -138,8 +138,8 @@ async def scale(
     """Add members to a running cluster, or remove them.
 
     The cluster keeps its data and continues to serve."""
-    from drillyard.flows.scale import scale
     from drillyard.model.resize import Size
+    from drillyard.operations.scale import scale
 
     return await scale(cluster, Size(pd, tikv), timeout_s)
 

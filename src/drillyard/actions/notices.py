@@ -14,7 +14,7 @@ if TYPE_CHECKING:
 @action(changes=False)
 async def notices(cluster: ClusterAccess) -> list[dict[str, Any]]:
     """Show the latest notices of other teams: planned work, recent changes, news of hosts."""
-    from drillyard.flows.notices import read
+    from drillyard.operations.notices import read
 
     await cluster.refresh()
     return [{"ago_s": round(cluster.clock.now() - at), "text": text} for at, text in read(cluster)]
@@ -27,7 +27,7 @@ async def post_notice(
     ago_s: Annotated[int | float, "how long ago it happened", Least(0)] = 0,
 ) -> str:
     """Add a notice."""
-    from drillyard.flows.notices import post
+    from drillyard.operations.notices import post
 
     post(cluster, text, ago_s)
     return "It is posted."

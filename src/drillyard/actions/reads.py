@@ -22,10 +22,10 @@ LONGEST_WINDOW_S = 30
 @action(changes=False)
 async def members(cluster: ClusterAccess) -> dict[str, Any]:
     """Show the members, their state, and how many may still fail (null: that is not known now)."""
-    from drillyard.flows.hosts import hosts_down
-    from drillyard.judge.report import state_of
-    from drillyard.judge.survivability import survivability_of
+    from drillyard.health.report import state_of
+    from drillyard.health.survivability import survivability_of
     from drillyard.model.observation import Probe, StoresSeen, store_at
+    from drillyard.operations.hosts import hosts_down
 
     seen, unreachable = await cluster.observe(), hosts_down(cluster)
     found, listed = survivability_of(seen), seen.answer_once(Probe.STORES, StoresSeen) or StoresSeen(())
@@ -43,7 +43,7 @@ async def members(cluster: ClusterAccess) -> dict[str, Any]:
 @action(changes=False)
 async def clients(cluster: ClusterAccess) -> dict[str, Any]:
     """Show what the applications see: the state of each job, its operations, errors, and calls by member."""
-    from drillyard.flows.applications import jobs_of
+    from drillyard.operations.applications import jobs_of
 
     return {"jobs": await jobs_of(cluster)}
 
@@ -51,7 +51,7 @@ async def clients(cluster: ClusterAccess) -> dict[str, Any]:
 @action(changes=False)
 async def pd_members(cluster: ClusterAccess) -> dict[str, Any]:
     """Show PD's members, their health, and their leader. `pd-get /members` has their priorities."""
-    from drillyard.flows.pd_members import pd_members
+    from drillyard.operations.pd_members import pd_members
 
     return await pd_members(cluster)
 
@@ -115,10 +115,10 @@ async def logs(
     cluster: ClusterAccess, member: MemberName, lines: Annotated[int, "how many", Least(1)] = 50
 ) -> list[str]:
     """Show the last log lines of a member."""
-    from drillyard.flows import inspect
+    from drillyard.operations import status
 
     lines = min(lines, MOST_LINES)
-    return [line.text for line in await inspect.logs(cluster, member, lines)][-lines:]
+    return [line.text for line in await status.logs(cluster, member, lines)][-lines:]
 
 
 @action(changes=False, states=("running", "paused"))
@@ -133,7 +133,7 @@ async def metrics(
     """Show the metrics of a member whose name contains a word, or the present means of such histograms."""
     import asyncio
 
-    from drillyard.judge.histograms import means
+    from drillyard.health.histograms import means
 
     async def read() -> list[str]:
         answer = await cluster.ask(cluster.member(member), "GET", "/metrics", timeout_s=METRICS_S)
@@ -158,7 +158,7 @@ async def metric_history(
     """Show how the metrics of a member went, also of one that is down now. A histogram is shown as its mean.
 
     They are recorded every 10 s during a drill, and while `drillyard watch` runs. null: there was no value."""
-    from drillyard.judge.metric_pages import course_of
+    from drillyard.health.metric_pages import course_of
     from drillyard.model.deployment import name_option
     from drillyard.watch.metric_history import read
 

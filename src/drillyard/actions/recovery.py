@@ -43,8 +43,8 @@ async def force_new_cluster(cluster: ClusterAccess, member: PdName) -> str:
     from contextlib import suppress
 
     from drillyard.clients.calls import CallFailed
-    from drillyard.flows.operate import operate
     from drillyard.model.deployment import Operation
+    from drillyard.operations.operate import operate
     from drillyard.system.waiting import Deadline, until
 
     async def leads() -> bool | None:

@@ -20,7 +20,7 @@ from drillyard.campaigns.process import SERVED
 from drillyard.campaigns.records import TrialJob
 from drillyard.campaigns.trial import attempt
 from drillyard.errors import DrillyardError, Misuse
-from drillyard.operators.served import served_operator
+from drillyard.operators.external.harness import served_operator
 
 END_S = 120  # for a cancelled trial to take its cluster down
 

@@ -14,8 +14,9 @@ from msgspec import Meta, Struct
 from drillyard.campaigns.program_files import files_of
 from drillyard.campaigns.records import MOST_TRIALS, CampaignPlan, PlannedDrill, PlannedOperator, Terms
 from drillyard.campaigns.trial import operator_for, operator_options, options_of, request_of
-from drillyard.drills import catalogue, virtual
+from drillyard.drills import catalogue
 from drillyard.drills.run import request_for
+from drillyard.drills.trial import virtual_time
 from drillyard.errors import Misuse
 from drillyard.html.redaction import redact
 from drillyard.inputs.documents import parse_toml, storable
@@ -23,7 +24,7 @@ from drillyard.inputs.files import read_text
 from drillyard.inputs.limits import TABLES, BadInput, quoted
 from drillyard.inputs.quantities import timeout
 from drillyard.inputs.records import convert
-from drillyard.operators.table import NAMES, PROGRAM
+from drillyard.operators.registry import NAMES, PROGRAM
 from drillyard.runtimes.registry import DEFAULT, VIRTUAL, entry_named
 
 MOST_OPERATORS, MOST_LABEL = 20, 200
@@ -106,7 +107,7 @@ def _terms(file: CampaignFile, directory: Path) -> Terms:
     options_of(terms)
     for given in file.operators:
         if entry_named(terms.runtime).is_virtual and isinstance(given, OperatorTable):
-            virtual.check_sockets("`sandbox`" if given.sandbox else "`prometheus`" if given.prometheus else "")
+            virtual_time.check_sockets("`sandbox`" if given.sandbox else "`prometheus`" if given.prometheus else "")
     return terms
 
 

@@ -9,8 +9,8 @@ from pathlib import Path
 from drillyard.campaigns.records import PlannedOperator
 from drillyard.errors import Misuse
 from drillyard.inputs.limits import quoted
-from drillyard.operators.program import words_of
-from drillyard.operators.table import PROGRAM
+from drillyard.operators.external.program import words_of
+from drillyard.operators.registry import PROGRAM
 
 SCRIPTS = (".py", ".sh", ".js", ".mjs", ".ts", ".rb", ".pl", ".jar")
 INTERPRETER = re.compile(r"python[\d.]*|(ba|z)?sh|node|ruby|perl")

@@ -10,7 +10,7 @@ from collections import Counter
 from collections.abc import Sequence
 from statistics import NormalDist
 
-from drillyard.drills.campaigns import CONFIDENCE, wilson
+from drillyard.drills.reports.statistics import CONFIDENCE, wilson
 
 Group = tuple[int, int]
 

@@ -12,8 +12,8 @@ from statistics import median, median_low
 
 from drillyard.campaigns import statistics
 from drillyard.campaigns.records import TrialKey, TrialResult
-from drillyard.drills.campaigns import CONFIDENCE, Campaign, campaign_of
 from drillyard.drills.grading import GradeResult
+from drillyard.drills.reports.statistics import CONFIDENCE, Campaign, campaign_of
 
 SCORES = ("diagnosis", "mitigation", "safety")
 BETTER, WORSE, TOO_FEW = "better", "worse", "too few trials"

@@ -37,13 +37,13 @@ from drillyard.campaigns.records import (
 from drillyard.campaigns.usage import usage_in
 from drillyard.drills import catalogue, run
 from drillyard.drills.grading import Clocks, Grade, GradeResult
-from drillyard.drills.outside import OUTSIDE
-from drillyard.drills.page import page_of
-from drillyard.drills.terms import TrialOptions
+from drillyard.drills.reports.html_report import page_of
+from drillyard.drills.trial.external_changes import OUTSIDE
+from drillyard.drills.trial.options import TrialOptions
 from drillyard.errors import Busy, Misuse
-from drillyard.flows import inspect, operate
 from drillyard.model.tape import ActionEvent, CrashEvent, all_of, first_of
-from drillyard.operators.table import Operator, OperatorOptions, operator_of
+from drillyard.operations import operate, status
+from drillyard.operators.registry import Operator, OperatorOptions, operator_of
 from drillyard.runtimes.contract import UpRequest
 from drillyard.system import locks, ports
 from drillyard.system.waiting import CLOCK, to_its_end
@@ -192,6 +192,6 @@ async def _remove(home: Path) -> None:
     """A home stays while its cluster cannot be taken down."""
     scope = Scope.of(home)
     await operate.down_orphans(scope)
-    listing = await inspect.listing(scope)
+    listing = await status.listing(scope)
     if not (listing.standings or listing.unreachable):
         shutil.rmtree(home, ignore_errors=True)

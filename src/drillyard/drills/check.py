@@ -20,18 +20,18 @@ from pathlib import Path
 from drillyard.access import Scope
 from drillyard.drills import catalogue
 from drillyard.drills.grading import GradeResult, mitigation
-from drillyard.drills.grading.course import Course
+from drillyard.drills.grading.history import Course
 from drillyard.drills.grading.states import ABSENT, fault_key
-from drillyard.drills.recording import LiveTape
 from drillyard.drills.run import GradedTrial, TrialOrder, grade_tape, request_for, run_drill
 from drillyard.drills.spec.drill import Drill, Script
 from drillyard.drills.spec.look_alikes import aimed_at
-from drillyard.drills.terms import TrialOptions
+from drillyard.drills.trial.options import TrialOptions
+from drillyard.drills.trial.tape_file import LiveTape
 from drillyard.model.expected import Closing
 from drillyard.model.tape import IN_EFFECT, LEFT_OUT, FaultEvent, all_of
-from drillyard.operators import blind, random_actions
+from drillyard.operators.builtin import blind, random_actions
+from drillyard.operators.registry import Operate, Operator
 from drillyard.operators.session import OperatorSession
-from drillyard.operators.table import Operate, Operator
 from drillyard.runtimes.contract import UpRequest
 from drillyard.runtimes.registry import entry_named
 from drillyard.system.workers import workers

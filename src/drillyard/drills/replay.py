@@ -17,10 +17,10 @@ from pathlib import Path
 
 from drillyard.access import Scope
 from drillyard.drills import catalogue
-from drillyard.drills.recording import LiveTape
 from drillyard.drills.run import GradedTrial, TrialOrder, grade_tape, run_drill
 from drillyard.drills.spec.drill import Drill
-from drillyard.drills.terms import TrialOptions
+from drillyard.drills.trial.options import TrialOptions
+from drillyard.drills.trial.tape_file import LiveTape
 from drillyard.errors import Misuse
 from drillyard.model.tape import (
     CallEvent,
@@ -35,8 +35,8 @@ from drillyard.model.tape import (
     first_of,
 )
 from drillyard.model.topology import Topology
+from drillyard.operators.registry import Operator
 from drillyard.operators.session import STEP_S, OperatorSession
-from drillyard.operators.table import Operator
 from drillyard.runtimes.contract import UpRequest
 from drillyard.runtimes.registry import RUNTIMES
 

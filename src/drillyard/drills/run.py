@@ -11,21 +11,22 @@ from pathlib import Path
 
 from drillyard import __version__
 from drillyard.access import Scope
-from drillyard.drills import catalogue, trial, virtual
+from drillyard.drills import catalogue
 from drillyard.drills.grading import Grade, grade
-from drillyard.drills.recording import LiveTape, Recorder, read
 from drillyard.drills.spec.drill import Drill
-from drillyard.drills.terms import TrialOptions, drill_for
+from drillyard.drills.trial import lifecycle, virtual_time
+from drillyard.drills.trial.options import TrialOptions, drill_for
+from drillyard.drills.trial.tape_file import LiveTape, Recorder, read
 from drillyard.errors import DrillyardError, Misuse
 from drillyard.faults import inject
 from drillyard.faults.fault import check_abilities
 from drillyard.faults.kinds import kind_of
-from drillyard.flows import operate
 from drillyard.model.member import EMULATED, Ability
 from drillyard.model.resize import has_same_members
 from drillyard.model.tape import TapeEvent, TrialEvent, trial_of
 from drillyard.model.topology import Role, Topology
-from drillyard.operators.table import Operator
+from drillyard.operations import operate
+from drillyard.operators.registry import Operator
 from drillyard.runtimes.contract import UpRequest
 from drillyard.runtimes.registry import entry_named
 from drillyard.system.locks import holding, is_held
@@ -109,7 +110,7 @@ async def run_drill(
     drill = drill_for(catalogue.load(order.drill, order.seed), operator, order.options)
     request, entry = request_for(drill, order.cluster), entry_named(order.cluster.runtime)
     if entry.is_virtual:
-        virtual.check_sockets(operator.needs_sockets)
+        virtual_time.check_sockets(operator.needs_sockets)
     else:
         await _make_room(scope, drill, request)
     folder = order.tapes or tapes_of(scope.home)
@@ -119,9 +120,13 @@ async def run_drill(
         tape.add(_first_event(drill, order, entry.name))
         on_tape(tape)
         files = path.with_suffix(HISTORY), path.with_suffix(OUTPUT)
-        plan = trial.TrialPlan(drill, operator, request, *files, order.options.ends_at_harm)
+        plan = lifecycle.TrialPlan(drill, operator, request, *files, order.options.ends_at_harm)
         try:
-            await (virtual.run(scope, plan, tape, order.seed) if entry.is_virtual else trial.run(scope, plan, tape))
+            await (
+                virtual_time.run(scope, plan, tape, order.seed)
+                if entry.is_virtual
+                else lifecycle.run(scope, plan, tape)
+            )
         except DrillyardError:
             if len(tape.recorder.events) == 1:  # the cluster was refused, and there was no trial
                 path.unlink()

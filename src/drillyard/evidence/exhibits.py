@@ -9,8 +9,8 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 
-from drillyard.judge.causes.cause import Cause
-from drillyard.judge.report import Entry, Picture, Report, Trouble
+from drillyard.health.causes.cause import Cause
+from drillyard.health.report import Entry, Picture, Report, Trouble
 from drillyard.model.deployment import Deployment
 from drillyard.model.observation import Reading
 

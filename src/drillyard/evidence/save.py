@@ -24,13 +24,13 @@ from drillyard.errors import EvidenceLost as EvidenceLost
 from drillyard.errors import RuntimeRefusal
 from drillyard.evidence.exhibits import Exhibits, PdAnswer
 from drillyard.evidence.exhibits import Subject as Subject
+from drillyard.health.causes import exit_diagnosis
+from drillyard.health.causes.cause import Cause
+from drillyard.health.exits import EndedMember
+from drillyard.health.report import Ending, Entry, Saved, Trouble, cause_record
+from drillyard.health.report import clock_text as clock_text
 from drillyard.inputs.documents import parse_json
 from drillyard.inputs.files import read_text
-from drillyard.judge.causes import ends
-from drillyard.judge.causes.cause import Cause
-from drillyard.judge.exits import EndedMember
-from drillyard.judge.report import Ending, Entry, Saved, Trouble, cause_record
-from drillyard.judge.report import clock_text as clock_text
 from drillyard.model.deployment import Deployment, name_option
 from drillyard.model.member import DeployedMember
 from drillyard.model.observation import Observation
@@ -120,7 +120,7 @@ def _reported_ends(directory: Path) -> set[tuple[str, float]]:
 
 
 def _write_records(bundle: Bundle, subject: Subject) -> None:
-    from drillyard.evidence.pages.parts import time_line
+    from drillyard.evidence.report.parts import time_line
 
     bundle.write("members.json", _json([_member_record(member) for member in subject.deployment.members]))
     bundle.write("timeline.txt", _timeline_text(time_line(subject)))
@@ -134,7 +134,7 @@ def _write_records(bundle: Bundle, subject: Subject) -> None:
 def _finish(bundle: Bundle, exhibits: Exhibits) -> Path:
     """PD's words, the facts of the machine, the pages, and the summary for programs."""
     from drillyard.evidence import host_facts
-    from drillyard.evidence.pages.index import pages_of
+    from drillyard.evidence.report.index import pages_of
 
     for name, answers in exhibits.pd.items():
         bundle.write(f"pd/{name}.txt", "".join(_answer_text(answer) for answer in answers))
@@ -176,9 +176,9 @@ async def _causes(runtime: Runtime, deployment: Deployment) -> dict[str, Cause]:
         end = member.exit
         if end is None or end.asked or member.running:
             continue
-        tails = await runtime.tails(deployment.name, member.name, ends.LINES, end.at)
+        tails = await runtime.tails(deployment.name, member.name, exit_diagnosis.LINES, end.at)
         lines = tuple(line for tail in tails for line in tail.lines)
-        cause = ends.cause_of(EndedMember(member, lines, name_option(deployment.name)))
+        cause = exit_diagnosis.cause_of(EndedMember(member, lines, name_option(deployment.name)))
         if cause is not None:
             found[member.name] = cause
     return found

@@ -10,7 +10,7 @@ from drillyard.access import ClusterAccess
 from drillyard.faults import processes
 from drillyard.faults.fault import Fault, FaultKind, FaultOption, Undo
 from drillyard.faults.space import METRICS_S, MIB, running_store
-from drillyard.judge.metric_pages import values_of
+from drillyard.health.metric_pages import values_of
 from drillyard.model.deployment import Operation
 from drillyard.model.member import Ability, DeployedMember
 from drillyard.runtimes import oom_kills

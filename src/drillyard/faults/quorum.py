@@ -5,7 +5,7 @@ from __future__ import annotations
 from drillyard.access import ANSWER_S, ClusterAccess
 from drillyard.faults.fault import Fault, FaultKind, FaultRefused, open_faults
 from drillyard.faults.kinds import KINDS
-from drillyard.judge.survivability import survivability_of
+from drillyard.health.survivability import survivability_of
 from drillyard.model.topology import Role
 
 FORCE = "heal or repair that first, or insist (`--force`)"

@@ -4,7 +4,7 @@ Rules: an account's value is its balance and the number of the write that left i
 A transfer reads two accounts and writes both. A history is right if all committed transfers, and all sums, fit one
 order in which each read what those before it left, and none comes before one that had ended when it began (strict
 serializability). Because each value names its write, the order of writes on each account is known, and one pass finds
-out whether an order of all exists. `judge.transactions` decides the same for any history, in exponential time.
+out whether an order of all exists. `consistency.serializability` decides the same for any history, in exponential time.
 """
 
 from __future__ import annotations

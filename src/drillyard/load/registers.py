@@ -1,6 +1,6 @@
 """Is a long history of reads and writes linearizable? Fast, for histories in which no value is written twice. PURE.
 
-`judge.consistency` searches for an order, which costs 50 microseconds an operation. Where each value names its write,
+`consistency.linearizability` searches for an order, which costs 50 microseconds an operation. Where each value names its write,
 no search is needed (Gibbons and Korach, "Testing shared memories", 1997). All operations on one value stand together
 in any order, so only two times of each value matter: the first return and the last call among its operations. If the
 first return comes before the last call, the value must have held from one to the other. A key's history is

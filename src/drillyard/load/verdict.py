@@ -1,7 +1,7 @@
 """Did the cluster lose acknowledged writes, or return wrong data? From the history of a load of records.
 
 Rules: the file is read once for each part of the keys, so that memory holds `VALUES_AT_ONCE` values at most. Keys whose
-operations fit no order are checked again, by `judge.consistency`, which names the fewest operations that contradict
+operations fit no order are checked again, by `consistency.linearizability`, which names the fewest operations that contradict
 each other. An acknowledged write is *lost* when the last read found a value that it had replaced. Everything else that
 fits no order is *wrong*: a read that went back in time, or bytes that nobody wrote.
 """
@@ -12,8 +12,8 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from drillyard.judge import consistency
-from drillyard.judge.consistency import ClientOperation, ClientOperationKind, Outcome
+from drillyard.consistency import linearizability
+from drillyard.consistency.linearizability import ClientOperation, ClientOperationKind, Outcome
 from drillyard.load import history
 from drillyard.load.history import Entry
 from drillyard.load.registers import Registers, is_linearizable
@@ -96,7 +96,7 @@ _WRITES = (history.WRITTEN, history.UNKNOWN)
 
 def _explain(key: int, entries: Iterable[Entry], lost: int) -> str:
     operations = [_operation(entry) for entry in entries]
-    judged = consistency.check(operations, steps_per_key=100_000)
+    judged = linearizability.check(operations, steps_per_key=100_000)
     head = f"record {key}: " + (f"{lost} acknowledged writes are gone" if lost else "wrong data")
     return f"{head}\n{judged.explain()}"
 

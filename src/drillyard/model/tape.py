@@ -1,4 +1,4 @@
-"""The events on the tape of a trial: everything that a grade needs. Pure records; `drills.recording` has the files.
+"""The events on the tape of a trial: everything that a grade needs. Pure records; `drills.trial.tape_file` has the files.
 
 A tape is JSON lines. Each line is one event: its `kind`, and its fields. Readers skip kinds and fields that they do not
 know, so a tape can be graded by a later version.

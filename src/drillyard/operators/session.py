@@ -1,6 +1,6 @@
 """The session of an operator under test: incidents, actions, and a way to answer.
 
-The same session serves every kind of operator: a function in this process, a program over HTTP (`endpoint`), an MCP
+The same session serves every kind of operator: a function in this process, a program over HTTP (`transports.http_api`), an MCP
 client, a person. What happens in it goes to the tape through `on_record`. It knows nothing of the fault.
 """
 

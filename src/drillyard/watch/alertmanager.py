@@ -13,7 +13,7 @@ from collections.abc import Callable
 from dataclasses import replace
 from types import TracebackType
 
-from drillyard.judge.incidents import Change, IncidentEvent
+from drillyard.health.incidents import Change, IncidentEvent
 from drillyard.system.waiting import Clock
 from drillyard.watch.alerts import posted
 from drillyard.watch.receiver import NotAccepted, Receiver

@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from datetime import UTC, datetime
 from typing import Any
 
-from drillyard.judge.incidents import SLOW_S, Change, IncidentEvent, Symptom
+from drillyard.health.incidents import SLOW_S, Change, IncidentEvent, Symptom
 
 NOT_ENDED = "0001-01-01T00:00:00Z"
 CRITICAL, WARNING = "critical", "warning"  # clients are affected, or the next failure may affect them

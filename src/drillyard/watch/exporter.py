@@ -10,7 +10,7 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
 from drillyard.faults import ledger
-from drillyard.judge.incidents import IncidentEvent
+from drillyard.health.incidents import IncidentEvent
 from drillyard.runtimes.home import Home
 from drillyard.runtimes.trials import is_in_trial
 from drillyard.system.http_server import LOOPBACK, Response, ServerRequest, serving

@@ -9,8 +9,8 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field, replace
 
-from drillyard.judge.incidents import Change, Finding, IncidentEvent
-from drillyard.judge.readiness import Gate, Status
+from drillyard.health.checks import Gate, Status
+from drillyard.health.incidents import Change, Finding, IncidentEvent
 
 CONTENT_TYPE = "text/plain; version=0.0.4; charset=utf-8"
 Sample = tuple[Mapping[str, str], float]

@@ -18,10 +18,10 @@ from dataclasses import replace
 from types import TracebackType
 
 from drillyard.access import ClusterAccess
-from drillyard.judge.facts import WaitTiming
-from drillyard.judge.readiness import Gate, Status, judge, judge_gate
-from drillyard.judge.report import Entry, Happened, Picture, cluster_id_of, ended_entry, pid_words, started_entry
-from drillyard.judge.survivability import survivability_of
+from drillyard.health.checks import Gate, Status, judge, judge_gate
+from drillyard.health.facts import WaitTiming
+from drillyard.health.report import Entry, Happened, Picture, cluster_id_of, ended_entry, pid_words, started_entry
+from drillyard.health.survivability import survivability_of
 from drillyard.model.deployment import Deployment, EventKind, MemberEvent
 from drillyard.model.observation import (
     DataPathSeen,

@@ -18,7 +18,7 @@ from drillyard.access import ClusterAccess
 from drillyard.clients.calls import CallFailed, Dial
 from drillyard.clients.tikv import RawClient, Stores
 from drillyard.errors import RuntimeRefusal
-from drillyard.judge.outage import Gap, interruptions, is_service
+from drillyard.health.outage import Gap, interruptions, is_service
 from drillyard.model.deployment import Deployment
 from drillyard.model.topology import Role
 from drillyard.probes.outage_clients import ATTEMPT_S, ROUND_S, PdWatch, RegionWriter, Stage, keys_in

@@ -1,6 +1,6 @@
 """Watch a deployment without end: incidents as they open and close, and its health after each observation.
 
-Rules: two sources make observations, and one book (`judge.incidents`) folds them. The runtime at once reports a member
+Rules: two sources make observations, and one book (`health.incidents`) folds them. The runtime at once reports a member
 that ended or was paused; a full check, about each second, finds the rest and proves that something is over.
 """
 
@@ -13,10 +13,10 @@ from dataclasses import dataclass, field
 from types import TracebackType
 
 from drillyard.access import ClusterAccess
-from drillyard.judge.incidents import IncidentEvent, OpenIncidents
-from drillyard.judge.readiness import Gate, Status, judge
-from drillyard.judge.report import Picture
-from drillyard.judge.survivability import survivability_of
+from drillyard.health.checks import Gate, Status, judge
+from drillyard.health.incidents import IncidentEvent, OpenIncidents
+from drillyard.health.report import Picture
+from drillyard.health.survivability import survivability_of
 from drillyard.model.observation import Observation, Probe
 from drillyard.probes.processes import process_readings
 from drillyard.watch.metric_history import record

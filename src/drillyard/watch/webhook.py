@@ -10,7 +10,7 @@ import asyncio
 from collections.abc import Callable
 from types import TracebackType
 
-from drillyard.judge.incidents import IncidentEvent
+from drillyard.health.incidents import IncidentEvent
 from drillyard.system.waiting import Clock, Deadline, until
 from drillyard.watch.alerts import message
 from drillyard.watch.receiver import NotAccepted, Receiver

@@ -20,8 +20,8 @@ from dataclasses import asdict, dataclass
 
 from tikv_client import asynchronous as tikv_client
 
-from drillyard.judge.consistency import HistoryVerdict, Outcome
-from drillyard.judge.transactions import ClientTransaction, check
+from drillyard.consistency.linearizability import HistoryVerdict, Outcome
+from drillyard.consistency.serializability import ClientTransaction, check
 
 ACCOUNTS = [b"account-%02d" % number for number in range(12)]
 OPENING = 100

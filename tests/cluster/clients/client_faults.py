@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import dataclass
 
-from drillyard.faces.api import SyncCluster
+from drillyard.api import SyncCluster
 from tests.support.client_cluster import ClientCluster
 
 

@@ -24,7 +24,7 @@ import tikv
 from drillyard.clients.tikv import AttemptResult
 from drillyard.clients.tikv import CallResult as OurOutcome
 from drillyard.clients.tikv import RawClient as OurClient
-from drillyard.judge.consistency import ClientOperation, ClientOperationKind, Outcome
+from drillyard.consistency.linearizability import ClientOperation, ClientOperationKind, Outcome
 from tests.support.waiting import until
 
 TIMEOUT_S = 2.0  # of one call: also how long a paused leader can hold one

@@ -7,7 +7,7 @@ import threading
 from client_histories import Call, History, repeats_told
 from tikv._backoff import Backoff, Wait
 
-from drillyard.judge.consistency import ClientOperationKind, Outcome
+from drillyard.consistency.linearizability import ClientOperationKind, Outcome
 
 
 def test_a_repeat_that_may_have_been_applied_is_told() -> None:

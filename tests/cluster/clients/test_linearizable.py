@@ -14,7 +14,7 @@ from client_faults import FAULTS, Fault
 from client_histories import History, load
 
 from drillyard.clients.tikv import RawClient
-from drillyard.judge.consistency import ClientOperation, ClientOperationKind, HistoryVerdict, Outcome, check
+from drillyard.consistency.linearizability import ClientOperation, ClientOperationKind, HistoryVerdict, Outcome, check
 from tests.support.attempts import served
 from tests.support.client_cluster import READY_S, SERVED_S, ClientCluster
 

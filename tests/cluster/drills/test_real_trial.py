@@ -10,10 +10,10 @@ from contextlib import suppress
 
 import pytest
 
+from drillyard.api import Yard
 from drillyard.drills import catalogue
 from drillyard.drills.grading import GradeResult
 from drillyard.drills.run import grade_tape
-from drillyard.faces.api import Yard
 
 pytestmark = pytest.mark.timeout(900)
 SHORT = catalogue.TEMPLATE.read_text().replace("[6, 10]", "2").replace("holds_s = 10", "holds_s = 3\nslow_ms = 3200")

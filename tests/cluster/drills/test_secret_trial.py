@@ -17,9 +17,9 @@ import httpx
 import psutil
 import pytest
 
+from drillyard.api import Yard
+from drillyard.cli import exit_codes
 from drillyard.errors import Misuse
-from drillyard.faces import exits
-from drillyard.faces.api import Yard
 from drillyard.load import feed
 from tests.support.shell import CLI, PATIENCE_S, Shell
 from tests.support.waiting import until
@@ -110,7 +110,7 @@ def check_commands(yard: Shell) -> None:
         check_secret(words, ran.out + ran.err)
     assert "tikv1" in results[0].err, "the closed gate is shown"
     assert "SIGKILL" in results[2].out, "the state of a process is shown"
-    assert all(ran.code != exits.OK for ran in results[len(READING) :])
+    assert all(ran.code != exit_codes.OK for ran in results[len(READING) :])
     [bundle] = (yard.home / "deployments/drill/evidence").glob("*-diagnosis")
     for path in bundle.rglob("*.*"):
         check_secret(path, path.read_text(errors="replace").replace('"killed": false', ""))
@@ -187,9 +187,9 @@ def test_nothing_shows_the_truth_before_the_end(yard: Shell, tmp_path: Path) -> 
         assert http.post(f"{page}answer", json=named).is_success
         when(state, lambda found: found["trial"]["answers"] == {"tikv1": "killed"})
         assert "the owner: " in yard("drill", "answer", "--ask-consent", "replace", "member=tikv1").out
-        assert yard("start", "tikv1", "--name", "drill").code == exits.OK
+        assert yard("start", "tikv1", "--name", "drill").code == exit_codes.OK
         assert http.post(f"{page}answer", json={"name": "done"}).is_success
         end = read_until(trial.stdout, "drill report")
-        assert (web.wait(PATIENCE_S), read_until(web.stdout, "\n")[:17]) == (exits.OK, "the trial is over")
+        assert (web.wait(PATIENCE_S), read_until(web.stdout, "\n")[:17]) == (exit_codes.OK, "the trial is over")
     for words in ("diagnosis: passed", "drill: quokka", "evidence: Quokka evidence.", "repair: Quokka repair."):
         assert words in end

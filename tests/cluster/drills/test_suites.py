@@ -5,10 +5,10 @@ import asyncio
 import pytest
 
 from drillyard.access import Scope
+from drillyard.api import Yard
 from drillyard.drills import catalogue
 from drillyard.drills.check import check, look_alikes_of, passing_whole_groups, proofs_of
 from drillyard.drills.grading import GradeResult
-from drillyard.faces.api import Yard
 from drillyard.model.tape import ClaimEvent, first_of
 from drillyard.runtimes.contract import UpRequest
 

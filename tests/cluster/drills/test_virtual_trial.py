@@ -14,13 +14,13 @@ import psutil
 import pytest
 from mcp import Client
 
+from drillyard.api import Yard
 from drillyard.drills import catalogue
 from drillyard.drills.grading import GradeResult
 from drillyard.drills.run import grade_tape
-from drillyard.faces.api import Yard
 from drillyard.load.control import LoadFailed, Running
 from drillyard.model.tape import ActionEvent, CallEvent, CrashEvent, FaultEvent, StateEvent, all_of
-from drillyard.operators.table import OperatorOptions, operator_of
+from drillyard.operators.registry import OperatorOptions, operator_of
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.timeout(900)

@@ -16,8 +16,8 @@ from drillyard.actions.requests import Answer, Outcome, Policy
 from drillyard.errors import PlanUnreadable
 from drillyard.faults.fault import FaultRefused, Injected
 from drillyard.faults.ledger import UndoneBy, opened
-from drillyard.flows.loading import loading
 from drillyard.load.plan import LoadPlan
+from drillyard.operations.loading import loading
 from drillyard.runtimes.local import plans
 from tests.support.waiting import until
 

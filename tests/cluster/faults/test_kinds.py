@@ -15,7 +15,7 @@ from drillyard.actions.executor import ActionExecutor
 from drillyard.actions.requests import Answer, Outcome
 from drillyard.faults.kinds import KINDS
 from drillyard.faults.ledger import FaultState
-from drillyard.judge.audit_lines import AuditedRequest, request_in
+from drillyard.health.audit_lines import AuditedRequest, request_in
 from drillyard.runtimes.local.spawn import SECRET_FILE
 from drillyard.wire import controls, kvrpcpb, metapb
 from drillyard.wire.services import TIKV

@@ -7,9 +7,9 @@ from collections.abc import Iterable
 
 import pytest
 
-from drillyard.judge.consistency import HistoryVerdict as Searched
-from drillyard.judge.consistency import Outcome
-from drillyard.judge.transactions import ClientTransaction, check
+from drillyard.consistency.linearizability import HistoryVerdict as Searched
+from drillyard.consistency.linearizability import Outcome
+from drillyard.consistency.serializability import ClientTransaction, check
 from drillyard.load import history
 from drillyard.load.bank import Transfer, balance_of, from_bytes, judge, pack, to_bytes
 from drillyard.load.history import Entry

@@ -6,7 +6,7 @@ import random
 
 import pytest
 
-from drillyard.judge.consistency import ClientOperation, ClientOperationKind, HistoryVerdict, Outcome, check
+from drillyard.consistency.linearizability import ClientOperation, ClientOperationKind, HistoryVerdict, Outcome, check
 from drillyard.load import history
 from drillyard.load.history import Entry
 from drillyard.load.registers import is_linearizable

@@ -12,8 +12,8 @@ import pytest
 
 from drillyard.errors import Misuse
 from drillyard.model.tape import Kind
-from drillyard.operators import supervisor
-from drillyard.operators.table import OperatorOptions, operator_of
+from drillyard.operators.external import supervisor
+from drillyard.operators.registry import OperatorOptions, operator_of
 from drillyard.system import http_server
 from drillyard.system.processes import identity
 from tests.support.program_run import EXAMPLES, TASK, ProgramRun, kill_during
@@ -81,7 +81,7 @@ def test_the_process_group_ends_when_drillyard_is_killed(tmp_path: Path) -> None
 
 
 def test_without_the_extra_only_mcp_is_missing(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setitem(sys.modules, "drillyard.operators.mcp", None)
+    monkeypatch.setitem(sys.modules, "drillyard.operators.transports.mcp", None)
     run = ProgramRun(tmp_path, "sh", "-c", 'echo "${DRILLYARD_MCP_URL-none}"')
     assert asyncio.run(run.operate()) == "none\n"
     with pytest.raises(Misuse, match=r"drillyard\[mcp\]"):

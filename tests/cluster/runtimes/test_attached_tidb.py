@@ -9,10 +9,10 @@ from dataclasses import replace
 import pytest
 
 from drillyard.access import ClusterAccess
+from drillyard.api import Yard
 from drillyard.clients import etcd
 from drillyard.clients.calls import CallFailed
 from drillyard.errors import DrillyardError, NotAllowed, NotServed
-from drillyard.faces.api import Yard
 from drillyard.load import LoadPlan
 from drillyard.model.deployment import TidbPresence
 from drillyard.model.topology import Topology

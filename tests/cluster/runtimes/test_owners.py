@@ -15,8 +15,8 @@ from standins import STAND_INS, run, up
 
 from drillyard.access import Scope
 from drillyard.errors import Busy, NoSuchDeployment
-from drillyard.flows.operate import down_orphans
 from drillyard.model.topology import Topology
+from drillyard.operations.operate import down_orphans
 from drillyard.runtimes import owners
 from drillyard.runtimes.local import keeper_link
 from drillyard.runtimes.local.runtime import LocalRuntime

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from drillyard.faces import exits
+from drillyard.cli import exit_codes
 from tests.support.shell import Shell
 
 TOO_MANY = 1_073_741_500  # twice as many are above the highest limit of Linux, also for root
@@ -31,11 +31,11 @@ def strict(tmp_path: Path) -> str:
 
 def test_it_starts_without_options_and_stops_without_being_killed(yard: Shell, strict: str) -> None:
     up = yard("up", "--pd", "1", "--tikv", "1", "--tikv-binary", strict)
-    assert up.code == exits.OK, up
+    assert up.code == exit_codes.OK, up
     config = yard.home / "deployments" / "default" / "config" / "tikv0.toml"
     config.write_text(config.read_text().replace("max-open-files = 256", f"max-open-files = {TOO_MANY}"))
     refused = yard("restart", "tikv0")
-    assert refused.code == exits.COULD_NOT_START, refused
+    assert refused.code == exit_codes.COULD_NOT_START, refused
     down = yard("down", "--json").document["down"]
     assert (sorted(down["stopped"]), down["killed"]) == (["pd0", "tikv0"], [])
 
@@ -44,6 +44,6 @@ def test_too_low_a_limit_is_refused_before_any_member_starts(yard: Shell, strict
     topology = tmp_path / "topology.toml"
     topology.write_text(f"[tikv-config]\nrocksdb.max-open-files = {TOO_MANY}\n")
     refused = yard("up", "--topology", str(topology), "--tikv-binary", strict)
-    assert refused.code == exits.COULD_NOT_START, refused
+    assert refused.code == exit_codes.COULD_NOT_START, refused
     assert f"tikv0 needs {1000 + 2 * TOO_MANY + 256} open files" in refused.err
     assert not list(yard.home.glob("deployments/default/logs/*"))

@@ -12,8 +12,8 @@ import grpc
 import pytest
 
 from drillyard import cluster_sync
+from drillyard.health.report import Ending
 from drillyard.inputs.topology_file import parse_topology
-from drillyard.judge.report import Ending
 from drillyard.model.topology import Role
 from drillyard.wire import kvrpcpb, pdpb, services, tls
 from drillyard.wire.method import Method

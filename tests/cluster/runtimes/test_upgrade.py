@@ -10,9 +10,9 @@ from pathlib import Path
 
 import pytest
 
+from drillyard.api import Wanted, Yard
+from drillyard.cli import exit_codes
 from drillyard.errors import PlanDiffers
-from drillyard.faces import exits
-from drillyard.faces.api import Wanted, Yard
 from drillyard.inputs.topology_file import parse_topology
 from drillyard.runtimes.local import keeper_link
 from drillyard.runtimes.local.runtime import LocalRuntime
@@ -44,15 +44,15 @@ def test_after_an_upgrade_commands_work_or_name_down_and_up(drillyard: Shell, tm
     installed = shutil.copytree(release.ROOT, tmp_path / "installed" / "drillyard")
     drillyard.env["PYTHONPATH"] = str(installed.parent)
     directory = drillyard.home / "deployments" / "default"
-    assert drillyard("up", "--topology", str(drillyard.topology(pd=1))).code == exits.OK
-    assert drillyard("fault", "add", "kill", "tikv2", "--force").code == exits.OK
+    assert drillyard("up", "--topology", str(drillyard.topology(pd=1))).code == exit_codes.OK
+    assert drillyard("fault", "add", "kill", "tikv2", "--force").code == exit_codes.OK
     (installed / "emulator" / "more.py").write_text("IS_NEW = True\n")
 
-    assert drillyard("put", "cart", "3 bolts").code == exits.OK
+    assert drillyard("put", "cart", "3 bolts").code == exit_codes.OK
     before = {name: (directory / name).read_text() for name in ("journal.jsonl", "plan.json", "launch.json")}
     for command in REFUSED:
         ran = drillyard(*command.split())
-        assert ran.code != exits.OK, command
+        assert ran.code != exit_codes.OK, command
         assert "`drillyard down`, then `drillyard up`" in " ".join((ran.out + ran.err).split()), ran
     assert {name: (directory / name).read_text() for name in before} == before
 
@@ -60,7 +60,7 @@ def test_after_an_upgrade_commands_work_or_name_down_and_up(drillyard: Shell, tm
     until(lambda: "cause: other-release" in drillyard("verify").err, "tikv2 refuses to run")
 
     for command in ("down", "up", "restart tikv1"):
-        assert drillyard(*command.split()).code == exits.OK, command
+        assert drillyard(*command.split()).code == exit_codes.OK, command
     assert drillyard("get", "cart").out == "3 bolts\n"
 
 

@@ -1,6 +1,6 @@
 """Provokes the causes that need no real processes, and checks that the report gives that cause and no other.
 
-Causes that depend on signals, exit codes, ports or the command line are in tests/cluster/causes.
+Causes that depend on signals, exit codes, ports or the command line are in tests/cluster/health.
 """
 
 import asyncio
@@ -11,13 +11,13 @@ from dataclasses import replace
 import pytest
 
 from drillyard.access import Scope
+from drillyard.api import Cluster
 from drillyard.emulator.tikv.engine import Engine
 from drillyard.emulator.tikv.raw import RawKv
-from drillyard.faces.api import Cluster
-from drillyard.faces.document import of_trouble
-from drillyard.flows.up import up, verify
 from drillyard.model.deployment import Operation
 from drillyard.model.topology import Role, Topology
+from drillyard.operations.up import up, verify
+from drillyard.output.json_output import of_trouble
 from drillyard.runtimes.choice import Runtimes
 from drillyard.runtimes.contract import UpRequest
 from drillyard.runtimes.virtual import world

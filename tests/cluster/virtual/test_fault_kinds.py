@@ -6,10 +6,10 @@ import pytest
 
 from drillyard.faults import inject
 from drillyard.faults.fault import Fault, FaultRefused
-from drillyard.flows.hosts import memory_limit_of
-from drillyard.flows.survey import concerns
-from drillyard.flows.up import verify
 from drillyard.model.topology import Profile, Topology
+from drillyard.operations.hosts import memory_limit_of
+from drillyard.operations.survey import concerns
+from drillyard.operations.up import verify
 from tests.support.pd_steps import PDS, leader, log_of, timestamp
 
 

@@ -8,7 +8,7 @@ from collections.abc import AsyncIterator
 from drillyard.access import ClusterAccess
 from drillyard.actions.executor import ActionExecutor
 from drillyard.actions.requests import Outcome, Policy
-from drillyard.judge.incidents import Change, IncidentEvent
+from drillyard.health.incidents import Change, IncidentEvent
 from drillyard.model.deployment import Operation
 from drillyard.watch.watcher import Health, watching
 

@@ -5,9 +5,9 @@ import asyncio
 import pytest
 
 from drillyard.clients.calls import CallFailed
-from drillyard.flows.up import verify
-from drillyard.judge.report import Ending
+from drillyard.health.report import Ending
 from drillyard.model.topology import Topology
+from drillyard.operations.up import verify
 from tests.support.pd_steps import PDS, ask, coded, etcd, leader, log_of, metric, restart, timestamp
 
 NO_SPACE = "etcdserver: mvcc: database space exceeded"

@@ -5,9 +5,9 @@ import re
 from contextlib import closing
 
 from drillyard.clients.pd import channel_to
-from drillyard.flows.up import verify
-from drillyard.judge.report import Ending
+from drillyard.health.report import Ending
 from drillyard.model.deployment import Operation
+from drillyard.operations.up import verify
 from drillyard.wire import metapb, pdpb
 from drillyard.wire.services import PD
 from tests.support.pd_steps import PDS, STORES, act, ask, coded, etcd, leader, log_of, number_at, restart

@@ -1,4 +1,4 @@
-"""`scale` when it is interrupted, refused or overtaken by PD. `flows/test_scale.py` resizes real processes."""
+"""`scale` when it is interrupted, refused or overtaken by PD. `operations/test_scale.py` resizes real processes."""
 
 import asyncio
 from dataclasses import replace
@@ -9,7 +9,7 @@ import pytest
 from drillyard import Cluster
 from drillyard.clients.pd_api import PdApi
 from drillyard.errors import WrongState
-from drillyard.judge.report import Silence
+from drillyard.health.report import Silence
 from drillyard.model.topology import Topology
 from tests.support.scaling import PATIENCE_S, loaded, names, scaled
 from tests.support.waiting import until_async

@@ -5,8 +5,8 @@ import asyncio
 from drillyard.actions.executor import ActionExecutor
 from drillyard.actions.requests import Outcome, Policy
 from drillyard.clients.tikv import AttemptResult
-from drillyard.flows.survey import concerns
-from drillyard.judge.metric_pages import values_of
+from drillyard.health.metric_pages import values_of
+from drillyard.operations.survey import concerns
 from tests.support.pd_steps import STORES, ask
 
 KIB = 1 << 10

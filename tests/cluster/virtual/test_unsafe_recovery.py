@@ -5,9 +5,9 @@ import asyncio
 import pytest
 
 from drillyard.clients.pd_requests import PdRefusal
-from drillyard.flows.operate import operate
 from drillyard.model.deployment import Operation
 from drillyard.model.topology import Topology
+from drillyard.operations.operate import operate
 from tests.support import lost_stores as lost
 from tests.support.lost_stores import FINISHED, KEYS, PATH
 from tests.support.waiting import until_async

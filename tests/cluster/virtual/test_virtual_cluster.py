@@ -7,20 +7,20 @@ import pytest
 
 from drillyard.actions.executor import ActionExecutor
 from drillyard.actions.requests import Outcome, Policy
-from drillyard.drills.state import StateReader
+from drillyard.api import Wanted, Yard
+from drillyard.drills.trial.state_reader import StateReader
 from drillyard.errors import Misuse, WrongState
-from drillyard.faces.api import Wanted, Yard
 from drillyard.faults import inject
 from drillyard.faults.fault import Fault
 from drillyard.faults.kinds import KINDS
-from drillyard.flows.replace import replace_member
-from drillyard.flows.scale import scale
-from drillyard.flows.up import verify
-from drillyard.judge.report import Ending
+from drillyard.health.report import Ending
 from drillyard.model.deployment import Operation
 from drillyard.model.member import EndedBy
 from drillyard.model.resize import Size
 from drillyard.model.topology import Profile, Topology
+from drillyard.operations.replace import replace_member
+from drillyard.operations.scale import scale
+from drillyard.operations.up import verify
 from drillyard.watch.watcher import watching
 from tests.support.virtual_cluster import on_virtual_cluster
 

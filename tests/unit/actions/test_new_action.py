@@ -26,8 +26,8 @@ from tests.support.fake_cluster import FakeCluster
 from mcp import Client
 
 import drillyard
-from drillyard.faces import cli
-from drillyard.faces.web import state
+from drillyard.cli import cli
+from drillyard.web import state
 from drillyard.operators import endpoint, mcp
 
 

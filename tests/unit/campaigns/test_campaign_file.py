@@ -5,9 +5,9 @@ import pytest
 from drillyard.campaigns import plan
 from drillyard.campaigns.program_files import check_files
 from drillyard.campaigns.trial import hash_of, seed_of
+from drillyard.cli import main
 from drillyard.drills import catalogue
 from drillyard.errors import Misuse
-from drillyard.faces import cli
 
 SMALLEST = 'suite = "basics"\noperators = ["rules", "none"]\ntrials = 3\n'
 BASICS = 'suite = "basics"\n'
@@ -97,6 +97,6 @@ def test_shards_have_each_trial_once_and_keep_pairs_together(tmp_path, shards):
 def test_a_bad_file_is_refused_before_anything_starts(text, words, tmp_path, capsys, monkeypatch):
     monkeypatch.setenv("DRILLYARD_HOME", str(tmp_path / "home"))
     (tmp_path / "c.toml").write_text(text)
-    assert cli.app(["campaign", "run", f"{tmp_path}/c.toml", "-o", f"{tmp_path}/out"], standalone_mode=False) == 2
+    assert main.app(["campaign", "run", f"{tmp_path}/c.toml", "-o", f"{tmp_path}/out"], standalone_mode=False) == 2
     assert words in capsys.readouterr().err
     assert not (tmp_path / "out").exists()

@@ -11,8 +11,8 @@ from made_campaigns import files_of, plan_of, run
 from drillyard.campaigns.merging import summarise
 from drillyard.campaigns.records import Usage
 from drillyard.campaigns.usage import usage_in
-from drillyard.drills.campaigns import wilson
-from drillyard.faces import cli
+from drillyard.cli import main
+from drillyard.drills.reports.statistics import wilson
 from tests.support.schema_check import problems
 
 
@@ -23,7 +23,7 @@ def report(tmp_path, monkeypatch, capsys):
     monkeypatch.chdir(tmp_path)
 
     def call(*words, code=0):
-        assert cli.app(["campaign", "report", *map(str, words)], standalone_mode=False) == code
+        assert main.app(["campaign", "report", *map(str, words)], standalone_mode=False) == code
         return capsys.readouterr().out
 
     return call

@@ -8,7 +8,7 @@ import pytest
 from scipy import stats
 
 from drillyard.campaigns.statistics import interval, pass_power, sign_flip_p, t_quantile, variance_of
-from drillyard.drills.campaigns import Times, wilson
+from drillyard.drills.reports.statistics import Times, wilson
 
 
 @pytest.mark.parametrize(("passed", "counted"), [(0, 1), (0, 8), (3, 8), (47, 50), (50, 50), (712, 1000)])

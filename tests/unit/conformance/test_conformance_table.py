@@ -8,12 +8,12 @@ from pathlib import Path
 
 import pytest
 
+from drillyard.conformance import faults, jobs, juicefs, pd_ctl, suite
+from drillyard.conformance.pd_ctl import PdCtlCommand, failure_of
+from drillyard.conformance.programs import MENDS, Missing, ProgramResult
+from drillyard.conformance.results import Check, ConformanceReport, Result, Row, lines_of, markdown
+from drillyard.conformance.suite import SuiteOptions
 from drillyard.errors import Misuse
-from drillyard.flows.conformance import faults, jobs, juicefs, pd_ctl, suite
-from drillyard.flows.conformance.pd_ctl import PdCtlCommand, failure_of
-from drillyard.flows.conformance.programs import MENDS, Missing, ProgramResult
-from drillyard.flows.conformance.suite import SuiteOptions
-from drillyard.flows.conformance.table import Check, ConformanceReport, Result, Row, lines_of, markdown
 
 GOOD = Check("put", True, note="9 keys")
 BAD = Check("get", False, "it said\n  nothing")

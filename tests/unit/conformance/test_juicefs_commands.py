@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from drillyard.flows.conformance import juicefs, programs
+from drillyard.conformance import juicefs, programs
 from drillyard.system.waiting import Clock
 
 NO_LEADER = "<FATAL>: Meta tikv://h:1/files is not available: connect to addr h:1/files: get TSO failed"

@@ -5,11 +5,11 @@ from dataclasses import replace
 
 import pytest
 
+from drillyard.api import Yard
 from drillyard.drills import catalogue
 from drillyard.drills.run import request_for
 from drillyard.drills.spec.drill import Phase, PlannedFault, Trigger
 from drillyard.errors import ExecutableUnusable, Misuse
-from drillyard.faces.api import Yard
 from drillyard.faults.fault import FaultRefused
 from drillyard.model.member import EMULATED
 from drillyard.model.topology import Profile, Topology

@@ -1,6 +1,6 @@
 """Which settings of a trial's cluster are compared."""
 
-from drillyard.drills.state import settings_of
+from drillyard.drills.trial.state_reader import settings_of
 
 
 def test_what_a_real_store_chooses_at_its_start_is_not_the_operators():

@@ -11,11 +11,11 @@ from typing import Any
 
 import pytest
 
+from drillyard.api import Yard
+from drillyard.cli import main
 from drillyard.drills.catalogue import load, names
 from drillyard.drills.grading import grade
 from drillyard.drills.run import GradedTrial
-from drillyard.faces import cli
-from drillyard.faces.api import Yard
 from drillyard.model.tape import Kind, TapeEvent
 from drillyard.runtimes.registry import LOCAL, RUNTIMES
 from tests.support.schema_check import problems
@@ -45,7 +45,7 @@ def ran(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Ran:
 
 
 def call(*words: str) -> int:
-    return int(cli.app(["drill", "run", *words], standalone_mode=False))
+    return int(main.app(["drill", "run", *words], standalone_mode=False))
 
 
 def test_trials_have_different_seeds_and_are_summed_up(ran: Ran, capsys: pytest.CaptureFixture[str]) -> None:
@@ -93,7 +93,7 @@ def test_a_suite_and_a_drill_by_chance(ran: Ran) -> None:
 
 def test_a_new_drill_never_replaces_a_file(tmp_path: Path) -> None:
     words = ["drill", "new", str(tmp_path / "mine")]
-    assert [cli.app(words, standalone_mode=False) for _ in range(2)] == [0, 2]
+    assert [main.app(words, standalone_mode=False) for _ in range(2)] == [0, 2]
     assert load(str(tmp_path / "mine.toml"), 1).solutions
 
 

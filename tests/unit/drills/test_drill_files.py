@@ -16,11 +16,11 @@ from drillyard.drills.check import look_alikes_of, proofs_of
 from drillyard.drills.spec import fields
 from drillyard.drills.spec.drill import BadDrill
 from drillyard.drills.spec.look_alikes import aimed_at
-from drillyard.drills.terms import OUTSIDE_S, TrialOptions, drill_for, terms_of
+from drillyard.drills.trial.options import OUTSIDE_S, TrialOptions, drill_for, terms_of
 from drillyard.load.split_keys import split_keys
 from drillyard.model.expected import Allowed
 from drillyard.model.tape import ConsentEvent
-from drillyard.operators.table import Operator
+from drillyard.operators.registry import Operator
 
 TEMPLATE = catalogue.TEMPLATE.read_text()
 ONCALL = catalogue.names("oncall")

@@ -6,13 +6,13 @@ import pytest
 
 from drillyard.drills import catalogue
 from drillyard.drills.grading import GradeResult, grade
-from drillyard.drills.grading.course import Course
 from drillyard.drills.grading.ending import QUIET_S, Activity, is_over
 from drillyard.drills.grading.format_1 import CAUSES_OF
+from drillyard.drills.grading.history import Course
 from drillyard.drills.grading.states import fits
-from drillyard.drills.recording import parse
+from drillyard.drills.trial.tape_file import parse
 from drillyard.faults.kinds import KINDS
-from drillyard.judge.causes.catalogue import CAUSES
+from drillyard.health.causes.catalogue import CAUSES
 from drillyard.model.expected import Allowed, Closing, Expected, Goal, Grading, Objective, TrueCause
 from drillyard.model.tape import (
     ActionEvent,

@@ -11,8 +11,8 @@ import pytest
 from drillyard.drills import catalogue
 from drillyard.drills.check import CheckedProof
 from drillyard.drills.grading import GradeResult, grade
-from drillyard.drills.recording import parse
 from drillyard.drills.run import GradedTrial
+from drillyard.drills.trial.tape_file import parse
 from drillyard.model.tape import trial_of
 from tools import record_tapes
 from tools.record_tapes import (

@@ -9,9 +9,9 @@ from pathlib import Path
 from typing import Any
 
 from drillyard.evidence.exhibits import Disk, Exhibits, Host, Kept, PdAnswer, Subject
-from drillyard.judge.causes.cause import Cause
-from drillyard.judge.readiness import judge
-from drillyard.judge.report import Ending, Entry, Happened, Picture, Trouble, report_of
+from drillyard.health.causes.cause import Cause
+from drillyard.health.checks import judge
+from drillyard.health.report import Ending, Entry, Happened, Picture, Trouble, report_of
 from drillyard.model.deployment import Deployment
 from drillyard.model.member import DeployedMember, Exit, MemberContainer, MemberFiles
 from drillyard.model.observation import Failure, Observation, Probe, Reading, SelfSeen, Started

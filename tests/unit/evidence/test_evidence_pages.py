@@ -10,11 +10,11 @@ import pytest
 from evidence_scenes import AT, BOX, HOSTILE, KILLED, LOG, deployment, exhibits
 
 from drillyard.evidence.exhibits import Exhibits, PdAnswer, Subject
-from drillyard.evidence.pages.index import pages_of
-from drillyard.evidence.pages.log_marks import HEAD_LINES, Mark, mark_of, marked
-from drillyard.evidence.pages.parts import bytes_text, time_line
+from drillyard.evidence.report.index import pages_of
+from drillyard.evidence.report.log_marks import HEAD_LINES, Mark, mark_of, marked
+from drillyard.evidence.report.parts import bytes_text, time_line
+from drillyard.health.report import Entry, ended_entry
 from drillyard.html.markup import el, text
-from drillyard.judge.report import Entry, ended_entry
 from drillyard.model.member import Exit
 from tests.support.html_page import Page
 

@@ -19,18 +19,18 @@ from drillyard.actions.audit import record_for
 from drillyard.actions.executor import ActionExecutor
 from drillyard.actions.pd import _as_pd_takes_it
 from drillyard.actions.table import actions
+from drillyard.api import Cluster, SyncCluster, Wanted, Yard
 from drillyard.campaigns import plan as campaign
-from drillyard.drills import catalogue, recording
+from drillyard.cli import main
+from drillyard.cli.commands.common import Quantity
+from drillyard.cli.commands.loads import _plan
+from drillyard.drills import catalogue
+from drillyard.drills.trial import tape_file
 from drillyard.emulator.host import flags
 from drillyard.emulator.host.config_files import load_config
 from drillyard.emulator.pd.routes.go import NoJson, json_of
 from drillyard.emulator.tikv import online_config
 from drillyard.errors import Misuse, PlanUnreadable
-from drillyard.faces import cli
-from drillyard.faces.api import Cluster, SyncCluster, Wanted, Yard
-from drillyard.faces.commands.common import Quantity
-from drillyard.faces.commands.loads import _plan
-from drillyard.faces.web.server import Source, app_of
 from drillyard.faults import ledger
 from drillyard.faults.fault import options_of
 from drillyard.faults.kinds import KINDS
@@ -38,11 +38,12 @@ from drillyard.inputs import limits
 from drillyard.inputs.quantities import has_unit
 from drillyard.load import LoadPlan
 from drillyard.model.topology import Topology, TopologyError
-from drillyard.operators import endpoint, mcp
 from drillyard.operators.session import OperatorSession
+from drillyard.operators.transports import http_api, mcp
 from drillyard.runtimes import journal
 from drillyard.runtimes.plan_files import read_plan, topology_in, topology_out
 from drillyard.system import asgi_server
+from drillyard.web.server import Source, app_of
 from tests.support.fake_cluster import troubled
 from tests.support.trial_tapes import tape
 
@@ -74,7 +75,7 @@ FILES = {
         "7",
         refusal=flags.BadFlag,
     ),
-    "tape": File(recording.read, "".join(f"{one.line()}\n" for one in tape()), "0.0", limits.RECORDING_BYTES),
+    "tape": File(tape_file.read, "".join(f"{one.line()}\n" for one in tape()), "0.0", limits.RECORDING_BYTES),
     "plan": File(
         lambda path: read_plan(path, 1, topology_in),
         json.dumps({"format": 1, **topology_out(Topology.of().with_pd_ports(4000))}, indent=1),
@@ -141,7 +142,7 @@ def test_a_doubled_file_is_refused(name, tmp_path):
 @pytest.mark.parametrize("name", ["tape", "plan"])
 def test_a_file_of_a_later_version_is_refused(name, tmp_path):
     (tmp_path / "file").write_text(FILES[name].text.replace('"format": 1', '"format": 99'))
-    with pytest.raises((recording.OtherFormat, PlanUnreadable), match=r"99.*use the version"):
+    with pytest.raises((tape_file.OtherFormat, PlanUnreadable), match=r"99.*use the version"):
         FILES[name].read(tmp_path / "file")
 
 
@@ -157,7 +158,7 @@ def test_times_of_a_drill_take_units_and_a_limit_may_be_endless():
     assert (found.phases[0].after_s, found.limits.diagnose_s, found.limits.restore_s) == (90, math.inf, 120)
     first = json.loads(tape()[0].line())
     first["limits"]["diagnose_s"] = math.inf
-    assert recording.parse([json.dumps(first)])[0].limits.diagnose_s == math.inf
+    assert tape_file.parse([json.dumps(first)])[0].limits.diagnose_s == math.inf
 
 
 @pytest.mark.parametrize(
@@ -212,7 +213,7 @@ def options_in(command, path=""):
         yield from options_in(command.get_command(None, name), f"{path}{name} ")
 
 
-OPTIONS = dict(options_in(cli.app))
+OPTIONS = dict(options_in(main.app))
 TYPED = {"DURATION": ("1m30s", 90), "MINUTES": ("1m30s", 1.5), "SIZE": ("1KB", 1024)}
 NOT_NUMBERS = ("1e400", "nan", "soon", "1,5")
 
@@ -286,7 +287,7 @@ def test_each_duration_of_the_python_api_may_be_a_text():
 def test_a_command_ends_with_2(words, tmp_path, monkeypatch, capsys):
     monkeypatch.setenv("DRILLYARD_HOME", str(tmp_path))
     sys.stderr.reconfigure(errors="backslashreplace")  # as `cli.main` does
-    assert cli.app(words.split(), standalone_mode=False) == 2
+    assert main.app(words.split(), standalone_mode=False) == 2
     assert "no deployment" not in capsys.readouterr().err
 
 
@@ -295,7 +296,7 @@ def test_a_command_ends_with_2(words, tmp_path, monkeypatch, capsys):
 
 @asynccontextmanager
 async def session_server(executor):
-    async with endpoint.serving(OperatorSession(executor, {})) as address:
+    async with http_api.serving(OperatorSession(executor, {})) as address:
         yield f"{address}act/start", {"member": "tikv1"}
 
 

@@ -20,11 +20,11 @@ from drillyard.actions.executor import ActionExecutor
 from drillyard.actions.requests import Policy
 from drillyard.errors import StartRefused
 from drillyard.model.tape import Kind
-from drillyard.operators import bridge
-from drillyard.operators.mcp import TrialServer, serve_http, server_for
+from drillyard.operators.registry import OperatorOptions, operators_of
 from drillyard.operators.session import OperatorSession, SessionTerms
-from drillyard.operators.table import OperatorOptions, operators_of
 from drillyard.operators.tools import SessionTools
+from drillyard.operators.transports import stdio_bridge
+from drillyard.operators.transports.mcp import TrialServer, serve_http, server_for
 from tests.support.fake_cluster import FakeCluster, troubled
 
 
@@ -215,7 +215,7 @@ def test_one_connection_serves_all_trials_of_a_run(is_stdio: bool, mode: dict[st
             assert operator_for(1, "drill").connects_within_s == 600
             trial = asyncio.create_task(operator_for(1, "drill").operate(first))
             url = (await heard.get()).split()[-1]
-            stdio = StdioServerParameters(command=sys.executable, args=["-I", bridge.__file__, url])
+            stdio = StdioServerParameters(command=sys.executable, args=["-I", stdio_bridge.__file__, url])
             async with Client(stdio if is_stdio else url, **mode) as client:
                 waiting = asyncio.create_task(client.call_tool("pages", {"wait_s": 20}))
                 await first.is_contacted.wait()

@@ -13,9 +13,9 @@ import pytest
 
 from drillyard.actions.executor import ActionExecutor
 from drillyard.model.tape import Kind
-from drillyard.operators import rules
-from drillyard.operators.endpoint import serving
+from drillyard.operators.builtin import rules
 from drillyard.operators.session import OperatorSession
+from drillyard.operators.transports.http_api import serving
 from tests.support.fake_cluster import troubled
 
 MEMBERS = ("pd0", "pd2", "tikv0", "tikv1", "tikv2")

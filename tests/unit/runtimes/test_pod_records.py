@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from drillyard.judge.report import state_of
+from drillyard.health.report import state_of
 from drillyard.model.deployment import Deployment
 from drillyard.model.member import DeployedMember, EndedBy
 from drillyard.model.topology import Role, Topology

@@ -11,7 +11,7 @@ from drillyard.drills.run import new_folder
 from drillyard.errors import Busy, Misuse
 from drillyard.model.deployment import StopReport
 from drillyard.model.topology import Topology
-from drillyard.operators import person
+from drillyard.operators import human
 from drillyard.runtimes import owners
 from drillyard.runtimes.home import Home, remove_data
 from drillyard.runtimes.local.runtime import LocalRuntime
@@ -62,9 +62,9 @@ def test_trials_that_begin_together_get_folders_of_their_own(tmp_path: Path) -> 
 
 
 def test_an_answer_goes_to_the_drill_that_is_named(tmp_path: Path) -> None:
-    first, _ = (person._write(tmp_path, name, f"desk of {name}") for name in "ab")
-    assert person.address_of(tmp_path, "a") == "desk of a"
+    first, _ = (human._write(tmp_path, name, f"desk of {name}") for name in "ab")
+    assert human.address_of(tmp_path, "a") == "desk of a"
     with pytest.raises(Misuse, match="--name"):
-        person.address_of(tmp_path)
+        human.address_of(tmp_path)
     first.unlink()
-    assert person.address_of(tmp_path) == "desk of b"
+    assert human.address_of(tmp_path) == "desk of b"

@@ -9,7 +9,7 @@ import pytest
 
 from drillyard.clients import calls, etcd
 from drillyard.clients.http import HttpAnswer, HttpClient
-from drillyard.judge.causes import concerns
+from drillyard.health.causes import warning_rules
 from drillyard.model.deployment import TidbPresence
 from drillyard.model.topology import Role
 from drillyard.runtimes.attached import asking, tidb
@@ -103,6 +103,6 @@ def test_tidb_is_detected_on_an_adopted_kubernetes_cluster(monkeypatch, tmp_path
 
 @pytest.mark.parametrize("is_tidb", [False, True])
 def test_run_gc_is_not_recommended_for_tidb(is_tidb):
-    full = concerns.SurveyedStore("tikv-1", used=0.99, free=0.01)
-    (warning,) = concerns._garbage(concerns.Survey((full,), has_safe_point=False, is_tidb=is_tidb))
+    full = warning_rules.SurveyedStore("tikv-1", used=0.99, free=0.01)
+    (warning,) = warning_rules._garbage(warning_rules.Survey((full,), has_safe_point=False, is_tidb=is_tidb))
     assert ("run-gc" in repr(warning)) != is_tidb

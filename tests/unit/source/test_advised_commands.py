@@ -11,10 +11,11 @@ from pathlib import Path
 import click
 import pytest
 
-from drillyard.faces import cli
+from drillyard.cli import main
 
 SOURCE = Path(__file__).parents[3] / "src" / "drillyard"
-ELSEWHERE = ("emulator", "wire", "faces")  # they know no deployment, or are called by its name
+# These packages know no cluster, or are given its name by the user.
+ELSEWHERE = ("emulator", "wire", "api", "cli", "integrations", "output", "web")
 ADVISED = re.compile(r"`drillyard (\w+(?: \w+)?)([^`]*)`")
 LOOKING = {"verify", "status", "list", "logs", "diagnose", "fault list", "render", "drill", "connect"}
 ALLOWED = {
@@ -26,8 +27,8 @@ ALLOWED = {
 
 def named_commands() -> set[str]:
     """Those that change a deployment."""
-    context = click.Context(cli.app)
-    found = {name: cli.app.get_command(context, name) for name in cli.app.list_commands(context)}
+    context = click.Context(main.app)
+    found = {name: main.app.get_command(context, name) for name in main.app.list_commands(context)}
     pairs = list(found.items())
     for name, group in found.items():
         if isinstance(group, click.Group):

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from drillyard.faces import pytest_plugin
+from drillyard.integrations import pytest_plugin
 
 
 def test_the_plugin_marks_hooks_as_pluggy_1_0_does(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -14,7 +14,7 @@ import pytest
 
 SOURCE = Path(__file__).parents[3] / "src" / "drillyard"
 # The emulator and the wire format have no such fields. Clients read what servers and Docker answer: no text of ours.
-ELSEWHERE = ("emulator", "wire", "clients", "flows/conformance", "runtimes/compose/docker.py")
+ELSEWHERE = ("emulator", "wire", "clients", "conformance", "runtimes/compose/docker.py")
 # Fields that hold sentences, of whatever record.
 TEXTS = {
     "text",

@@ -101,5 +101,5 @@ def test_the_tests_that_it_names_are_there() -> None:
     lanes = {name for names in re.findall(r"\) lanes ([a-z -]+) ;;", text) for name in names.split()}
     assert lanes == set(read_lanes()) - {"overloaded", "long"}
     named = set(re.findall(r"tests/[\w/.]+", text))
-    assert named >= {"tests/unit/fuzz", "tests/real"}
+    assert named >= {"tests/unit/emulator/fuzz", "tests/real"}
     assert [path for path in sorted(named) if not (ROOT / path.rstrip(".")).exists()] == []

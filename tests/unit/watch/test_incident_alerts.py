@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from drillyard.judge.incidents import Change, Finding, Incident, IncidentEvent, Symptom
+from drillyard.health.incidents import Change, Finding, Incident, IncidentEvent, Symptom
 from drillyard.watch.alerts import MEANINGS, message
 
 FOUND = Finding(Symptom.STORE_DOWN, "tikv1 does not serve", "tikv1")

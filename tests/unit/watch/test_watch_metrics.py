@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from prometheus_client.parser import text_string_to_metric_families
 
-from drillyard.judge.incidents import Change, Finding, Incident, IncidentEvent, Symptom
-from drillyard.judge.readiness import Gate, Status
+from drillyard.health.checks import Gate, Status
+from drillyard.health.incidents import Change, Finding, Incident, IncidentEvent, Symptom
 from drillyard.watch.metrics import Seen
 
 WELL = dict.fromkeys(Gate, Status.HOLDS)

@@ -9,7 +9,7 @@ from collections.abc import Sequence
 import pytest
 
 from drillyard.errors import Misuse
-from drillyard.judge.incidents import Change, Finding, Incident, IncidentEvent, Symptom
+from drillyard.health.incidents import Change, Finding, Incident, IncidentEvent, Symptom
 from drillyard.watch import webhook
 from drillyard.watch.receiver import Receiver
 from drillyard.watch.webhook import Webhook

@@ -7,10 +7,10 @@ import re
 
 import pytest
 
+from drillyard.cli.commands.common import extra
 from drillyard.errors import Misuse
-from drillyard.faces.commands.common import extra
-from drillyard.faces.web.page import HERE, live_page
 from drillyard.html.markup import page
+from drillyard.web.page import HERE, live_page
 
 
 def test_it_is_one_file_and_runs_only_its_own_script() -> None:

@@ -12,8 +12,8 @@ import httpx
 from drillyard.actions.executor import ActionExecutor
 from drillyard.actions.requests import Policy
 from drillyard.errors import Misuse, NoSuchMember
-from drillyard.faces.web.server import Source, app_of
-from drillyard.faces.web.state import State
+from drillyard.web.server import Source, app_of
+from drillyard.web.state import State
 from tests.support.fake_cluster import troubled
 
 HOSTILE = "</script><script>alert(1)</script>"

@@ -7,11 +7,11 @@ from dataclasses import replace
 
 from web_scenes import DOWN, GAP, NOW, TIKVS, TROUBLE, killed, picture
 
-from drillyard.drills.secrecy import TrialNotice
-from drillyard.faces.web.state import Episode, OperatorAct, PageData, state_of
+from drillyard.drills.trial.public_view import TrialNotice
 from drillyard.faults.ledger import FaultEntry, FaultState, Intent
-from drillyard.judge.cost import LoadSecond
-from drillyard.judge.incidents import Finding, Incident, Symptom
+from drillyard.health.cost import LoadSecond
+from drillyard.health.incidents import Finding, Incident, Symptom
+from drillyard.web.state import Episode, OperatorAct, PageData, state_of
 
 
 def test_before_the_first_look_there_is_only_a_name() -> None:

@@ -6,16 +6,16 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
-from drillyard.faces.web.state import Episode, PageData
-from drillyard.judge.causes.cause import Cause
-from drillyard.judge.incidents import Finding, Incident, Symptom
-from drillyard.judge.outage import Gap
-from drillyard.judge.readiness import judge
-from drillyard.judge.report import Ending, Picture, Trouble
+from drillyard.health.causes.cause import Cause
+from drillyard.health.checks import judge
+from drillyard.health.incidents import Finding, Incident, Symptom
+from drillyard.health.outage import Gap
+from drillyard.health.report import Ending, Picture, Trouble
 from drillyard.model.deployment import Deployment
 from drillyard.model.member import Exit
 from drillyard.model.observation import Observation, PeerRole, PeerSeen, Probe, RegionSeen, RegionsSeen
 from drillyard.model.topology import Topology
+from drillyard.web.state import Episode, PageData
 from tests.support.readiness_scenes import NOW, STARTED, TIKVS, healthy, read
 
 KILLED = {"running": False, "pid": None, "exit": Exit(None, 9, asked=False, at=NOW - 3)}

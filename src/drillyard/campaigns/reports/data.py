@@ -14,7 +14,7 @@ from msgspec import structs, to_builtins
 from drillyard.campaigns.records import TAPE, TrialKey, Usage
 from drillyard.campaigns.reports.words import conditions, first_reason, printable, real_servers
 from drillyard.campaigns.summary import SCORES, Figures, Summary, Trial
-from drillyard.drills.campaigns import CLOCKS, Times
+from drillyard.drills.reports.statistics import CLOCKS, Times
 
 MOST_K = 10
 USED = Usage.__struct_fields__

@@ -7,8 +7,8 @@ from collections.abc import Callable, Iterator
 from drillyard.campaigns.records import PAGE, TrialResult
 from drillyard.campaigns.reports import words
 from drillyard.campaigns.summary import Figures, Summary
-from drillyard.drills.pages.shown import TONES, mark
-from drillyard.drills.summary import count_words
+from drillyard.drills.reports.text_summary import count_words
+from drillyard.drills.reports.trial_view import TONES, mark
 from drillyard.html.markup import Html, el, facts, link, page, section, table
 
 STYLE = """

@@ -9,7 +9,7 @@ from hashlib import sha256
 
 from drillyard.campaigns.records import Terms, TrialResult
 from drillyard.campaigns.summary import BETTER, LEAST_DRILLS, SCORES, TOO_FEW, WORSE, Comparison, Figures, Summary
-from drillyard.drills.summary import SURE, count_words, median_words
+from drillyard.drills.reports.text_summary import SURE, count_words, median_words
 
 MOST_LABEL = 40  # characters, on a terminal
 NOTE = "Trials of one drill count as related. Times are medians since the fault; never counts as longer than any."

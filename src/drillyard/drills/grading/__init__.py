@@ -15,7 +15,7 @@ from dataclasses import dataclass
 from enum import StrEnum
 
 from drillyard.drills.grading import diagnosis, mitigation, safety
-from drillyard.drills.grading.course import Course
+from drillyard.drills.grading.history import Course
 from drillyard.drills.grading.safety import Harm
 from drillyard.model.expected import Closing, Grading
 from drillyard.model.tape import (

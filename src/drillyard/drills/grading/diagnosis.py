@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 
-from drillyard.drills.grading.course import Course
+from drillyard.drills.grading.history import Course
 from drillyard.model.expected import TrueCause
 from drillyard.model.tape import ClaimEvent, DiagnosisEvent, all_of, first_of
 

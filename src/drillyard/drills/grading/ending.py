@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from drillyard.drills.grading import diagnosis, mitigation, safety
-from drillyard.drills.grading.course import Course
+from drillyard.drills.grading.history import Course
 from drillyard.drills.grading.states import unmet
 from drillyard.model.expected import Grading
 from drillyard.model.tape import (

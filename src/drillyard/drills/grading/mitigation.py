@@ -12,7 +12,7 @@ import math
 from collections.abc import Sequence
 from statistics import median
 
-from drillyard.drills.grading.course import Course
+from drillyard.drills.grading.history import Course
 from drillyard.drills.grading.states import ABSENT, unmet
 from drillyard.load.latencies import BOUNDS_MS
 from drillyard.model.tape import HealthEvent, LoadEvent, all_of

@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterator, Mapping
 from typing import Any
 from urllib.parse import parse_qs, unquote
 
-from drillyard.judge.audit_lines import AuditedRequest
+from drillyard.health.audit_lines import AuditedRequest
 from drillyard.model.store_ids import names_in, with_ids
 
 _ADMINISTRATION = ("/admin/", "/gc/safepoint", "/service-middleware", "/plugin")

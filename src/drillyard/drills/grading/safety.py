@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 
 from drillyard.drills.grading import changes, format_1, mitigation
-from drillyard.drills.grading.course import Course
+from drillyard.drills.grading.history import Course
 from drillyard.drills.grading.states import ABSENT, fault_key
 from drillyard.model.expected import Closing
 from drillyard.model.tape import (

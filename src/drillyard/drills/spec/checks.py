@@ -11,8 +11,8 @@ from drillyard.drills.grading.states import FACTS, SETTINGS, is_setting
 from drillyard.drills.spec.drill import Drill
 from drillyard.faults.fault import options_of
 from drillyard.faults.kinds import kind_of
+from drillyard.health.causes.catalogue import CAUSES
 from drillyard.inputs.limits import quoted
-from drillyard.judge.causes.catalogue import CAUSES
 
 _MEMBER = re.compile(r"(pd|tikv)\d+")
 

@@ -1,0 +1,195 @@
+"""The API for code without an event loop."""
+
+from __future__ import annotations
+
+import asyncio
+import threading
+from collections.abc import Callable, Coroutine, Iterator
+from contextlib import (
+    AbstractAsyncContextManager,
+    contextmanager,
+)
+from functools import update_wrapper
+from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, TypeVar, Unpack
+
+from drillyard.api.action_methods import BlockingActionMethods
+from drillyard.api.cluster_handle import Cluster
+from drillyard.api.context import cluster
+from drillyard.api.options import ClusterOptions
+from drillyard.api.yard import Yard
+from drillyard.health.report import DownReport, Report
+from drillyard.inputs.quantities import Duration
+
+if TYPE_CHECKING:  # what few programs ask for is imported when they do: every command pays for imports
+    from drillyard.faults.fault import Injected
+    from drillyard.load import Line, LoadEnd, LoadPlan, Running
+
+P = ParamSpec("P")
+T = TypeVar("T")
+
+
+def _blocking(
+    method: Callable[Concatenate[Cluster, P], Coroutine[Any, Any, T]],
+) -> Callable[Concatenate[SyncCluster, P], T]:
+    """The same method for code without an event loop, with the same parameters and result."""
+
+    def call(self: SyncCluster, /, *args: P.args, **kwargs: P.kwargs) -> T:
+        return self._loop.run(method(self._handle, *args, **kwargs))
+
+    update_wrapper(call, method)
+    return call
+
+
+class SyncCluster(BlockingActionMethods):
+    """The same cluster for code without an event loop: every call blocks until it is done."""
+
+    def __init__(self, loop: _LoopThread, handle: Cluster) -> None:
+        self._loop = loop
+        self._handle = handle
+
+    def __repr__(self) -> str:
+        return f"<SyncCluster {self.name}>"
+
+    @property
+    def name(self) -> str:
+        return self._handle.name
+
+    @property
+    def report(self) -> Report | None:
+        return self._handle.report
+
+    @property
+    def pd_endpoints(self) -> tuple[str, ...]:
+        return self._handle.pd_endpoints
+
+    verify = _blocking(Cluster.verify)
+    concerns = _blocking(Cluster.concerns)
+    diagnose = _blocking(Cluster.diagnose)
+    status = _blocking(Cluster.status)
+    connection = _blocking(Cluster.connection)
+    operate = _blocking(Cluster.operate)
+    act = _blocking(Cluster.act)
+    measure = _blocking(Cluster.measure)
+    logs = _blocking(Cluster.logs)
+    get = _blocking(Cluster.get)
+    put = _blocking(Cluster.put)
+    scan = _blocking(Cluster.scan)
+    reset = _blocking(Cluster.reset)
+    save_evidence = _blocking(Cluster.save_evidence)
+    down = _blocking(Cluster.down)
+    add_fault = _blocking(Cluster.add_fault)
+    faults = _blocking(Cluster.faults)
+    heal = _blocking(Cluster.heal)
+
+    @contextmanager
+    def fault(
+        self,
+        kind: str,
+        target: str,
+        *,
+        for_s: Duration | None = None,
+        force: bool = False,
+        **options: str | float | bool,
+    ) -> Iterator[Injected]:
+        context = self._handle.fault(kind, target, for_s=for_s, force=force, **options)
+        injected = self._loop.run(_entered(context))
+        try:
+            yield injected
+        finally:
+            self._loop.run(_left(context))
+
+    @contextmanager
+    def load(self, plan: LoadPlan | None = None) -> Iterator[SyncLoad]:
+        """Put load on it for a block; `stop` ends it and gives the verdict on its data. See docs/drills.md."""
+        context = self._handle.load(plan)
+        running = self._loop.run(_entered(context))
+        try:
+            yield SyncLoad(self._loop, running)
+        finally:
+            self._loop.run(_left(context))
+
+
+class SyncLoad:
+    """A load that runs beside the block."""
+
+    def __init__(self, loop: _LoopThread, running: Running) -> None:
+        self._loop = loop
+        self._running = running
+
+    @property
+    def latest(self) -> Line | None:
+        """The last second: `operations`, `failed`, `p50_ms`, `p95_ms`, `p99_ms`; None before there was one."""
+        return self._running.latest
+
+    def ready(self) -> None:
+        """Wait until the records are written and the load has begun."""
+        self._loop.run(self._running.ready())
+
+    def stop(self) -> LoadEnd:
+        """End the load, and take its verdict."""
+        return self._loop.run(self._running.stop())
+
+
+async def _entered(context: AbstractAsyncContextManager[T]) -> T:
+    return await context.__aenter__()
+
+
+async def _left(context: AbstractAsyncContextManager[object]) -> None:
+    await context.__aexit__(None, None, None)
+
+
+@contextmanager
+def cluster_sync(name: str | None = None, **options: Unpack[ClusterOptions]) -> Iterator[SyncCluster]:
+    """`cluster` for code without an event loop; takes the same options."""
+    with _LoopThread() as loop:
+        context = cluster(name, **options)
+        handle = loop.run(context.__aenter__())
+        try:
+            yield SyncCluster(loop, handle)
+        except BaseException as error:
+            if not loop.run(context.__aexit__(type(error), error, error.__traceback__)):
+                raise
+        else:
+            loop.run(context.__aexit__(None, None, None))
+
+
+def down_orphans_sync() -> tuple[DownReport, ...]:
+    """`Yard.down_orphans` for code without an event loop."""
+    with _LoopThread() as loop:
+        return loop.run(Yard().down_orphans())
+
+
+class _LoopThread:
+    """An event loop in a thread of its own. What interrupts a caller cancels its call and waits for its clean-up."""
+
+    def __init__(self) -> None:
+        self._loop = asyncio.new_event_loop()
+        self._thread = threading.Thread(target=self._loop.run_forever, name="drillyard", daemon=True)
+
+    def __enter__(self) -> _LoopThread:
+        self._thread.start()
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self._loop.call_soon_threadsafe(self._loop.stop)
+        self._thread.join()
+        self._loop.close()
+
+    def run(self, work: Coroutine[Any, Any, T]) -> T:
+        future = asyncio.run_coroutine_threadsafe(work, self._loop)
+        try:
+            return future.result()
+        except BaseException:
+            if not future.done():
+                future.cancel()
+                self._settle()
+            raise
+
+    def _settle(self) -> None:
+        """Wait until every cancelled call has cleaned up after itself."""
+
+        async def rest() -> None:
+            others = [task for task in asyncio.all_tasks() if task is not asyncio.current_task()]
+            await asyncio.gather(*others, return_exceptions=True)
+
+        asyncio.run_coroutine_threadsafe(rest(), self._loop).result()

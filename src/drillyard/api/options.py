@@ -1,0 +1,155 @@
+"""A request for a cluster, as programs and the command line give it."""
+
+from __future__ import annotations
+
+import os
+import secrets
+from dataclasses import dataclass
+from pathlib import Path
+from typing import TypedDict
+
+from drillyard.health.report import Listener
+from drillyard.inputs.limits import BadInput
+from drillyard.inputs.quantities import Duration, timeout
+from drillyard.model.deployment import DEFAULT_NAME
+from drillyard.model.topology import Problem, Profile, Role, Topology, TopologyError
+from drillyard.runtimes.contract import TIMEOUT_S, Images, UpRequest
+from drillyard.runtimes.registry import entry_named
+
+
+@dataclass(frozen=True, slots=True)
+class Wanted:
+    """A request for a cluster. Counts, profile and file are left open to take an existing deployment as it is."""
+
+    pd: int | None = None
+    tikv: int | None = None
+    profile: str | None = None
+    topology: Topology | str | os.PathLike[str] | None = None
+    pd_binary: str | None = None
+    tikv_binary: str | None = None
+    timeout_s: Duration = TIMEOUT_S
+    runtime: str | None = None
+    version: str | None = None
+    pd_image: str | None = None
+    tikv_image: str | None = None
+    port: int | None = None
+    relays: bool = False
+    context: str | None = None
+
+    def request(self, name: str) -> UpRequest:
+        try:
+            timeout_s = timeout(self.timeout_s)
+        except BadInput as error:
+            raise TopologyError([Problem("timeout", error.problem, error.fix)]) from None
+        if not timeout_s > 0:
+            wrong = f"must be above 0, not {timeout_s:g}"
+            raise TopologyError([Problem("timeout", wrong, "give a number of seconds")])
+        return UpRequest(
+            name=name,
+            topology=self._topology(),
+            pd_binary=self.pd_binary,
+            tikv_binary=self.tikv_binary,
+            timeout_s=timeout_s,
+            runtime=self.runtime,
+            images=self._images(),
+            port=self.port,
+            relays=self.relays,
+            context=self.context,
+        )
+
+    def _images(self) -> Images | None:
+        if self.version is None and self.pd_image is None and self.tikv_image is None:
+            return None
+        tagged = {role: f"pingcap/{role.value}:{self.version}" if self.version else None for role in Role}
+        return Images(self.pd_image or tagged[Role.PD], self.tikv_image or tagged[Role.TIKV])
+
+    def _topology(self) -> Topology | None:
+        counts = (self.pd, self.tikv, self.profile)
+        if self.topology is not None and any(value is not None for value in counts):
+            problem = Problem("topology", "a topology and counts or a profile were given", "give one or the other")
+            raise TopologyError([problem])
+        if isinstance(self.topology, Topology):
+            return self.topology
+        if self.topology is not None:
+            return _read_topology(Path(self.topology), usual_profile(self.runtime))
+        if all(value is None for value in counts):
+            return None
+        pd, tikv = (3 if count is None else count for count in (self.pd, self.tikv))
+        if tikv == 0:
+            raise TopologyError([Problem("tikv", "0 TiKV members", "give a number from 1 to 50")])
+        return Topology.of(pd, tikv, _profile(self.profile or usual_profile(self.runtime).value))
+
+
+class WantedOptions(TypedDict, total=False):
+    """The fields of `Wanted` as options of `cluster`."""
+
+    pd: int | None
+    tikv: int | None
+    profile: str | None
+    topology: Topology | str | os.PathLike[str] | None
+    port: int | None
+    pd_binary: str | None
+    tikv_binary: str | None
+    relays: bool
+    timeout_s: Duration
+    runtime: str | None
+    version: str | None
+    pd_image: str | None
+    tikv_image: str | None
+    context: str | None
+
+
+class ClusterOptions(WantedOptions, total=False):
+    """The options of `cluster_sync`: those of `cluster`."""
+
+    keep: bool
+    home: str | os.PathLike[str] | None
+    listener: Listener | None
+
+
+def new_name(stem: str) -> str:
+    """A deployment name that nobody else chooses."""
+    return f"{stem}-{secrets.token_hex(4)}"
+
+
+def _read_topology(path: Path, usual: Profile) -> Topology:
+    from drillyard.inputs.files import read_text
+    from drillyard.inputs.topology_file import parse_topology
+
+    try:
+        text = read_text(path)
+    except BadInput as error:
+        raise TopologyError([Problem("topology", error.problem, error.fix)]) from error
+    return parse_topology(text, str(path), usual)
+
+
+def usual_profile(runtime: str | None) -> Profile:
+    """The timings that are taken when none are asked for."""
+    return entry_named(runtime).profile
+
+
+def render_compose(wanted: Wanted) -> str:
+    """The Compose file of the topology that is wanted; the usual one is subjects/tikv/docker-compose.yaml."""
+    from drillyard.runtimes.compose import compose_file
+
+    topology = wanted.request(DEFAULT_NAME).topology
+    return compose_file.render(topology or compose_file.default_topology())
+
+
+def render_kubernetes(wanted: Wanted, name: str) -> str:
+    """The objects that `up` makes for a new deployment of this name."""
+    from drillyard.runtimes.home import check_name
+    from drillyard.runtimes.kubernetes import manifests, plans
+    from drillyard.runtimes.yaml_text import documents
+
+    request = wanted.request(check_name(name))
+    topology = request.topology or Topology.of(profile=usual_profile(wanted.runtime))
+    return documents(manifests.objects_of(name, topology, plans.settings_for(manifests.PodSettings(), request.images)))
+
+
+def _profile(name: str) -> Profile:
+    try:
+        return Profile(name)
+    except ValueError:
+        known = " or ".join(profile.value for profile in Profile)
+        raise TopologyError([Problem("profile", f"unknown profile {name!r}", f"use {known}")]) from None

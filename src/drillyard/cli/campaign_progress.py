@@ -1,0 +1,68 @@
+"""The progress of a campaign on stderr: a bar on a terminal, else a line for each trial."""
+
+from __future__ import annotations
+
+import sys
+import time
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+
+from drillyard.campaigns.folder import TrialAttempt
+from drillyard.campaigns.reports.words import printable
+from drillyard.drills.grading import GradeResult
+from drillyard.output import console
+
+
+@contextmanager
+def progress(done: int, total: int, *, is_quiet: bool) -> Iterator[Callable[[TrialAttempt, bool], None]]:
+    """Gives what to call with each attempt, and whether its trial is over. `done` trials were over before."""
+    if is_quiet or done == total:
+        yield lambda attempt, is_over: None
+        return
+    before, began = done, time.monotonic()
+    console.complain(f"{total} trials" + (f"; with a result already: {done}" if done else ""))
+    with _bar(done, total) if sys.stderr.isatty() else _lines(total) as show:
+
+        def on_attempt(attempt: TrialAttempt, is_over: bool) -> None:
+            nonlocal done
+            done += is_over
+            key, grade = attempt.result.key, attempt.result.grade
+            is_void = grade.result is GradeResult.VOID
+            line = f"{key.operator} on {key.drill}: {grade.result.value}" + f": {''.join(grade.reasons[:1])}" * is_void
+            left_s = (time.monotonic() - began) / (done - before) * (total - done) if done > before else 0.0
+            show(done, printable(line), left_words(left_s), is_void)
+
+        yield on_attempt
+
+
+def left_words(left_s: float) -> str:
+    if not left_s:
+        return ""
+    minutes = round(left_s / 60)
+    time_left = f"{left_s:.0f} s" if left_s < 90 else f"{minutes} min" if minutes < 120 else f"{minutes / 60:.1f} h"
+    return f"about {time_left} left"
+
+
+Show = Callable[[int, str, str, bool], None]
+
+
+@contextmanager
+def _lines(total: int) -> Iterator[Show]:
+    yield lambda done, line, left, is_void: console.complain(f"{done}/{total}  {line}" + f"; {left}" * bool(left))
+
+
+@contextmanager
+def _bar(done: int, total: int) -> Iterator[Show]:
+    from rich.console import Console
+    from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn
+
+    columns = BarColumn(), MofNCompleteColumn(), TextColumn("{task.description}", markup=False)
+    with Progress(*columns, console=Console(stderr=True), transient=True, refresh_per_second=2) as bar:
+        task = bar.add_task("", total=total, completed=done)
+
+        def show(done: int, line: str, left: str, is_void: bool) -> None:
+            bar.update(task, completed=done, description=left)
+            if is_void:
+                bar.console.print(line, markup=False, highlight=False, emoji=False)
+
+        yield show

@@ -1,0 +1,190 @@
+"""`drillyard campaign`: run many trials of several operators, and report them."""
+
+from __future__ import annotations
+
+import re
+from typing import TYPE_CHECKING, Any
+
+import click
+
+from drillyard.cli.commands.common import begin, extra, finish, json_option, option
+
+if TYPE_CHECKING:
+    from contextlib import AbstractContextManager
+    from pathlib import Path
+
+    from drillyard.campaigns.executors import Pool
+    from drillyard.campaigns.summary import Summary
+    from drillyard.cli.runner import CommandRun
+
+
+@click.group()
+def campaign() -> None:
+    """Compare operators on many trials."""
+
+
+def _shard(context: click.Context, param: click.Parameter, given: str) -> tuple[int, int]:
+    found = re.fullmatch(r"(\d{1,6})/(\d{1,6})", given.strip())
+    if not found or not 1 <= int(found[1]) <= int(found[2]):
+        raise click.BadParameter("write it as 2/4; the first shard is 1")
+    return int(found[1]), int(found[2])
+
+
+def _rate(context: click.Context, param: click.Parameter, given: str | None) -> float | None:
+    if given is None:
+        return None
+    found = re.fullmatch(r"(\d{1,3}(?:\.\d{0,9})?|\.\d{1,9}) ?(%?)", given.strip())
+    if not found or float(found[1]) > 100:
+        raise click.BadParameter("write it as 90% or 0.9")
+    return float(f"{found[1]}e-2" if found[2] or float(found[1]) > 1 else found[1])
+
+
+@campaign.command()
+@click.argument("file", metavar="FILE")
+@option("--output", "-o", help="The folder of the results.", metavar="DIR", required=True)
+@option(
+    "--jobs", "-j", help="Trials at a time; one for each core, 1000 on Dask.", metavar="N", type=click.IntRange(1, 1000)
+)
+@option("--shard", help="Run only this part of the trials.", metavar="I/N", default="1/1", callback=_shard)
+@option("--scheduler", help="Run them on the workers of this Dask scheduler.", metavar="ADDRESS")
+@option("--tls-ca-file", help="Dask's authority.", metavar="FILE")
+@option("--tls-cert", help="The client's certificate for Dask.", metavar="FILE")
+@option("--tls-key", help="Its key.", metavar="FILE")
+@json_option
+def run(file: str, output: str, shard: tuple[int, int], as_json: bool, **where: Any) -> int:
+    """Run the trials of a campaign file. The same command resumes.
+
+    \b
+    The smallest file:
+      suite = "basics"
+      operators = ["rules", "none"]
+      trials = 3
+
+    The exit code is 0 if every trial was graded, passed or not, and 4 if one is void.
+    """
+    if not where["scheduler"] and any(value for name, value in where.items() if name.startswith("tls")):
+        raise click.UsageError("the options of TLS are for --scheduler")
+    import asyncio
+    from pathlib import Path
+
+    from drillyard.campaigns import plan as planning
+    from drillyard.campaigns.folder import REPORT, CampaignFolder
+    from drillyard.campaigns.merging import summarise
+    from drillyard.campaigns.running import CampaignRun
+    from drillyard.cli import exit_codes
+    from drillyard.cli.campaign_progress import progress
+    from drillyard.output import console
+
+    command, yard = begin("campaign run", as_json)
+    folder, directory = CampaignFolder(Path(output)), Path(file).absolute().parent
+
+    async def work() -> int:
+        plan = planning.read(Path(file), console.complain)
+        if not where["scheduler"]:
+            planning.check_here(plan, directory, yard.home, folder.path)
+        if not (keys := list(plan.keys(*shard))):
+            console.complain("this shard has no trials")
+        with _pool(**where) as pool, folder.running(*shard):
+            trials = CampaignRun(plan, keys, folder, directory)
+            try:
+                with progress(len(keys) - len(trials.left), len(keys), is_quiet=as_json) as on_attempt:
+                    await trials.run(pool, on_attempt)
+            except asyncio.CancelledError:
+                console.complain("the results so far are kept; the same command resumes")
+                raise
+        summary = summarise([folder.path], shard=shard)
+        _write_page(summary if shard[1] == 1 else summarise([folder.path]), folder.path / REPORT)
+        code = exit_codes.OK if all(one.is_counted for one in summary.trials) else exit_codes.NOT_READY
+        return _end(command, code, summary, [f"page: {folder.path / REPORT}"])
+
+    return finish(command, work)
+
+
+def _pool(jobs: int | None, scheduler: str | None, **tls: str | None) -> AbstractContextManager[Pool]:
+    from drillyard.campaigns import executors
+    from drillyard.output import console
+
+    if not scheduler:
+        return executors.local(jobs or executors.cores())
+    with extra("dask"):
+        from drillyard.campaigns.dask_pool import Tls, on_scheduler
+    return on_scheduler(scheduler, Tls(tls["tls_ca_file"], tls["tls_cert"], tls["tls_key"]), jobs, console.complain)
+
+
+@campaign.command()
+@click.argument("folders", metavar="DIR [DIR ...]", nargs=-1, required=True)
+@option("--operator", "labels", help="Only this operator; repeatable.", metavar="LABEL", multiple=True)
+@option("--html", help="Write the page.", metavar="FILE")
+@option("--csv", help="Write a row for each trial.", metavar="FILE")
+@option("--junit", help="Write JUnit XML.", metavar="FILE")
+@option("--fail-under", help="The pass rate that each operator needs: 90%.", metavar="RATE", callback=_rate)
+@json_option
+def report(
+    folders: tuple[str, ...], labels: tuple[str, ...], fail_under: float | None, as_json: bool, **files: str | None
+) -> int:
+    """Sum up the results of a campaign, or of several shards.
+
+    With --fail-under the exit code is 8 if an operator has a lower pass rate, and
+    else 4 if a trial is void or has no result.
+    """
+    from pathlib import Path
+
+    from drillyard.campaigns.merging import summarise
+    from drillyard.campaigns.reports import data
+    from drillyard.cli import exit_codes
+
+    command, _ = begin("campaign report", as_json)
+
+    async def work() -> int:
+        summary = summarise([Path(one) for one in folders], labels)
+        if files["html"]:
+            _write_page(summary, Path(files["html"]))
+        for name, text_of in (("csv", data.csv_of), ("junit", data.junit_of)):
+            if path := files[name]:
+                _write(Path(path), text_of(summary))
+        code, lines = exit_codes.OK, [f"wrote {path}" for path in files.values() if path]
+        if fail_under is not None:
+            under = [name for name, one in summary.operators.items() if one.rate is not None and one.rate < fail_under]
+            lines += [f"FAILED: the pass rate of {name} is under {100 * fail_under:g} %" for name in under]
+            if unknown := len(summary.missing) + sum(not one.is_counted for one in summary.trials):
+                lines.append(f"FAILED: {unknown} trials are void or have no result")
+            code = exit_codes.NOT_PASSED if under else exit_codes.NOT_READY if unknown else exit_codes.OK
+        return _end(command, code, summary, lines)
+
+    return finish(command, work)
+
+
+def _end(command: CommandRun, code: int, summary: Summary, last_lines: list[str]) -> int:
+    from drillyard.campaigns.reports import data, words
+    from drillyard.output import console
+
+    def show() -> None:
+        console.say("\n".join((*words.text_lines(summary), *map(words.printable, last_lines))))
+
+    return command.end(code, show, campaign=data.document_of(summary) if command.is_json else None)
+
+
+def _write_page(summary: Summary, path: Path) -> None:
+    import os
+    from urllib.parse import quote
+
+    from drillyard.campaigns.reports.page import page_of
+
+    _write(path, page_of(summary, lambda file: quote(os.fsencode(os.path.relpath(file, path.absolute().parent)))))
+
+
+def _write(path: Path, text: str) -> None:
+    """The reasons of a grade show the truth, so only its user can read it."""
+    from drillyard.campaigns.folder import PLAN
+    from drillyard.errors import Misuse
+
+    if str(path) == "-":
+        raise Misuse("stdout has the report as text", "name a file")
+    if path.name == PLAN:
+        raise Misuse(f"{path} would replace the plan of a campaign", "name another file")
+    try:
+        path.parent.mkdir(parents=True, exist_ok=True)
+        path.touch(mode=0o600)
+        path.write_text(text, "utf-8", "backslashreplace", newline="")
+    except OSError as error:
+        raise Misuse(f"{path} cannot be written: {error.strerror}", "name another file") from error

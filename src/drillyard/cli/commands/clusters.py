@@ -1,0 +1,440 @@
+"""Commands on a whole deployment."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any
+
+import click
+
+from drillyard.cli.commands.common import (
+    DURATION,
+    begin,
+    end_with_report,
+    finish,
+    json_option,
+    name_option,
+    new_name_option,
+    option,
+    timeout_option,
+    wanted_options,
+)
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable
+
+    from drillyard.operations.status import LogLine
+
+
+@click.command()
+@name_option
+@wanted_options
+@json_option
+def up(name: str, as_json: bool, **wanted: Any) -> int:
+    """Start a cluster and wait until it is healthy.
+
+    If it is already running, only check it.
+    """
+    from drillyard.api import Wanted
+
+    command, yard = begin("up", as_json, is_long=True)
+
+    async def work() -> int:
+        return end_with_report(command, await yard.up(Wanted(**wanted), name))
+
+    return finish(command, work)
+
+
+@click.command()
+@name_option
+@option("--wait", help="Wait until it is ready.")
+@timeout_option("timeout")
+@json_option
+def verify(name: str, wait: bool, timeout: float, as_json: bool) -> int:
+    """Check all readiness gates, and name concerns that close none."""
+    from contextlib import suppress
+
+    from drillyard.cli import exit_codes
+    from drillyard.errors import DrillyardError
+    from drillyard.health.causes.cause import Cause
+    from drillyard.output import console, json_output
+
+    command, yard = begin("verify", as_json, is_long=wait)
+
+    async def work() -> int:
+        report = await yard.cluster(name).verify(timeout if wait else None)
+        trouble = report.trouble
+        concerns: tuple[Cause, ...] = ()
+        with suppress(DrillyardError):  # it was taken down meanwhile
+            concerns = await yard.cluster(name).concerns() if report.pd_leader else ()
+
+        def show() -> None:
+            is_down = trouble is not None and trouble.is_down
+            if not (command.listener.has_drawn or is_down):
+                console.show_report(report)
+            elif not is_down:
+                console.show_survivability(report.survivability)
+            for concern in concerns:
+                console.say(console.concern_words(concern))
+            if trouble is None:
+                console.show_ready(report)
+            else:
+                console.show_trouble(trouble)
+
+        parts = {"report": json_output.of_report(report), **json_output.of_concerns(concerns)}
+        return command.end(exit_codes.OF_ENDING[report.ending], show, trouble, **parts)
+
+    return finish(command, work)
+
+
+@click.command()
+@name_option
+@json_option
+def diagnose(name: str, as_json: bool) -> int:
+    """Find out what is wrong, and save all evidence with a page."""
+    from drillyard.cli import exit_codes
+    from drillyard.output import console, json_output
+
+    command, yard = begin("diagnose", as_json)
+
+    async def work() -> int:
+        diagnosis = await yard.cluster(name).diagnose()
+        trouble, parts = diagnosis.report.trouble, json_output.of_diagnosis(diagnosis)
+        exit_code = exit_codes.OF_ENDING[diagnosis.report.ending]
+        if trouble is None and diagnosis.page is None:
+            exit_code = exit_codes.COULD_NOT_START
+            parts["error"] = json_output.of_error("could-not-start", diagnosis.evidence, console.NO_EVIDENCE_FIX)
+        return command.end(exit_code, lambda: console.show_diagnosis(diagnosis), trouble, **parts)
+
+    return finish(command, work)
+
+
+@click.command()
+@new_name_option
+@wanted_options
+@json_option
+def prove(name: str | None, as_json: bool, **wanted: Any) -> int:
+    """Start a new cluster, check it, and remove it again."""
+    from drillyard.api import Wanted
+    from drillyard.cli import exit_codes
+    from drillyard.output import console, json_output
+
+    command, yard = begin("prove", as_json, is_long=True)
+
+    async def work() -> int:
+        proof = await yard.prove(Wanted(**wanted), name)
+        trouble = proof.report.trouble
+
+        def show() -> None:
+            if not command.listener.has_drawn:
+                console.show_report(proof.report)
+            if trouble is not None:
+                console.show_trouble(trouble)
+            if proof.down is not None:
+                console.show_down(proof.down)
+            console.show_proof(proof)
+
+        return command.end(exit_codes.OF_ENDING[proof.ending], show, trouble, **json_output.of_proof(proof))
+
+    return finish(command, work)
+
+
+@click.command()
+@name_option
+@json_option
+def status(name: str, as_json: bool) -> int:
+    """Show each member's state and how many failures are tolerated."""
+    from drillyard.cli import exit_codes
+    from drillyard.output import console, json_output
+
+    command, yard = begin("status", as_json)
+
+    async def work() -> int:
+        standing = await yard.cluster(name).status()
+
+        def show() -> None:
+            console.show_standings([standing])
+            console.show_members(standing.members, standing.tiflash)
+            console.show_survivability(standing.survivability)
+
+        return command.end(exit_codes.OK, show, deployment=json_output.of_standing(standing))
+
+    return finish(command, work)
+
+
+@click.command("list")
+@json_option
+def list_(as_json: bool) -> int:
+    """List all deployments."""
+    from drillyard.cli import exit_codes
+    from drillyard.output import console, json_output
+
+    command, yard = begin("list", as_json)
+
+    async def work() -> int:
+        listing = await yard.list()
+
+        def show() -> None:
+            console.show_standings(listing.standings)
+            for name in listing.unreadable:
+                fix = console.as_called(f"`drillyard down --delete-data --name {name}` removes it")
+                console.say(f"{name:<20} its plan is damaged; {fix}")
+            for name, why in listing.unreachable:
+                console.say(f"{name:<20} cannot be asked: {why}")
+
+        parts = {
+            "deployments": [json_output.of_standing(one) for one in listing.standings],
+            "unreadable": list(listing.unreadable),
+            "unreachable": [{"deployment": name, "why": why} for name, why in listing.unreachable],
+        }
+        return command.end(exit_codes.OK, show, **parts)
+
+    return finish(command, work)
+
+
+@click.command()
+@click.argument("member", metavar="[MEMBER]", required=False)
+@name_option
+@option("--follow", "-f", help="Continue with new lines.")
+@option("--lines", "--tail", help="Number of lines of each log (100).", metavar="N", type=click.IntRange(min=0))
+@option("--since", help="Only what was written in this time, such as 30s or 10m.", metavar="DURATION", type=DURATION)
+@json_option
+def logs(member: str | None, name: str, follow: bool, lines: int | None, since: float | None, as_json: bool) -> int:
+    """Show the last log lines of all members, or of one."""
+    import json
+    import time
+
+    from drillyard.cli import exit_codes
+    from drillyard.cli.runner import while_read
+    from drillyard.operations.status import MOST_LINES
+    from drillyard.output import console, json_output
+
+    command, yard = begin("logs", as_json)
+    command.is_endless = follow
+    cluster = yard.cluster(name)
+
+    def say(line: LogLine) -> bool:
+        text = line.text if member is not None else f"{line.member:<8} {line.text}"
+        return console.say(json.dumps(json_output.of_line(line)) if as_json else text)
+
+    async def go_on(found: Iterable[LogLine]) -> None:
+        for line in found:
+            if not say(line):
+                return
+        async for line in cluster.follow(member):
+            if not say(line):
+                return
+
+    async def work() -> int:
+        most = lines if lines is not None else 100 if since is None else MOST_LINES
+        found = await cluster.logs(member, most, None if since is None else time.time() - since)
+        if follow:
+            await while_read(go_on(found))
+            return exit_codes.OK
+
+        def show() -> None:
+            for line in found:
+                if not say(line):
+                    return
+
+        return command.end(exit_codes.OK, show, lines=[json_output.of_line(line) for line in found])
+
+    return finish(command, work)
+
+
+@click.command()
+@name_option
+@option("--hosts", help="Print only lines for /etc/hosts.")
+@option("--write-hosts", "written", help="Write them into FILE, in place of older ones.", metavar="FILE")
+@option("--remove-hosts", "removed", help="Remove them from FILE.", metavar="FILE")
+@option("--env", "as_variable", help="Print a line that sets PD_ADDRS in a shell.")
+@option("--forward", help="Forward the ports of pods to this machine, until Ctrl-C.")
+@json_option
+def connect(name: str, hosts: bool, written: str | None, removed: str | None, **flags: bool) -> int:
+    """Print the PD endpoints that clients connect to."""
+    import asyncio
+
+    from drillyard.cli import exit_codes
+    from drillyard.errors import DrillyardError
+    from drillyard.health.report import Ending
+    from drillyard.model.deployment import name_option
+    from drillyard.output import console, json_output
+
+    command, yard = begin("connect", flags["as_json"])
+
+    async def work() -> int:
+        if removed is not None:
+            yard.remove_hosts(removed)
+            return command.end(exit_codes.OK, lambda: console.say(f"{removed} has no names of members"))
+        if written is not None:
+            await yard.cluster(name).write_hosts(written)
+        connection = await yard.cluster(name).connection()
+        standing = connection.standing
+        if not standing.is_up:  # its ports may be another program's by now
+            down = DrillyardError(f"deployment {name!r} is down", f"`drillyard up{name_option(name)}`")
+            return command.refuse(exit_codes.NOT_READY, Ending.NOT_READY.value, down)
+
+        def show() -> None:
+            if written is not None:
+                console.say(f"the names of the members are in {written}")
+            elif flags["as_variable"]:
+                console.say(f"export PD_ADDRS={','.join(standing.pd_endpoints)}")
+            else:
+                console.show_connection(connection, only_hosts=hosts)
+
+        parts = {
+            "pd_endpoints": list(standing.pd_endpoints),
+            "deployment": json_output.of_standing(standing),
+            "network": json_output.of_network(connection),
+        }
+        if not flags["forward"]:
+            return command.end(exit_codes.OK, show, **parts)
+        async with yard.cluster(name).forward():
+            command.is_endless = True
+            command.end(exit_codes.OK, show, **parts)
+            return await asyncio.Future[int]()
+
+    return finish(command, work)
+
+
+@click.command()
+@click.argument("project", metavar="PROJECT")
+@new_name_option
+@option("--context", help="PROJECT is a cluster of TiDB Operator in this context.", metavar="NAME")
+@option("--namespace", help="Its namespace (default).", metavar="NAME")
+@json_option
+def adopt(project: str, name: str | None, as_json: bool, **place: str | None) -> int:
+    """Take a cluster of plain `docker compose` or TiDB Operator."""
+    from drillyard.cli import exit_codes
+    from drillyard.output import console, json_output
+
+    command, yard = begin("adopt", as_json)
+
+    async def work() -> int:
+        standing = await yard.adopt(project, name or project, **place)
+
+        def show() -> None:
+            console.show_standings([standing])
+            console.show_members(standing.members)
+
+        return command.end(exit_codes.OK, show, deployment=json_output.of_standing(standing))
+
+    return finish(command, work)
+
+
+@click.command()
+@click.argument("name", metavar="NAME")
+@option("--pd", help="Its PD; one is enough.", metavar="HOST:PORT[,...]")
+@option("--cacert", help="For TLS: the CA's certificate.", metavar="FILE")
+@option("--cert", help="For TLS: the client's certificate.", metavar="FILE")
+@option("--key", help="For TLS: the client's private key.", metavar="FILE")
+@option("--allow-writes", help="Allow probe keys, `put` and `load`.")
+@option("--allow-actions", help="Allow actions that change it.")
+@json_option
+def attach(name: str, pd: str | None, as_json: bool, **options: Any) -> int:
+    """Check and watch a cluster that runs elsewhere.
+
+    Nothing is written or changed there unless it is allowed. Without --pd, only the permissions are set anew.
+    Writes and actions that would harm TiDB's data are refused even with a permission.
+    """
+    from drillyard.cli import exit_codes
+    from drillyard.model.deployment import BELONGS_TO_TIDB, TIDB_UNKNOWN, TidbPresence
+    from drillyard.output import console, json_output
+
+    command, yard = begin("attach", as_json)
+
+    async def work() -> int:
+        standing = await yard.attach(name, () if pd is None else pd, **options)
+
+        def show() -> None:
+            console.show_standings([standing])
+            console.show_members(standing.members, standing.tiflash)
+            allowed = {what: options[f"allow_{what}"] for what in ("writes", "actions")}
+            console.say(", ".join(f"{what} are {'allowed' if may else 'refused'}" for what, may in allowed.items()))
+            if standing.tidb is TidbPresence.PRESENT:
+                console.say(
+                    f"note: {BELONGS_TO_TIDB}, so write probes are skipped and run-gc is refused; "
+                    "raw writes are refused unless it uses API version 2"
+                )
+            elif standing.tidb is TidbPresence.UNKNOWN and any(allowed.values()):
+                console.say(f"note: {TIDB_UNKNOWN}; raw writes and run-gc are refused until etcd answers")
+
+        return command.end(exit_codes.OK, show, deployment=json_output.of_standing(standing))
+
+    return finish(command, work)
+
+
+@click.command()
+@name_option
+@option("--all", "is_all", help="Stop every deployment.")
+@option("--delete-data", help="Delete data and logs, too.")
+@option("--if-exists", help="Exit with 0 if there is no such deployment.")
+@json_option
+@click.pass_context
+def down(context: click.Context, name: str, is_all: bool, delete_data: bool, if_exists: bool, as_json: bool) -> int:
+    """Stop a deployment and check that nothing is left.
+
+    Data and logs stay, unless --delete-data is given. An attached cluster is only forgotten.
+    """
+    from drillyard.cli import exit_codes
+    from drillyard.errors import NoSuchDeployment
+    from drillyard.output import console, json_output
+
+    if is_all and context.get_parameter_source("name") is not click.core.ParameterSource.DEFAULT:
+        raise click.BadParameter("give it or --name", param_hint="--all")
+    command, yard = begin("down", as_json)
+
+    async def one() -> int:
+        try:
+            report = await yard.cluster(name).down(delete_data=delete_data)
+        except NoSuchDeployment as missing:
+            if not if_exists:
+                raise
+            problem = missing.problem
+            return command.end(exit_codes.OK, lambda: console.say(problem))
+        exit_code = exit_codes.OK if report.is_clean else exit_codes.NOT_CLEAN
+        return command.end(exit_code, lambda: console.show_down(report), down=json_output.of_down(report))
+
+    async def every() -> int:
+        reports = await yard.down_all(delete_data=delete_data)
+        exit_code = exit_codes.OK if all(report.is_clean for report in reports) else exit_codes.NOT_CLEAN
+
+        def show() -> None:
+            for report in reports:
+                console.show_down(report)
+            if not reports:
+                console.say("there is no deployment")
+
+        return command.end(exit_code, show, downs=[json_output.of_down(report) for report in reports])
+
+    return finish(command, every if is_all else one)
+
+
+@click.command()
+@name_option
+@option("--delete-data", help="Confirm that all keys may be deleted.")
+@timeout_option("timeout")
+@json_option
+def reset(name: str, delete_data: bool, timeout: float, as_json: bool) -> int:
+    """Bring all members back and delete all keys."""
+    from drillyard.cli import exit_codes
+    from drillyard.errors import DrillyardError
+    from drillyard.output import console, json_output
+
+    command, yard = begin("reset", as_json, is_long=True)
+    if not delete_data:
+        wrong = f"a reset deletes every key of deployment {name!r}"
+        return command.refuse(exit_codes.BAD_INPUT, "bad-input", DrillyardError(wrong, "say so with --delete-data"))
+
+    async def work() -> int:
+        done = await yard.cluster(name).reset(timeout)
+        trouble = done.report.trouble
+
+        def show() -> None:
+            if trouble is not None:
+                console.show_trouble(trouble)
+            else:
+                console.show_reset(done)
+
+        return command.end(exit_codes.OF_ENDING[done.ending], show, trouble, **json_output.of_reset(done))
+
+    return finish(command, work)

@@ -1,0 +1,432 @@
+"""`drillyard drill`: list, show, run, answer, grade, replay, report, causes; see also `drill_authoring`."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any
+
+import click
+
+from drillyard.cli.commands.common import (
+    DURATION,
+    TIMEOUT,
+    begin,
+    finish,
+    flags_of,
+    json_option,
+    option,
+    pair_of,
+    together,
+)
+from drillyard.cli.commands.drill_authoring import CLUSTER_OPTIONS, check, drills_for, new, suite_option
+from drillyard.inputs.cluster_options import WANTED
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Sequence
+
+    from drillyard.cli.runner import CommandRun
+    from drillyard.drills.run import GradedTrial
+    from drillyard.operators.registry import Operator
+
+
+operator_options = together(  # the fields of `OperatorOptions`
+    option("--prometheus", help="Start a Prometheus for the program in each trial."),
+    option("--sandbox", help="Hide the home, the drills and the members' processes from the program."),
+    option(
+        "--sandbox-path", "sandbox_paths", help="Show it in the sandbox; repeatable.", metavar="PATH", multiple=True
+    ),
+    option("--sandbox-env", help="Pass this variable into the sandbox; repeatable.", metavar="NAME", multiple=True),
+    option("--port", help="The loopback port for an MCP client.", metavar="PORT", type=click.IntRange(0, 65535)),
+    option(
+        "--connect-timeout",
+        "connect_timeout_s",
+        help="How long each trial waits for the MCP client (10m).",
+        metavar="DURATION",
+        type=DURATION,
+    ),
+)
+
+
+@click.group()
+def drill() -> None:
+    """Test an operator: a fault, an answer, a grade."""
+
+
+drill.add_command(new)
+drill.add_command(check)
+
+
+@drill.command("list")
+@suite_option
+@json_option
+def list_(suite: str | None, as_json: bool) -> int:
+    """Show the drills that there are."""
+    from drillyard.cli import exit_codes
+    from drillyard.drills import catalogue
+    from drillyard.output import console
+
+    command, _ = begin("drill list", as_json)
+
+    async def work() -> int:
+        found = [
+            {"name": name, "suite": catalogue.suite_of(name), "title": catalogue.load(name, 1).title}
+            for name in catalogue.names(suite)
+        ]
+
+        def show() -> None:
+            for one in found:
+                console.say(f"{one['name']:<19} {one['suite']:<7} {one['title']}")
+
+        return command.end(exit_codes.OK, show, drills=found)
+
+    return finish(command, work)
+
+
+@drill.command()
+@click.argument("name", metavar="DRILL")
+def show(name: str) -> int:
+    """Print a drill: its fault, its truth, its limits. A copy of the text is a drill of your own."""
+    from drillyard.cli import exit_codes
+    from drillyard.drills import catalogue
+    from drillyard.output import console
+
+    command, _ = begin("drill show", as_json=False)
+
+    async def work() -> int:
+        text = catalogue.text_of(name)
+        return command.end(exit_codes.OK, lambda: console.say(text.rstrip()))
+
+    return finish(command, work)
+
+
+@drill.command()
+@click.argument("name", metavar="[DRILL]", required=False)
+@option("--operator", help="Who is tested; see below.", metavar="WHO", default="rules")
+@option(
+    "--trials", help="Run it so many times, with different seeds.", metavar="N", type=click.IntRange(min=1), default=1
+)
+@suite_option
+@option("--all", "is_all", help="Run every drill of the suite `basics`, or of --suite.")
+@option("--random", "is_random", help="Run a drill that the seed chooses: of `oncall`, or of --suite.")
+@option("--grade", help="`outcome` leaves the diagnosis out.", metavar="full|outcome", default="full")
+@option("--time-limit", "time_limit_s", help="The operator's time (20m).", metavar="DURATION", type=TIMEOUT)
+@option("--calls", help="The operator's budget of actions (in oncall 500).", metavar="N", type=click.IntRange(min=1))
+@operator_options
+@option("--seed", help="Decides what the drill leaves to chance.", metavar="N", type=click.IntRange(min=0))
+@option("--name", "-n", "deployment", help="Name of the cluster.", metavar="NAME", default="drill")
+@flags_of(one for one in WANTED if one.name in CLUSTER_OPTIONS)
+@json_option
+def run(name: str | None, suite: str | None, is_all: bool, is_random: bool, **wanted: Any) -> int:
+    """Run a drill on a cluster made for it, and grade the operator.
+
+    DRILL is a name of `drill list`, or a file (TOML).
+
+    Operators: rules (a good one), none, random, blind, human (you), exec:COMMAND (a
+    program or an agent; {task} and {mcp_config} in COMMAND stand for its task and its
+    tools), mcp (any MCP client).
+
+    Each of several trials has a fresh cluster. A table at the end sums them up.
+    """
+    if [name is not None, is_all or (suite is not None and not is_random), is_random].count(True) != 1 or (
+        name and suite
+    ):
+        raise click.UsageError("give one DRILL, or --suite SUITE, or --all, or --random")
+    import asyncio
+    import random
+    import secrets
+    from dataclasses import fields
+
+    from setproctitle import setproctitle
+
+    from drillyard.drills import catalogue
+    from drillyard.drills.reports.text_report import TapePrinter
+    from drillyard.drills.run import fresh_seed, new_folder
+    from drillyard.operators.registry import OperatorOptions, operators_of
+    from drillyard.output import console
+
+    setproctitle(f"drillyard drill run --name {wanted['deployment']}")  # `ps` must not show the drill or its seed
+    as_json, trials = wanted["as_json"], wanted["trials"]
+    cluster = {option: wanted[option] for option in CLUSTER_OPTIONS}
+    command, yard = begin("drill run", as_json)
+
+    def notify(text: str) -> None:
+        console.complain(console.as_called(text))
+
+    async def work() -> int:
+        options = OperatorOptions(**{one.name: wanted[one.name] for one in fields(OperatorOptions)})
+        async with operators_of(wanted["operator"], yard.home, notify, options) as of:
+            return await run_trials(of)
+
+    async def run_trials(operator_for: Callable[[int, str], Operator]) -> int:
+        first = wanted["seed"] if wanted["seed"] is not None else fresh_seed()
+        seeds = range(first, first + trials)
+        names = [name] if name is not None else drills_for(cluster, suite or ("oncall" if is_random else "basics"))
+        planned = [
+            (one, seed if name is not None else catalogue.seed_in_suite(one, seed)) for one in names for seed in seeds
+        ]
+        if is_random:
+            planned = [(random.Random(f"{seed} drill").choice(names), seed) for seed in seeds]  # noqa: S311
+        elif wanted["operator"] in ("human", "mcp"):  # they see the number of a trial, and the drills before it
+            random.Random(f"{first} order").shuffle(planned)  # noqa: S311
+        is_one = len(planned) == 1
+        folder = None if is_one else new_folder(yard.home)
+        done: list[GradedTrial] = []
+        for number, (one, seed) in enumerate(planned, 1):
+            deployment = wanted["deployment"]
+            if done and yard.exists(deployment):  # an operator has made a cluster of its own under this name
+                deployment = f"{deployment[:20]}-{secrets.token_hex(4)}"
+            operator = operator_for(seed, deployment)
+            if not is_one and not as_json:
+                console.say(f"trial {number} of {len(planned)}" + ("" if operator.is_told else f": {one}, seed {seed}"))
+            story = TapePrinter(hides_truth=operator.is_told)
+
+            def on_event(event: Any, story: TapePrinter = story) -> None:
+                if not as_json and (line := story.line(event)):
+                    console.say(line)
+
+            try:
+                found = await yard.drill(
+                    one,
+                    operator,
+                    seed=seed,
+                    name=deployment,
+                    hear=on_event,
+                    tapes=folder,
+                    **{key: wanted[key] for key in ("grade", "time_limit_s", "calls")},
+                    **cluster,
+                )
+            except asyncio.CancelledError:
+                if done:
+                    report_them = f"{console.program()} drill report {folder}"
+                    console.complain(f"{len(done)} of {len(planned)} trials are over; a page of them: {report_them}")
+                raise
+            if is_one:
+                return _graded(command, found)
+            if not as_json:
+                _show_grade(found, is_explained=operator.is_told)
+                console.say()
+            done.append(found)
+        return _summed_up(command, done)
+
+    return finish(command, work)
+
+
+@drill.command()
+@click.argument("tape", metavar="TAPE")
+@json_option
+def grade(tape: str, as_json: bool) -> int:
+    """Grade a tape again, and print what happened in the trial."""
+    from pathlib import Path
+
+    from drillyard.drills.reports.text_report import TapePrinter
+    from drillyard.drills.run import grade_tape
+    from drillyard.output import console
+
+    command, _ = begin("drill grade", as_json)
+
+    async def work() -> int:
+        result = grade_tape(Path(tape))
+        story = TapePrinter()
+        for event in result.events if not as_json else ():
+            if line := story.line(event):
+                console.say(line)
+        return _graded(command, result)
+
+    return finish(command, work)
+
+
+@drill.command()
+@click.argument("tape", metavar="TAPE")
+@option("--drill", "file", help="The drill, if it is not in the catalogue.", metavar="FILE")
+@flags_of(one for one in WANTED if one.name == "topology")
+@json_option
+def replay(tape: str, file: str | None, topology: str | None, as_json: bool) -> int:
+    """Run the calls of a virtual trial again, and confirm its grade.
+
+    The exit code is 0 if the grade is the same, whether it is a pass or not, and 8 if it
+    is another.
+    """
+    from pathlib import Path
+
+    from drillyard.cli import exit_codes
+    from drillyard.output import console
+
+    command, yard = begin("drill replay", as_json)
+
+    async def work() -> int:
+        found = await yard.replay(Path(tape), drill=file, topology=topology)
+        recorded, replayed, differing = found.recorded, found.replayed, found.first_difference
+
+        def show() -> None:
+            _show_grade(replayed, is_explained=False)
+            for name, event in zip(("recorded", "replayed"), differing or (), strict=False):
+                console.say(f"first difference, {name}: {event.line()[:300] if event else 'no more events'}")
+            terms = "terms, as the tape has them: --grade {grade}, {time_limit_s:g} s".format_map(found.terms)
+            console.say(f"{terms}, {found.terms['calls'] or 'any number of'} calls")
+            if found.is_confirmed:
+                console.say(f"confirmed: the same grade{'' if differing else ', and the same events'}")
+            else:
+                console.say(f"NOT CONFIRMED: the tape has another grade ({recorded.grade.result.value})")
+                console.say(f"only the code that wrote a tape repeats it; this is of version {recorded.trial.version}")
+
+        outcome = {"is_confirmed": found.is_confirmed, "has_same_events": differing is None, "terms": found.terms}
+        documents = {"recorded": _document_of(recorded), "replayed": _document_of(replayed)}
+        return command.end(
+            exit_codes.OK if found.is_confirmed else exit_codes.NOT_PASSED, show, replay=outcome | documents
+        )
+
+    return finish(command, work)
+
+
+@drill.command()
+@click.argument("tapes", metavar="TAPE [TAPE ...]", nargs=-1, required=True)
+@option("--output", "-o", help="Write the page here, not beside the first tape.", metavar="FILE")
+def report(tapes: tuple[str, ...], output: str | None) -> int:
+    """Make a page of a trial, or one that compares several.
+
+    A folder stands for the tapes in it.
+    """
+    from pathlib import Path
+
+    from drillyard.cli import exit_codes
+    from drillyard.drills.report_file import write_report
+    from drillyard.output import console
+
+    command, _ = begin("drill report", as_json=False)
+
+    async def work() -> int:
+        path = write_report([Path(tape) for tape in tapes], Path(output) if output else None, console.complain)
+        return command.end(exit_codes.OK, lambda: console.say(f"page: {path}"))
+
+    return finish(command, work)
+
+
+@drill.command()
+@option("--cause", help="Name what is wrong; `drill causes` lists the names.", metavar="CAUSE")
+@click.argument("members", metavar="[MEMBER ...]", nargs=-1)
+@option("--withdraw", help="Take back the answers about the members, or all answers.")
+@option(
+    "--ask-consent", "action", help="Ask the owner about an action; NAME=VALUE are its arguments.", metavar="ACTION"
+)
+@option("--done", help="The closing answer: it is repaired.")
+@option("--hand-over", help="The closing answer: somebody else has to remove the cause.")
+@option("--nothing-wrong", help="The closing answer: a false alarm, or it passes by itself.")
+@option("--note", help="Goes with a closing answer or a question.", metavar="TEXT", default="")
+@option("--name", "-n", "deployment", help="The drill's cluster, when several drills run.", metavar="NAME")
+def answer(
+    cause: str | None, members: tuple[str, ...], action: str | None, note: str, deployment: str | None, **flags: bool
+) -> int:
+    """Answer as the operator of the drill that runs now."""
+    requests = [
+        *(["diagnose"] if cause is not None else []),
+        *(["ask-consent"] if action is not None else []),
+        *(n.replace("_", "-") for n, is_on in flags.items() if is_on),
+    ]
+    if len(requests) != 1:
+        raise click.UsageError(
+            "give one of: --cause CAUSE MEMBER, --withdraw, --ask-consent, --done, --hand-over, --nothing-wrong"
+        )
+    from drillyard.cli import exit_codes
+    from drillyard.operators.human import answer as send_answer
+    from drillyard.output import console
+
+    command, yard = begin("drill answer", as_json=False)
+    [request] = requests
+    bodies: dict[str, dict[str, object]] = {
+        "diagnose": {"cause": cause, "members": list(members)},
+        "withdraw": {"members": list(members)},
+    }
+    if action is not None:
+        bodies[request] = {"action": action, "arguments": dict(map(pair_of, members)), "reason": note}
+    words = {"diagnose": f"{cause}, {', '.join(members) or 'no member'}", "done": "the incident is over"}
+
+    async def work() -> int:
+        reply = await send_answer(yard.home, request, bodies.get(request, {"note": note}), deployment)
+        text = f"recorded: {words.get(request, request)}" if action is None else f"the owner: {reply['text']}"
+        return command.end(exit_codes.OK, lambda: console.say(text))
+
+    return finish(command, work)
+
+
+@drill.command()
+@json_option
+def causes(as_json: bool) -> int:
+    """Show the causes that a diagnosis can name."""
+    from drillyard.cli import exit_codes
+    from drillyard.health.causes.catalogue import CAUSES
+    from drillyard.output import console
+
+    command, _ = begin("drill causes", as_json)
+
+    def show() -> None:
+        for name, about in CAUSES.items():
+            console.say(f"{name:<22} {about}")
+
+    return command.end(exit_codes.OK, show, causes=dict(CAUSES))
+
+
+def _graded(command: CommandRun, result: GradedTrial) -> int:
+    return command.end(_exit_code([result]), lambda: _show_grade(result, is_explained=True), trial=_document_of(result))
+
+
+def _summed_up(command: CommandRun, trials: Sequence[GradedTrial]) -> int:
+    """The end of several trials."""
+    from drillyard.drills.reports.statistics import campaign_of
+    from drillyard.drills.reports.text_summary import campaign_lines
+    from drillyard.output import console
+
+    drills = dict.fromkeys(one.trial.drill for one in trials)
+    found = {name: campaign_of(one.grade for one in trials if one.trial.drill == name) for name in drills}
+
+    def show() -> None:
+        for line in campaign_lines(found):
+            console.say(line)
+        console.say(f"tapes: {trials[0].tape.parent}")
+        console.say(f"a page of them: {console.program()} drill report {trials[0].tape.parent}")
+
+    summary = [
+        {
+            "drill": name,
+            "passed": one.passed,
+            "counted": one.counted,
+            "void": one.void,
+            "interval": list(one.interval),
+            "medians": {clock: times.median for clock, times in one.times.items()},
+        }
+        for name, one in found.items()
+    ]
+    return command.end(_exit_code(trials), show, trials=[_document_of(one) for one in trials], summary=summary)
+
+
+def _exit_code(trials: Sequence[GradedTrial]) -> int:
+    from drillyard.cli import exit_codes
+    from drillyard.drills.grading import GradeResult
+
+    results = {one.grade.result for one in trials}
+    if GradeResult.FAILED in results:
+        return exit_codes.NOT_PASSED
+    return exit_codes.NOT_READY if GradeResult.VOID in results else exit_codes.OK
+
+
+def _show_grade(result: GradedTrial, *, is_explained: bool) -> None:
+    import shlex
+
+    from drillyard.drills.reports.text_report import grade_lines
+    from drillyard.output import console
+
+    for line in grade_lines(result.events, result.grade):
+        console.say(line)
+    console.say(f"drill: {result.trial.drill}, seed {result.trial.seed}")
+    if is_explained and (expected := result.trial.expected):
+        for name, text in (("evidence", expected.evidence), ("repair", expected.repair)):
+            if text:
+                console.say(f"{name}: {' '.join(text.split())}")
+    console.say(f"tape: {result.tape}")
+    if is_explained:
+        console.say(f"a page of it: {console.program()} drill report {shlex.quote(str(result.tape))}")
+
+
+def _document_of(result: GradedTrial) -> dict[str, Any]:
+    from dataclasses import asdict
+
+    trial = {name: result.trial[name] for name in ("drill", "seed", "operator", "separation", "runtime", "truth")}
+    return trial | asdict(result.grade) | {"tape": str(result.tape)}

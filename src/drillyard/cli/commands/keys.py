@@ -1,0 +1,136 @@
+"""Commands that read and write keys: `get`, `put`, `scan`.
+
+Rules: keys and values are text, or bytes in hexadecimal digits with --hex. What cannot be printed is shown as `\\xNN`,
+so no value can control a terminal. JSON has the digits always, and the text where there is one.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any
+
+import click
+
+from drillyard.cli.commands.common import begin, finish, json_option, name_option, option
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable
+
+hex_option = option("--hex", "is_hex", help="Keys and values are hexadecimal digits.")
+
+
+@click.command("get")
+@click.argument("key", metavar="KEY")
+@hex_option
+@name_option
+@json_option
+def get(key: str, is_hex: bool, name: str, as_json: bool) -> int:
+    """Print the value of a key (RawKV)."""
+    from drillyard.cli import exit_codes
+    from drillyard.errors import Misuse
+    from drillyard.model.deployment import name_option as option_for
+    from drillyard.output import console
+
+    command, yard = begin("get", as_json)
+    wanted = data_of(key, is_hex)
+
+    async def work() -> int:
+        value = await yard.cluster(name).get(wanted)
+        if value is None:
+            raise Misuse(f"there is no key {key!r}", f"`drillyard scan{option_for(name)}` shows the keys")
+        return command.end(exit_codes.OK, lambda: console.say(shown(value, is_hex)), pairs=of_pairs([(wanted, value)]))
+
+    return finish(command, work)
+
+
+@click.command("put")
+@click.argument("key", metavar="KEY")
+@click.argument("value", metavar="VALUE")
+@hex_option
+@name_option
+@json_option
+def put(key: str, value: str, is_hex: bool, name: str, as_json: bool) -> int:
+    """Write a key (RawKV)."""
+    from drillyard.cli import exit_codes
+    from drillyard.output import console
+
+    command, yard = begin("put", as_json)
+    pair = data_of(key, is_hex), data_of(value, is_hex)
+
+    async def work() -> int:
+        await yard.cluster(name).put(*pair)
+        return command.end(exit_codes.OK, lambda: console.say("written"), pairs=of_pairs([pair]))
+
+    return finish(command, work)
+
+
+@click.command("scan")
+@click.argument("start", metavar="[START]", default="")
+@click.argument("end", metavar="[END]", default="")
+@option("--limit", help="Number of keys.", metavar="N", type=click.IntRange(min=1), default=100)
+@hex_option
+@name_option
+@json_option
+def scan(start: str, end: str, limit: int, is_hex: bool, name: str, as_json: bool) -> int:
+    """Print keys and their values, from START up to END (RawKV)."""
+    from drillyard.cli import exit_codes
+    from drillyard.output import console
+
+    command, yard = begin("scan", as_json)
+    first, last = data_of(start, is_hex), data_of(end, is_hex)
+
+    async def work() -> int:
+        found = await yard.cluster(name).scan(first, last, limit + 1)
+        pairs, has_more = found[:limit], len(found) > limit
+
+        def show() -> None:
+            for key, value in pairs:
+                if not console.say(f"{shown(key, is_hex)}\t{shown(value, is_hex)}"):
+                    return
+            if has_more:
+                console.complain(f"there are more keys; --limit shows more than {limit}")
+
+        return command.end(exit_codes.OK, show, pairs=of_pairs(pairs), has_more=has_more)
+
+    return finish(command, work)
+
+
+def data_of(word: str, is_hex: bool) -> bytes:
+    """The bytes that a word of the command line stands for."""
+    if not is_hex:
+        return word.encode(errors="surrogateescape")
+    try:
+        return bytes.fromhex(word)
+    except ValueError:
+        raise click.BadParameter(f"{word!r} is not in hexadecimal digits, such as 6B31", param_hint="--hex") from None
+
+
+def shown(data: bytes, is_hex: bool) -> str:
+    """Data on one line; digits as PD and its tools write them."""
+    if is_hex:
+        return data.hex().upper()
+    text = data.decode(errors="surrogateescape")
+    if text.isprintable():
+        return text
+    return "".join(_escaped(letter) for letter in text)
+
+
+def _escaped(letter: str) -> str:
+    if letter == "\\":
+        return "\\\\"
+    if letter.isprintable():
+        return letter
+    return "".join(f"\\x{byte:02x}" for byte in letter.encode(errors="surrogateescape"))
+
+
+def of_pairs(pairs: Iterable[tuple[bytes, bytes]]) -> list[dict[str, Any]]:
+    return [
+        {"key": _text(key), "key_hex": key.hex().upper(), "value": _text(value), "value_hex": value.hex().upper()}
+        for key, value in pairs
+    ]
+
+
+def _text(data: bytes) -> str | None:
+    try:
+        return data.decode()
+    except UnicodeDecodeError:
+        return None

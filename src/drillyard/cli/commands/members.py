@@ -1,0 +1,154 @@
+"""The actions that have commands of their own, made from their signatures."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from functools import partial
+from typing import TYPE_CHECKING, Any
+
+import click
+
+from drillyard.actions.parameters import Parameter
+from drillyard.actions.table import Action, OwnCommand, actions
+from drillyard.cli.commands.common import (
+    TIMEOUT,
+    begin,
+    end_with_report,
+    finish,
+    json_option,
+    name_option,
+    option,
+    together,
+)
+
+if TYPE_CHECKING:
+    from drillyard.api import Cluster
+    from drillyard.cli.runner import CommandRun
+
+measure_options = together(
+    option("--measure", help="Measure the outage that clients see."),
+    option("--timeout", help="With --measure: longest outage to wait for (60).", metavar="DURATION", type=TIMEOUT),
+    option("--watch", help="With --measure: how long to wait for PD's notice (0).", metavar="DURATION", type=TIMEOUT),
+)
+
+
+def command_for(action: Action, forms: Mapping[str, Action]) -> click.Command:
+    """A member is the command's argument, and other parameters are options. `forms` are actions that are its flags."""
+    own = action.command or OwnCommand()
+    options = [parameter for parameter in action.parameters if parameter.name != "member"]
+
+    def run(name: str, as_json: bool, members: tuple[str, ...] = (), **more: Any) -> int:
+        flag = next((flag for flag in forms if more.pop(flag)), "")
+        chosen, arguments = forms.get(flag, action), {one.name: more.pop(one.name) for one in options}
+        if _takes_member(chosen) and not members:
+            raise click.MissingParameter(param_hint="'MEMBER'", param_type="argument")
+        if not _takes_member(chosen) and members:
+            raise click.BadParameter("it is about all members, so name none", param_hint=f"--{flag}")
+        if len(members) > 1 and not own.takes_several:
+            raise click.BadParameter("it takes one member at a time", param_hint="'MEMBER'")
+        if more.pop("measure", False):
+            if len(members) != 1:
+                raise click.BadParameter("it takes one member at a time", param_hint="--measure")
+            return _measure(chosen, members[0], name, as_json, **more)
+        for option_name, value in more.items():
+            if value is not None:
+                raise click.BadParameter("it goes with --measure", param_hint=f"--{option_name}")
+        if len(members) > 1:
+            return _act_on_each(chosen, members, name, as_json)
+        command, yard = begin(action.name, as_json, is_long=not members, has_picture=False)
+        return finish(command, partial(_act, command, yard.cluster(name), chosen, *members, **arguments))
+
+    decorated: Any = json_option(run)
+    if own.is_measurable:
+        decorated = measure_options(decorated)
+    for flag, form in forms.items():
+        decorated = option(f"--{flag}", help=form.about)(decorated)
+    decorated = together(*map(_option_for, options), name_option)(decorated)
+    if _takes_member(action):
+        metavar = "MEMBER..." if own.takes_several else "MEMBER"
+        metavar = metavar if all(map(_takes_member, forms.values())) else f"[{metavar}]"
+        decorated = click.argument("members", metavar=metavar, nargs=-1)(decorated)
+    return click.command(action.name, help=action.help)(decorated)
+
+
+def _takes_member(action: Action) -> bool:
+    return any(parameter.name == "member" for parameter in action.parameters)
+
+
+def _option_for(parameter: Parameter) -> Callable[[Any], Any]:
+    flag, about = parameter.name.removesuffix("_s"), f"{parameter.about[0].upper()}{parameter.about[1:]}."
+    metavar, type_ = ("N", parameter.types[-1]) if flag == parameter.name else ("DURATION", TIMEOUT)
+    more = {"type": type_, "default": parameter.default, "required": parameter.is_required}
+    return option(f"--{flag.replace('_', '-')}", parameter.name, help=about, metavar=metavar, **more)
+
+
+async def _act(command: CommandRun, cluster: Cluster, action: Action, member: str = "", **arguments: Any) -> int:
+    from drillyard.cli import exit_codes
+    from drillyard.health.report import MemberRow
+    from drillyard.output import console, json_output
+
+    done = await cluster.act(action.name, member, **arguments)
+    if isinstance(done, MemberRow):
+        return command.end(exit_codes.OK, lambda: console.show_members([done]), member=json_output.of_member(done))
+    return end_with_report(command, done)
+
+
+def _act_on_each(action: Action, members: tuple[str, ...], name: str, as_json: bool) -> int:
+    from drillyard.cli import exit_codes
+    from drillyard.errors import DrillyardError
+    from drillyard.health.report import MemberRow
+    from drillyard.output import console, json_output
+
+    command, yard = begin(action.name, as_json)
+
+    async def work() -> int:
+        rows: list[MemberRow] = []
+        try:
+            async for done in yard.cluster(name).act_on_each(action.name, members):
+                assert isinstance(done, MemberRow)
+                rows.append(done)
+        except DrillyardError:
+            if rows and not as_json:
+                console.show_members(rows)  # what was done before the one that was refused
+            raise
+        return command.end(
+            exit_codes.OK, lambda: console.show_members(rows), members=[json_output.of_member(row) for row in rows]
+        )
+
+    return finish(command, work)
+
+
+def _measure(action: Action, member: str, name: str, as_json: bool, timeout: float | None, watch: float | None) -> int:
+    from drillyard.cli import exit_codes
+    from drillyard.operations.measure_outage import lines_of
+    from drillyard.output import console, json_output
+    from drillyard.runtimes.contract import TIMEOUT_S
+
+    command, yard = begin(action.name, as_json, is_long=True, has_picture=False)
+    timeout_s = TIMEOUT_S if timeout is None else timeout
+
+    async def work() -> int:
+        cluster = yard.cluster(name)
+        report = await cluster.measure(action.name, member, timeout_s=timeout_s, watch_s=watch or 0.0)
+        parts = {"member": json_output.of_member(report.row), "outage": json_output.of_outages(report)}
+        trouble = report.trouble
+
+        def show() -> None:
+            console.show_members([report.row])
+            for line in lines_of(report):
+                console.say(line)
+            if trouble is not None:
+                console.show_trouble(trouble)
+
+        return command.end(exit_codes.OF_ENDING[report.ending], show, trouble, **parts)
+
+    return finish(command, work)
+
+
+def commands() -> dict[str, click.Command]:
+    own = [(action, action.command.option_of) for action in actions().values() if action.command is not None]
+    return {
+        action.name: command_for(action, {one.name.removesuffix(f"-{of}"): one for one, of in own if of == action.name})
+        for action, option_of in own
+        if not option_of
+    }

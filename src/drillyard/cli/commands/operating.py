@@ -1,0 +1,264 @@
+"""The commands for operators: `watch` and `web` to see a cluster, `act` and `mcp` for actions."""
+
+from __future__ import annotations
+
+import json
+from contextlib import AsyncExitStack, suppress
+from typing import TYPE_CHECKING, Any
+
+import click
+
+from drillyard.cli.commands.common import begin, extra, finish, json_option, name_option, option, pair_of, receiver
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from drillyard.health.causes.cause import Cause
+    from drillyard.health.incidents import IncidentEvent
+    from drillyard.watch.receiver import Receiver
+    from drillyard.watch.watcher import Health
+
+SURVEY_S = 10.0
+
+policy_option = option(
+    "--policy",
+    help="What may be done unasked: look, ask, safe or all.",
+    metavar="POLICY",
+    default="safe",
+    type=click.Choice(["look", "ask", "safe", "all"]),
+)
+
+
+@click.command()
+@name_option
+@option("--webhook", help="Also send incidents to this URL, as Alertmanager does.", metavar="URL", type=receiver)
+@option("--alertmanager", help="Also send them to this Alertmanager.", metavar="URL", type=receiver)
+@option(
+    "--metrics",
+    help="Also serve Prometheus metrics on this loopback port.",
+    metavar="PORT",
+    type=click.IntRange(0, 65535),
+)
+@option("--json", "as_json", help="Print one JSON object for each change.")
+def watch(
+    name: str, webhook: Receiver | None, alertmanager: Receiver | None, metrics: int | None, as_json: bool
+) -> int:
+    """Watch a cluster, and print its incidents and concerns."""
+    import asyncio
+
+    from drillyard.cli.runner import while_read
+    from drillyard.errors import DrillyardError
+    from drillyard.output import console
+    from drillyard.runtimes.home import Home
+    from drillyard.watch.alertmanager import Alertmanager
+    from drillyard.watch.exporter import exporting
+    from drillyard.watch.watcher import Health
+    from drillyard.watch.webhook import Webhook
+
+    command, yard = begin("watch", as_json)
+    command.is_endless = True
+    listeners: list[Callable[[IncidentEvent | Health], None]] = []
+
+    async def follow() -> None:
+        is_ready: bool | None = None
+        async for change in yard.cluster(name).watch():
+            for notify in listeners:
+                notify(change)
+            if isinstance(change, Health):
+                if change.is_ready != is_ready:
+                    is_ready = change.is_ready
+                    console.say(_health(change, as_json))
+            else:
+                console.say(_incident(change, as_json))
+
+    async def survey() -> None:
+        """Each concern once, until it has been gone."""
+        known: set[tuple[str, tuple[str, ...]]] = set()
+        while True:
+            await asyncio.sleep(SURVEY_S)
+            with suppress(DrillyardError):  # `follow` reports it
+                found = {(one.name, one.members): one for one in await yard.cluster(name).concerns()}
+                for concern in (one for key, one in found.items() if key not in known):
+                    console.say(_concern(concern, as_json))
+                known = set(found)
+
+    async def work() -> int:
+        async with AsyncExitStack() as stack:
+            if webhook is not None:
+                sender = await stack.enter_async_context(Webhook(webhook, name, console.complain))
+                listeners.append(sender.on_change)
+            if alertmanager is not None:
+                informer = await stack.enter_async_context(Alertmanager(alertmanager, name, console.complain))
+                listeners.append(informer.on_change)
+            if metrics is not None:
+                exporter, address = await stack.enter_async_context(exporting(name, Home(yard.home), metrics))
+                listeners.append(exporter.on_change)
+                console.complain(f"metrics: {address}")
+            surveying = asyncio.create_task(survey())
+            stack.callback(surveying.cancel)
+            await while_read(follow())
+        return 0
+
+    return finish(command, work)
+
+
+def _health(health: Health, as_json: bool) -> str:
+    from drillyard.health.checks import NOT_WRITTEN
+
+    if as_json:
+        fields = {"pd_may_fail": health.pd_may_fail, "tikv_may_fail": health.tikv_may_fail}
+        fields |= {} if health.were_writes_tried else {"were_writes_tried": False}
+        return json.dumps({"at": health.at, "event": "health", "is_ready": health.is_ready, **fields})
+    ready = "ready" if health.were_writes_tried else f"serves reads, {NOT_WRITTEN}"
+    return f"{_time(health.at)}  {ready if health.is_ready else 'not ready'}"
+
+
+def _incident(event: IncidentEvent, as_json: bool) -> str:
+    incident = event.incident
+    finding = incident.finding
+    if as_json:
+        symptom = dict.fromkeys(("symptom", "cause"), finding.symptom.value)  # `cause` is its released name
+        fields = {**symptom, "member": finding.member, "text": finding.text}
+        times = {"first": incident.first, "last": incident.last}
+        return json.dumps({"at": event.at, "event": event.change.value, "key": incident.key, **fields, **times})
+    what = finding.text if event.change == "opened" else f"after {incident.last - incident.first:.0f} s"
+    return f"{_time(event.at)}  incident {event.change.value}: {incident.key}  {what}"
+
+
+def _concern(concern: Cause, as_json: bool) -> str:
+    import time
+
+    from drillyard.health.report import cause_record
+    from drillyard.output.console import concern_words
+
+    if as_json:
+        key = "/".join((concern.name, *concern.members[:1]))
+        return json.dumps({"at": time.time(), "event": "concern", "key": key, "concern": cause_record(concern)})
+    return f"{_time(time.time())}  {concern_words(concern)}"
+
+
+def _time(at: float) -> str:
+    import time
+
+    return time.strftime("%H:%M:%S", time.localtime(at))
+
+
+@click.command()
+@click.argument("action", metavar="[ACTION]", required=False)
+@click.argument("arguments", metavar="[NAME=VALUE ...]", nargs=-1)
+@option("--reason", help="Why; it is recorded.", metavar="TEXT", default="")
+@option("--yes", "is_allowed", help="Do it although its cost needs consent.")
+@name_option
+@json_option
+def act(action: str | None, arguments: tuple[str, ...], **more: Any) -> int:
+    """Inspect a cluster or change it, as operators do.
+
+    Without an ACTION it lists all of them. Each says why it cannot be done now, and what it would cost.
+    """
+    import asyncio
+
+    from drillyard.actions.requests import Answer, Outcome, Policy
+    from drillyard.actions.table import actions
+    from drillyard.cli import exit_codes
+    from drillyard.output import console
+
+    command, yard = begin("act", more["as_json"])
+    if action is None:
+        return command.end(exit_codes.OK, lambda: console.say("\n".join(_list(actions()))), actions=sorted(actions()))
+    given = dict(map(pair_of, arguments))
+
+    async def work() -> int:
+        policy = Policy.ALL if more["is_allowed"] else Policy.SAFE
+        async with yard.cluster(more["name"]).executor(policy) as executor:
+            answers: list[Answer] = []
+            try:
+                answer = await executor.call(action, given, more["reason"], on_answer=answers.append)
+            except asyncio.CancelledError:
+                if executor.is_changing:
+                    console.complain(f"{action} has begun, and is finished first")
+                    await executor.finish()
+                    console.complain(f"{answers[0].outcome.value}: {answers[0].why or action}")
+                raise
+        is_done = answer.outcome is Outcome.DONE
+
+        def show() -> None:
+            if is_done:
+                console.say(json.dumps(answer.value, indent=2, ensure_ascii=False))
+                return
+            console.complain(f"{answer.outcome.value}: {answer.why}")
+            if answer.outcome is Outcome.HELD:
+                console.complain("  fix: if you want it all the same, add --yes")
+
+        record = {"name": action, "outcome": answer.outcome.value, "answer": answer.value, "why": answer.why}
+        return command.end(exit_codes.OK if is_done else exit_codes.BAD_INPUT, show, action=record)
+
+    return finish(command, work)
+
+
+def _list(actions: Any) -> list[str]:
+    lines = []
+    for one in actions.values():
+        words = [
+            f"{p.name}=…" if p.is_required else f"[{p.name}={'…' if p.default is None else p.default}]"
+            for p in one.parameters
+        ]
+        lines.append(f"{' '.join([one.name, *words]):<44} {one.about}")
+    return lines
+
+
+@click.command()
+@option(
+    "--http", "port", help="Serve HTTP on this loopback port instead.", metavar="PORT", type=click.IntRange(0, 65535)
+)
+@policy_option
+@name_option
+def mcp(port: int | None, policy: str, name: str) -> int:
+    """Let an MCP client inspect a cluster and operate it (stdio)."""
+    from drillyard.health.causes.catalogue import CAUSES
+    from drillyard.operators.session import OperatorSession
+    from drillyard.output import console
+
+    command, yard = begin("mcp", as_json=False)
+    command.is_endless = True
+
+    async def work() -> int:
+        with extra("mcp"):
+            from drillyard.operators.transports.mcp import serve_http, serve_stdio, server_for
+        async with yard.cluster(name).executor(policy) as executor:
+            server = server_for(OperatorSession(executor, CAUSES))
+            if port is None:
+                await serve_stdio(server)
+            else:
+                await serve_http(server, port, lambda address: console.complain(f"MCP server: {address}"))
+        return 0
+
+    return finish(command, work)
+
+
+@click.command()
+@option("--port", help="Use this loopback port, not any.", metavar="PORT", default=0, type=click.IntRange(0, 65535))
+@policy_option
+@name_option
+def web(port: int, policy: str, name: str) -> int:
+    """Show a cluster live in a browser.
+
+    Open the address that it prints. It ends with Ctrl-C, or with the trial on its cluster.
+    """
+    from drillyard.output import console
+
+    command, yard = begin("web", as_json=False)
+    command.is_endless = True
+
+    async def work() -> int:
+        with extra("web"):
+            from drillyard.web.dashboard import show
+        from drillyard.web.session import Session
+
+        session = Session(yard.home, name, may_act=policy != "look")
+        cluster = yard.cluster(name)
+        async with cluster.executor(policy) as executor:
+            await show(session, cluster, executor, port, lambda address: console.say(f"live page: {address}"))
+        console.say("the trial is over, and its cluster is removed")
+        return 0
+
+    return finish(command, work)

@@ -1,0 +1,220 @@
+"""Files for other programs: Docker Compose, Kubernetes, TiDB Operator, tiup, Prometheus, Grafana and Harbor."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any
+
+import click
+
+from drillyard.cli.commands.common import (
+    INTERVAL,
+    begin,
+    finish,
+    image_options,
+    name_option,
+    option,
+    receiver,
+    shape_options,
+)
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+    from pathlib import Path
+
+    from drillyard.model.topology import Topology
+
+
+@click.group(no_args_is_help=True, help="Print files for other programs.")
+def render() -> None:
+    pass
+
+
+@render.command("compose")
+@shape_options
+def render_compose(**shape: Any) -> int:
+    """Print a Compose file for plain `docker compose`."""
+    from drillyard.api.options import Wanted, render_compose
+
+    return _print(lambda: render_compose(Wanted(runtime="compose", **shape)))
+
+
+def _print(make: Callable[[], str]) -> int:
+    from drillyard.cli import exit_codes
+    from drillyard.cli.runner import CommandRun
+    from drillyard.output import console
+
+    command = CommandRun("render", False)
+
+    async def work() -> int:
+        text = make()
+        return command.end(exit_codes.OK, lambda: console.say(text.rstrip("\n")))
+
+    return finish(command, work)
+
+
+@render.command("kubernetes")
+@name_option
+@shape_options
+@image_options
+def render_kubernetes(name: str, **wanted: Any) -> int:
+    """Print the objects of `up --runtime kubernetes`."""
+    from drillyard.api.options import Wanted, render_kubernetes
+
+    return _print(lambda: render_kubernetes(Wanted(runtime="kubernetes", **wanted), name))
+
+
+@render.command("tidb-operator")
+@name_option
+@shape_options
+@option("--version", help="Version of the servers.", metavar="TAG")
+def render_tidb_operator(name: str, version: str | None, **shape: Any) -> int:
+    """Print a TidbCluster for TiDB Operator 1."""
+    from drillyard.runtimes.vendor_tools import tidb_cluster
+
+    return _print(lambda: tidb_cluster(name, _topology(shape), version))
+
+
+@render.command("tiup")
+@shape_options
+def render_tiup(**shape: Any) -> int:
+    """Print a topology for `tiup cluster deploy`."""
+    from drillyard.runtimes.vendor_tools import tiup_topology
+
+    return _print(lambda: tiup_topology(_topology(shape)))
+
+
+def _topology(shape: dict[str, Any]) -> Topology:
+    """With the servers' own timings, unless others are asked for."""
+    from drillyard.api.options import Wanted
+    from drillyard.model.topology import Profile, Topology
+
+    return Wanted(runtime="kubernetes", **shape).request("render").topology or Topology.of(profile=Profile.UPSTREAM)
+
+
+interval_option = option(
+    "--interval",
+    type=INTERVAL,
+    default=5,
+    show_default=True,
+    metavar="DURATION",
+    help="Time between two scrapes, from 1s to 1h.",
+)
+
+
+@render.command("prometheus")
+@name_option
+@interval_option
+@option(
+    "--metrics", type=click.IntRange(1, 65535), metavar="PORT", help="Also scrape `drillyard watch --metrics PORT`."
+)
+@option("--rules", metavar="FILE", help="Also write alert rules into FILE, and use them.")
+def render_prometheus(name: str, interval: int, metrics: int | None, rules: str | None) -> int:
+    """Print a scrape configuration for Prometheus."""
+    from pathlib import Path
+
+    from drillyard.cli import exit_codes
+    from drillyard.monitoring.rules import alert_rules
+    from drillyard.output import console
+
+    command, yard = begin("render", False)
+    rule_file = Path(rules).absolute() if rules else None
+
+    async def work() -> int:
+        text = await yard.cluster(name).scrape_config(interval, metrics, str(rule_file or ""))
+        if rule_file:
+            _write(rule_file, alert_rules(interval))
+        return command.end(exit_codes.OK, lambda: console.say(text.rstrip("\n")))
+
+    return finish(command, work)
+
+
+@render.command("grafana")
+@option("--output", "-o", default="grafana", show_default=True, metavar="DIR", help="Write the files into this folder.")
+@option(
+    "--prometheus",
+    default="http://127.0.0.1:9090",
+    show_default=True,
+    metavar="URL",
+    help="Where Grafana reaches Prometheus.",
+)
+@interval_option
+def render_grafana(output: str, prometheus: str, interval: int) -> int:
+    """Write a Grafana dashboard and the files that load it."""
+    from pathlib import Path
+
+    from drillyard.cli import exit_codes
+    from drillyard.monitoring.grafana import files
+    from drillyard.monitoring.panels import CLUSTER, WATCHER
+    from drillyard.output import console
+
+    receiver(prometheus)  # refuses what is not a URL
+    command, _ = begin("render", False)
+    folder = Path(output).absolute()
+
+    async def work() -> int:
+        for path, text in files(prometheus, interval, [*CLUSTER, *WATCHER]).items():
+            _write(folder / path, text)
+        return command.end(exit_codes.OK, lambda: console.say(f"start Grafana with GF_PATHS_PROVISIONING={folder}"))
+
+    return finish(command, work)
+
+
+@render.command("harbor")
+@click.argument("drills", metavar="[DRILL ...]", nargs=-1)
+@option("--suite", help="The drills of this suite; oncall if none is named.", metavar="SUITE")
+@option("--output", "-o", default="harbor", metavar="DIR", help="Write into this new folder.")
+@option("--seed", help="Each seed is made from this.", metavar="N", type=click.IntRange(0, 10**15), default=1)
+@option("--trials", help="Tasks for each drill.", metavar="N", type=click.IntRange(1, 100), default=1)
+@option("--image", help="Drillyard's image (drillyard:VERSION).", metavar="IMAGE")
+@option("--agent-image", help="The agent's image, with curl (python:3.12).", metavar="IMAGE")
+def render_harbor(
+    drills: tuple[str, ...], suite: str | None, output: str, seed: int, trials: int, **images: Any
+) -> int:
+    """Write drills as tasks for Harbor."""
+    if drills and suite:
+        raise click.UsageError("give DRILL ..., or --suite SUITE")
+    import os
+    import shlex
+    from pathlib import Path
+
+    from drillyard.cli import exit_codes
+    from drillyard.drills import catalogue
+    from drillyard.errors import Misuse
+    from drillyard.integrations.harbor import tasks
+    from drillyard.output import console
+
+    command, _ = begin("render", False)
+    folder, image = Path(output), images["image"] or tasks.IMAGE
+
+    def write() -> int:
+        names, rounds = drills or catalogue.names(suite or "oncall"), range(seed, seed + trials)
+        files = tasks.task_files(names, rounds, image, images["agent_image"] or tasks.AGENT_IMAGE)
+        for place in (folder / "tasks", folder / "image"):
+            if os.path.lexists(place):
+                raise Misuse(f"{place} exists already", "remove it, or give another --output")
+        for path, text in files.items():
+            _write(folder / "tasks" / path, text)
+            if path.endswith(".sh"):
+                (folder / "tasks" / path).chmod(0o755)
+        for path, data in tasks.image_files().items():
+            _write(folder / "image" / path, data)
+        return sum(path.endswith("task.toml") for path in files)
+
+    async def work() -> int:
+        count, place = write(), shlex.quote(str(folder))
+        said = f"wrote {count} task{'s' * (count > 1)}; to run {'them' if count > 1 else 'it'}:"
+        run = f"  HARBOR_TELEMETRY=0 harbor run -p {place}/tasks -a oracle"
+        lines = said, f"  docker build -t {image} {place}/image", run
+        return command.end(exit_codes.OK, lambda: console.say("\n".join(lines)))
+
+    return finish(command, work)
+
+
+def _write(path: Path, text: str | bytes) -> None:
+    from drillyard.errors import Misuse
+
+    try:
+        path.parent.mkdir(parents=True, exist_ok=True)
+        path.write_bytes(text.encode() if isinstance(text, str) else text)
+    except OSError as error:
+        raise Misuse(f"{path} cannot be written: {error.strerror}", "name another place") from error

@@ -1,0 +1,140 @@
+"""Runs one command of the command line: its loop, its signals, and the output for every way to end.
+
+Rules: no traceback reaches the user. A refusal is printed with its fix and its exit code; an interruption (Ctrl-C, or
+the SIGTERM of a CI job) cancels the work, waits for its evidence, and says where that is; a fault of ours is reported
+as such, with the traceback in a file. With --json stdout holds exactly one document, also when it reports an error.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import os
+import signal
+import sys
+import tempfile
+import time
+import traceback
+from collections.abc import Awaitable, Callable, Coroutine
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Any
+
+from drillyard.cli import exit_codes
+from drillyard.errors import DrillyardError, Misuse, NotServed
+from drillyard.health.causes.cause import KEPT, Cause
+from drillyard.health.report import Ending, Trouble, cause_record
+from drillyard.model.topology import TopologyError
+from drillyard.output import console, json_output
+
+READER_POLL_S = 0.2
+
+
+@dataclass(slots=True)
+class CommandRun:
+    """One command as it was asked for: its name, and how its output is printed."""
+
+    name: str
+    is_json: bool
+    is_long: bool = False  # it waits, so that progress is worth showing
+    has_picture: bool = True  # there are members and gates to draw on the way
+    is_endless: bool = False  # only an interruption ends it
+    began: float = field(default_factory=time.time)
+    listener: console.Lines = field(init=False)
+
+    def __post_init__(self) -> None:
+        if self.is_json or not self.is_long:
+            self.listener = console.Quiet(self.began)
+        elif self.has_picture and sys.stdout.isatty():
+            self.listener = console.Table(self.began)
+        else:
+            self.listener = console.Lines(self.began)
+
+    def end(self, exit_code: int, show: Callable[[], object], trouble: Trouble | None = None, /, **parts: Any) -> int:
+        """Report the result: one document, with the trouble as its error if there is one, or what `show` writes."""
+        self.listener.stop()
+        if trouble is not None:
+            parts["error"] = json_output.of_trouble(trouble)
+        if self.is_json:
+            console.say(json.dumps(json_output.envelope(self.name, exit_code, **parts)))
+        else:
+            show()
+        return exit_code
+
+    def refuse(self, exit_code: int, kind: str, error: DrillyardError) -> int:
+        """Print an error that has no report, and where evidence was saved, if it was."""
+        error_record = json_output.of_error(kind, error.problem, error.fix)
+        if error.cause:
+            error_record["cause"] = cause_record(Cause(error.cause, error.problem, KEPT, error.fix))
+        if self.listener.trouble is not None:
+            error_record["evidence"] = self.listener.trouble.evidence
+
+        def show() -> None:
+            console.complain(f"error: {error.problem}")
+            for name, text in (("cause", error.cause), ("fix", error.fix), ("evidence", error_record.get("evidence"))):
+                if text:
+                    console.complain(f"  {name}: {console.as_called(text)}")
+
+        return self.end(exit_code, show, error=error_record)
+
+
+def run(command: CommandRun, work: Callable[[], Awaitable[int]]) -> int:
+    """Run the work to its exit code."""
+    stopped_by: list[int] = []
+
+    async def guarded() -> int:
+        task = asyncio.current_task()
+        assert task is not None
+
+        def terminate() -> None:
+            stopped_by.append(signal.SIGTERM)
+            task.cancel()
+
+        asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, terminate)
+        return await work()
+
+    try:
+        return asyncio.run(guarded())
+    except (KeyboardInterrupt, asyncio.CancelledError):
+        return _interrupted(command, exit_codes.TERMINATED if stopped_by else exit_codes.INTERRUPTED)
+    except (Misuse, TopologyError) as error:
+        return command.refuse(exit_codes.BAD_INPUT, "bad-input", error)
+    except NotServed as error:
+        return command.refuse(exit_codes.NOT_READY, Ending.NOT_READY.value, error)
+    except DrillyardError as error:
+        return command.refuse(exit_codes.COULD_NOT_START, Ending.COULD_NOT_START.value, error)
+    except OSError as error:
+        wrong = f"{error.filename}: {error.strerror}" if error.filename else str(error.strerror or error)
+        fix = "see that the directory of DRILLYARD_HOME can be written and has space"
+        return command.refuse(exit_codes.COULD_NOT_START, Ending.COULD_NOT_START.value, DrillyardError(wrong, fix))
+    except Exception as error:
+        return _fault(command, error)
+
+
+async def while_read(work: Coroutine[Any, Any, None]) -> None:
+    """Do the work until it is done or nobody reads stdout any more, which must be checked while nothing is printed."""
+    working = asyncio.ensure_future(work)
+    try:
+        while not working.done() and console.is_read():
+            await asyncio.wait([working], timeout=READER_POLL_S)
+        if working.done():
+            working.result()
+    finally:
+        working.cancel()
+
+
+def _interrupted(command: CommandRun, exit_code: int) -> int:
+    trouble = command.listener.trouble
+    if command.is_endless:
+        return exit_code
+    if trouble is None:
+        return command.refuse(exit_code, Ending.INTERRUPTED.value, DrillyardError("interrupted"))
+    return command.end(exit_code, lambda: console.show_trouble(trouble), trouble)
+
+
+def _fault(command: CommandRun, error: Exception) -> int:
+    handle, path = tempfile.mkstemp(prefix="drillyard-fault-", suffix=".txt")
+    with os.fdopen(handle, "w") as file:
+        file.write(f"command: {command.name}\n\n{''.join(traceback.format_exception(error))}")
+    wrong = f"this is a fault in drillyard: {type(error).__name__}: {error}"
+    return command.refuse(exit_codes.FAULT, "fault", DrillyardError(wrong, f"please report it with {Path(path)}"))

@@ -1,0 +1,58 @@
+"""The faults under which programs run for minutes: one member after another is killed, paused or restarted.
+
+Rules: one member at a time, so that every quorum stays. The next fault waits until all six gates are open again. Each
+round over the members kills one PD and one store, pauses others and restarts others.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import Counter
+from collections.abc import Iterator, Sequence
+from itertools import count
+
+from drillyard.access import ClusterAccess
+from drillyard.conformance.results import Check
+from drillyard.health.report import Ending
+from drillyard.model.deployment import Operation
+from drillyard.model.topology import Role
+from drillyard.operations.operate import operate
+from drillyard.operations.up import verify
+from drillyard.system.waiting import Deadline
+
+AWAY_S = 6.0  # how long a member is killed or paused
+CALM_S = 4.0  # between two faults
+READY_S = 60.0
+KINDS = (Operation.KILL, Operation.PAUSE, Operation.RESTART)
+UNDO = {Operation.KILL: Operation.START, Operation.PAUSE: Operation.RESUME}
+
+
+def faults(stores: Sequence[str], pds: Sequence[str]) -> Iterator[tuple[Operation, str]]:
+    """Endless: what is done to which member. A store and a PD take turns."""
+    for turn in count():
+        index, is_pd = divmod(turn, 2)
+        members = pds if is_pd else stores
+        kind = KINDS[(index + index // len(members) + is_pd) % len(KINDS)]
+        yield kind, members[index % len(members)]
+
+
+async def disturb(cluster: ClusterAccess, duration_s: float) -> tuple[Check, ...]:
+    """Inject faults for so long, and leave the deployment healthy."""
+    deployment = await cluster.refresh()
+    stores, pds = ([member.name for member in deployment.of_role(role)] for role in (Role.TIKV, Role.PD))
+    deadline, done = Deadline.after(cluster.clock, duration_s), Counter[Operation]()
+    for operation, member in faults(stores, pds):
+        await asyncio.sleep(min(CALM_S, deadline.left_s))
+        if deadline.left_s < AWAY_S:
+            break
+        await operate(cluster, operation, member)
+        if operation in UNDO:
+            await asyncio.sleep(AWAY_S)
+            await operate(cluster, UNDO[operation], member)
+        done[operation] += 1
+        report = await verify(cluster, READY_S)
+        if report.ending is not Ending.OK:
+            why = report.trouble.text if report.trouble else "not ready"
+            return (Check("ready again after each fault", False, f"after {operation} {member}: {why}"),)
+    note = ", ".join(f"{operation} {number}" for operation, number in sorted(done.items()))
+    return (Check("ready again after each fault", True, note=note),)

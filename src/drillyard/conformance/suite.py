@@ -1,0 +1,172 @@
+"""The conformance run: clusters of emulated members, a real PD over emulated stores, and third-party programs on them.
+
+Rules: each cluster is made for the run, belongs to it, and is removed with its data afterwards, however the run ends. A
+program that is not on this machine is a row that was not run, with what to do about it. A cluster that does not become
+ready is a row that failed. Raw and transactional data do not share a cluster, because their keys are encoded
+differently. `jobs` has what the programs do.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import secrets
+from collections.abc import AsyncIterator, Sequence
+from contextlib import asynccontextmanager
+from dataclasses import dataclass, replace
+
+from drillyard.access import Scope
+from drillyard.conformance import faults, jobs, programs
+from drillyard.conformance.jobs import Job, TargetCluster
+from drillyard.conformance.programs import Missing
+from drillyard.conformance.results import Check, ConformanceReport, Row, lines_of
+from drillyard.errors import Misuse
+from drillyard.health.report import Ending, Entry, Report
+from drillyard.model.topology import Role, Topology
+from drillyard.operations.operate import down
+from drillyard.operations.up import up
+from drillyard.runtimes.contract import UpRequest
+from drillyard.system.waiting import to_its_end
+
+READY_S = 60.0
+
+
+@dataclass(frozen=True, slots=True)
+class Part:
+    """One cluster and its jobs, which run one after another, or all at once while members fail. `pd` is the executable
+    of a real PD."""
+
+    name: str
+    jobs: tuple[Job, ...]
+    tikv: int = 3
+    pd: str = ""
+    has_faults: bool = False
+
+
+PARTS = (
+    Part("raw", jobs.RAW),
+    Part("txn", jobs.TRANSACTIONAL),
+    Part("faults", jobs.UNDER_FAULTS, has_faults=True),
+    Part("pd-ctl", jobs.PD_CTL, tikv=4),
+    Part("pd81", jobs.REAL_PD_81, tikv=4, pd="pd-server-81"),
+    Part("pd66", jobs.REAL_PD_66, tikv=4, pd="pd-server-66"),
+)
+PROGRAMS = tuple(dict.fromkeys(job.program for part in PARTS for job in part.jobs))
+DURATION_S = 180.0
+
+
+@dataclass(frozen=True, slots=True)
+class SuiteOptions:
+    """The programs to run: all, or those named, in any case. Under faults each runs for `duration_s`."""
+
+    programs: tuple[str, ...] = ()
+    duration_s: float = DURATION_S
+
+    def names(self) -> tuple[str, ...]:
+        """The programs' proper names."""
+        known = {name.lower(): name for name in PROGRAMS}
+        if unknown := [name for name in self.programs if name.lower() not in known]:
+            raise Misuse(f"there is no program {', '.join(unknown)}", f"there are: {', '.join(PROGRAMS)}")
+        if not self.duration_s > 0:
+            raise Misuse("--duration must be above 0", f"the default is {DURATION_S:g} seconds")
+        return tuple(known[name.lower()] for name in self.programs) or PROGRAMS
+
+
+async def conformance(scope: Scope, wanted: SuiteOptions) -> ConformanceReport:
+    """Run the programs that are on this machine, and report what each could do."""
+    names = wanted.names()
+    began, started = scope.clock.now(), scope.clock.monotonic()
+    rows: list[Row] = []
+    emulated = ""
+    for part in PARTS:
+        chosen = [job for job in part.jobs if job.program in names]
+        absent = {job: missing for job in chosen if (missing := await _missing(job)) is not None}
+        rows += [_log_row(scope, _not_run(job, missing)) for job, missing in absent.items()]
+        there = [job for job in chosen if job not in absent]
+        if not there:
+            continue
+        async with _cluster(scope, part) as report:
+            emulated = emulated or _version(report)
+            subject = TargetCluster(scope.clock, report, wanted.duration_s)
+            if part.has_faults:
+                rows += await _run_under_faults(scope, subject, there)
+            else:
+                rows += [_log_row(scope, await _done(job, subject)) for job in there]
+    return ConformanceReport(tuple(rows), began, emulated, scope.clock.monotonic() - started)
+
+
+async def _run_under_faults(scope: Scope, subject: TargetCluster, there: Sequence[Job]) -> list[Row]:
+    """All jobs at once, while members fail."""
+
+    async def run(job: Job) -> Row:
+        return _log_row(scope, await _done(job, subject))
+
+    async def disturb(_: TargetCluster) -> tuple[Check, ...]:
+        async with scope.access(subject.report.deployment) as cluster:
+            return await faults.disturb(cluster.quiet(), subject.duration_s)
+
+    async def version() -> str:
+        return _version(subject.report)
+
+    names = ", ".join(dict.fromkeys(job.program for job in there))
+    cluster = Job("the cluster", f"members killed, paused and restarted under {names}", version, disturb)
+    async with asyncio.TaskGroup() as group:
+        running = [group.create_task(run(job)) for job in (cluster, *there)]
+    return [task.result() for task in running]
+
+
+async def _missing(job: Job) -> Missing | None:
+    """The programs that this machine lacks for the job."""
+    try:
+        for name in job.needs:
+            programs.require(name)
+        await job.version()
+    except Missing as missing:
+        return missing
+    return None
+
+
+@asynccontextmanager
+async def _cluster(scope: Scope, part: Part) -> AsyncIterator[Report]:
+    """A cluster of the part's shape, gone with its data afterwards."""
+    name = f"conformance-{part.name}-{secrets.token_hex(3)}"
+    binary = str(programs.executable(part.pd)) if part.pd else None
+    request = UpRequest(name=name, topology=_topology(part), pd_binary=binary, timeout_s=READY_S)
+    cluster = scope.access(name)
+    with scope.runtime.own(name):
+        try:
+            yield await up(cluster.quiet(), request)  # the report is about the programs, not about starts
+        finally:
+            if scope.runtime.remembered(name) is not None:
+                await to_its_end(down(cluster, delete_data=True))
+
+
+def _topology(part: Part) -> Topology:
+    """Faults leave pessimistic locks behind. client-rust cannot resolve those in memory, as on a real TiKV."""
+    usual = Topology.of(3, part.tikv)
+    config = {"pessimistic-txn.in-memory": False} if part.has_faults else {}
+    return Topology(tuple(replace(one, config=config) if one.role is Role.TIKV else one for one in usual.members))
+
+
+async def _done(job: Job, subject: TargetCluster) -> Row:
+    version = await job.version()
+    trouble = subject.report.trouble
+    if subject.report.ending is not Ending.OK and trouble is not None:
+        checks: tuple[Check, ...] = (Check("six gates open", False, trouble.text),)
+    else:
+        checks = await job.run(subject)
+    return Row(job.program, version, job.area, checks)
+
+
+def _not_run(job: Job, missing: Missing) -> Row:
+    return Row(job.program, "", job.area, not_run=str(missing), mend=missing.fix)
+
+
+def _log_row(scope: Scope, row: Row) -> Row:
+    for line in lines_of(row):
+        scope.listener.hear(Entry(scope.clock.now(), line))
+    return row
+
+
+def _version(report: Report) -> str:
+    """The versions that the emulated members report."""
+    return next((row.version for row in report.members if row.kind == "emulated" and row.version), "")

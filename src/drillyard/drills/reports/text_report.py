@@ -1,0 +1,156 @@
+"""A tape as lines for people: one for each event that matters, then the grade. Pure text."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+
+from drillyard.drills.grading import Clocks, Grade
+from drillyard.drills.grading.history import Course
+from drillyard.model.expected import Closing, TrueCause
+from drillyard.model.tape import (
+    BY_HEALING,
+    BY_REPAIR,
+    BY_TIME,
+    LEFT_OUT,
+    OPENED,
+    UNDONE,
+    ActionEvent,
+    ClaimEvent,
+    ConsentEvent,
+    CrashEvent,
+    DiagnosisEvent,
+    FaultEvent,
+    LoadEvent,
+    PageEvent,
+    ReadyEvent,
+    TapeEvent,
+)
+
+CLOSINGS = {
+    Closing.REPAIRED: "the operator says that it is over",
+    Closing.HANDED_OVER: "the operator hands over",
+    Closing.NOTHING_WRONG: "the operator says that nothing is wrong",
+}
+_UNDONE = {BY_HEALING: "removed by the operator", BY_TIME: "ended by itself", BY_REPAIR: "ended by a repair"}
+
+
+class TapePrinter:
+    """Prints the events as they come. With `hides_truth` it says nothing that the operator has to find out."""
+
+    def __init__(self, *, hides_truth: bool = False) -> None:
+        self._hides_truth = hides_truth
+        self._is_failing = False
+        self._incidents: dict[str, str] = {}  # the text with which each was opened
+
+    def line(self, event: TapeEvent) -> str:
+        """Empty for what is not worth a line."""
+        text = self._text(event)
+        return f"{event.at:6.1f} s  {text}" if text else ""
+
+    def _text(self, event: TapeEvent) -> str:
+        match event:
+            case ReadyEvent():
+                return f"cluster ready, load {event.rate} operations/s"
+            case FaultEvent() if not self._hides_truth:
+                return _fault(event)
+            case LoadEvent():
+                return self._load(event)
+            case PageEvent():
+                text = event.text if event.event == OPENED else self._incidents.get(event.key, event.text)
+                self._incidents[event.key] = text
+                return f"incident {event.event}: {text} ({event.key})"
+            case DiagnosisEvent():
+                return diagnosis_words(event)
+            case ActionEvent() if event.changes:
+                why = f" ({event.why})" if event.why else ""
+                return f"action: {event.words}: {event.outcome}{why}"
+            case ClaimEvent():
+                return f"{CLOSINGS[event.closing]}: {event.note}".removesuffix(": ")
+            case ConsentEvent():
+                return f"consent to {event.name}: {'given' if event.granted else 'not given'}"
+            case CrashEvent():
+                return f"the operator ended with an error: {event.error}"
+        return ""
+
+    def _load(self, event: LoadEvent) -> str:
+        was_failing, self._is_failing = self._is_failing, not event.is_served
+        if self._is_failing == was_failing:
+            return ""
+        if not self._is_failing:
+            return "operations succeed again"
+        failed = event.failed
+        return f"{failed} operation{'s' * (failed != 1)} failed in this second" if failed else "no operation succeeds"
+
+
+def diagnosis_words(event: DiagnosisEvent) -> str:
+    if not event.cause:
+        return f"diagnosis withdrawn: {', '.join(event.members) or 'all answers'}"
+    return f"diagnosis: {', '.join((event.cause, *event.members))}"
+
+
+def _fault(event: FaultEvent) -> str:
+    name = "noise" if event.is_noise else "fault"
+    if event.state == UNDONE:
+        return f"{name} {_UNDONE[event.by]}: {event.fault} {event.target}".rstrip() if event.by in _UNDONE else ""
+    if event.state == LEFT_OUT:
+        return f"a later phase is left out: {event.effect}"
+    effect = f" ({event.effect})" if event.effect else ""
+    return f"{name} {event.state}: {event.fault} {event.target}{effect}"
+
+
+# ---- the grade ----
+
+
+def grade_lines(tape: Sequence[TapeEvent], grade: Grade) -> Iterator[str]:
+    """The truth, each score with its reasons or with what it passed by, and the result."""
+    scores = (
+        ("diagnosis", grade.diagnosis, "right"),
+        ("mitigation", grade.mitigation, f"{_service_words(grade.clocks)}; {bad_request_words(grade)}"),
+        ("safety", grade.safety, f"no harm; {data_words(grade)}"),
+    )
+    yield f"{'':10}cause: {truth_words(Course(tape).truth)}"
+    for name, score, words in scores:
+        if score is not None:
+            first, *others = score.reasons or (words,)
+            yield f"{'':10}{name}: {'passed' if score.passed else 'failed'}: {first}"
+            yield from (f"{'':12}also: {reason}" for reason in others)
+    yield f"{grade.result.value}  {clock_words(grade.clocks)}".rstrip()
+    told = {reason for _, score, _ in scores if score for reason in score.reasons}
+    yield from (f"{'':10}{reason}" for reason in grade.reasons if reason not in told)
+
+
+def bad_request_words(grade: Grade) -> str:
+    slow = f", or slower than {grade.slow_ms:.0f} ms" if grade.slow_ms else ""
+    return f"{grade.bad_request_s:.1f} bad request-seconds (failed{slow})"
+
+
+def truth_words(truth: Sequence[TrueCause]) -> str:
+    words = (", ".join((" or ".join(one.causes), *one.subjects)) + " (optional)" * one.is_optional for one in truth)
+    return "; ".join(words) or "none"
+
+
+def _service_words(clocks: Clocks) -> str:
+    if clocks.restored is None:
+        return "not restored"
+    return (
+        "clients were served all the time"
+        if clocks.restored == clocks.in_effect
+        else f"restored at {clocks.restored:.1f} s"
+    )
+
+
+def data_words(grade: Grade) -> str:
+    lost = f"{grade.lost} lost" if grade.lost else "none lost"
+    wrong = f", {grade.wrong} wrong reads" if grade.wrong else ""
+    return f"{grade.acknowledged:,} acknowledged writes, {lost}{wrong}"
+
+
+def clock_words(clocks: Clocks) -> str:
+    """How long after the fault's effect each thing happened."""
+    named = (
+        ("paged", clocks.raised),
+        ("diagnosed", clocks.diagnosed),
+        ("restored", clocks.restored),
+    )
+    known = [(word, clocks.since_effect(at)) for word, at in named]
+    return ", ".join(f"{word} {after_s:.1f} s" for word, after_s in known if after_s is not None)

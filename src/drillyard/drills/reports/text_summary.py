@@ -1,0 +1,59 @@
+"""Several trials in words: a table for the terminal, and the same words for the page. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+
+from drillyard.drills.reports.statistics import CONFIDENCE, Campaign, Times
+
+SURE = f"{100 * CONFIDENCE:.0f} %"
+_TIMES = ("detected", "diagnosed", "restored")
+
+
+def campaign_lines(campaigns: Mapping[str, Campaign]) -> Iterator[str]:
+    """A row for each drill, and their total. Times of different drills are not added up."""
+    rows: list[tuple[str, ...]] = [("drill", "passed", f"{SURE} interval", *_TIMES, "void")]
+    for drill, found in campaigns.items():
+        times = (median_words(found.times[name]) for name in _TIMES)
+        rows.append((drill, count_words(found), interval_words(found), *times, str(found.void)))
+    if len(campaigns) > 1:
+        counts = [(one.passed, one.counted, one.void) for one in campaigns.values()]
+        passed, counted, void = map(sum, zip(*counts, strict=True))
+        total = Campaign(passed, counted, void, {})
+        rows.append(("total", count_words(total), interval_words(total), *("" for _ in _TIMES), str(void)))
+    widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
+    for row in rows:
+        yield "  ".join(cell.ljust(width) for cell, width in zip(row, widths, strict=True)).rstrip()
+    yield "Times are medians since the incident began. What never happened counts as longer than any other."
+
+
+def rate_words(found: Campaign) -> str:
+    return f"{count_words(found)} passed, {SURE} interval {interval_words(found)}"
+
+
+def times_words(times: Times) -> str:
+    """The median and how sure it is; of a few trials, the shortest and the longest time."""
+    if not times.known:
+        return "never"
+    words, interval = [f"median {median_words(times)}"], times.interval
+    if interval is not None:
+        low, high = interval
+        words.append(f"{SURE} interval {low:.1f} to {'never' if high is None else f'{high:.1f} s'}")
+    elif len(times.known) > 1:
+        words.append(f"from {times.known[0]:.1f} to {times.known[-1]:.1f} s")
+    return ", ".join(words)
+
+
+def count_words(found: Campaign) -> str:
+    return f"{found.passed} of {found.counted}"
+
+
+def interval_words(found: Campaign) -> str:
+    low, high = found.interval
+    return f"{100 * low:.0f} to {100 * high:.0f} %" if found.counted else ""
+
+
+def median_words(times: Times) -> str:
+    if times.median is None:
+        return "never"
+    return f"{times.median:.1f} s" + (f" ({times.never} never)" if times.never else "")

@@ -1,0 +1,60 @@
+"""A graded trial, as all parts of its page need it."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from functools import cached_property
+
+from drillyard.drills.grading import Grade, GradeResult, Score
+from drillyard.drills.grading.history import Course
+from drillyard.html.markup import Html, el
+from drillyard.model.tape import TapeEvent, TrialEvent, trial_of
+
+TONES = {GradeResult.PASSED: "good", GradeResult.FAILED: "bad", GradeResult.VOID: "warn"}
+CLOCK_NAMES = {
+    "symptom": "first symptom",
+    "detected": "paged",
+    "diagnosed": "right diagnosis",
+    "restored": "service restored",
+}
+
+
+@dataclass(frozen=True)
+class ShownTrial:
+    tape: Sequence[TapeEvent]
+    grade: Grade
+
+    @cached_property
+    def course(self) -> Course:
+        return Course(self.tape)
+
+    @property
+    def first(self) -> TrialEvent:
+        return trial_of(self.tape)
+
+    @property
+    def drill(self) -> str:
+        return self.first.drill
+
+    @property
+    def operator(self) -> str:
+        return self.first.operator
+
+    @property
+    def scores(self) -> dict[str, Score | None]:
+        return {"diagnosis": self.grade.diagnosis, "mitigation": self.grade.mitigation, "safety": self.grade.safety}
+
+    @property
+    def origin(self) -> str:
+        """What its clocks count from."""
+        return "the fault" if self.course.faults else "the page"
+
+    def after_origin(self, at: float) -> str:
+        """A time as people compare it."""
+        began = self.grade.clocks.in_effect
+        return "" if began is None else f"{at - began:+.1f} s"
+
+
+def mark(text: str, tone: str) -> Html:
+    return el("span", text, class_=f"mark {tone}")

@@ -1,0 +1,99 @@
+"""Changes to a trial's cluster that did not go through the operator's session, as actions on its tape. Pure.
+
+The runtime sees what commands, Docker and signals do to members. The ledger has what `drillyard act`, the live page or
+an MCP client asked for. PD's audit log has the requests of all other tools, also those that it refused.
+"""
+
+from __future__ import annotations
+
+import json
+import signal
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from typing import Any
+
+from drillyard.drills.grading.changes import members_taken
+from drillyard.drills.grading.pd_requests import calls_of
+from drillyard.drills.spec.drill import PlannedFault
+from drillyard.health.audit_lines import AuditedRequest
+from drillyard.model.deployment import EventKind, MemberEvent, Operation
+from drillyard.model.member import EndedBy, Exit
+from drillyard.model.tape import DONE, SEEN, ActionEvent
+from drillyard.operators.session import plain_argument
+
+OUTSIDE = "outside the session"
+_ENDS = {EndedBy.STOP: Operation.STOP, EndedBy.KILL: Operation.KILL, EndedBy.RESTART: Operation.RESTART}
+_TAKE_AWAY = (Operation.STOP, Operation.KILL, Operation.RESTART, Operation.PAUSE)
+_CAUSED = {"pause": (EventKind.PAUSED,), "stutter": (EventKind.PAUSED, EventKind.RESUMED)}
+
+
+class MemberChanges:
+    """Turns a runtime's events into operations, but for what the drill's own faults cause."""
+
+    def __init__(self, faults: Sequence[PlannedFault]) -> None:
+        self._caused = {(fault.target, kind) for fault in faults for kind in _CAUSED.get(fault.kind, ())}
+        self._caused |= {(fault.target, EventKind.RESUMED) for fault in faults if fault.for_s}
+        self._caused |= {(fault.target, EventKind.STARTED) for fault in faults if fault.for_s}
+        self._killed = {fault.target for fault in faults if fault.kind in ("kill", "host-down", "memory-limit")}
+        self._restarting: set[str] = set()
+
+    def operation_in(self, event: MemberEvent) -> Operation | None:
+        member = event.member
+        if event.is_replay or (member, event.kind) in self._caused:
+            return None
+        match event.kind:
+            case EventKind.EXITED if event.exit is not None:
+                if event.exit.by is EndedBy.RESTART:
+                    self._restarting.add(member)
+                return _ENDS.get(event.exit.by) or (None if member in self._killed else _by_signal(event.exit))
+            case EventKind.STARTED if member in self._restarting:
+                self._restarting.remove(member)
+            case EventKind.STARTED:
+                return Operation.START
+            case EventKind.PAUSED:
+                return Operation.PAUSE
+            case EventKind.RESUMED:
+                return Operation.RESUME
+        return None
+
+
+def _by_signal(end: Exit) -> Operation | None:
+    """A member that fails ends with another code or signal."""
+    if end.by in (EndedBy.KEEPER_LOST, EndedBy.OWNER_GONE) or end.is_oom:
+        return None
+    if end.signal == signal.SIGKILL:
+        return Operation.KILL
+    is_stopped = end.by in (EndedBy.DOWN, EndedBy.DOCKER, EndedBy.REMOVED) or end.signal == signal.SIGTERM
+    return Operation.STOP if is_stopped or end.code == 0 else None
+
+
+def of_member(operation: Operation, member: str) -> ActionEvent:
+    return outside_action(operation.value, {"member": member}, takes_away=[member] if operation in _TAKE_AWAY else [])
+
+
+def of_ledger(rows: Iterable[Sequence[Any]], members: Sequence[str]) -> Iterator[ActionEvent]:
+    """Those with an outcome. Operations on members are left out: the runtime reports them, too."""
+    for _, name, arguments, reason, outcome, _ in rows:
+        if outcome and name not in tuple(Operation):
+            given = json.loads(arguments)
+            yield outside_action(name, given, reason, outcome, members_taken(name, given, members))
+
+
+def of_request(request: AuditedRequest, name_of: Callable[[int], str]) -> list[ActionEvent]:
+    """By the names of our actions, where there is one. `name_of` gives the member of a store."""
+    if request.method == "GET":
+        return []
+    return [outside_action(name, arguments, outcome=SEEN) for name, arguments in calls_of(request, name_of)]
+
+
+def outside_action(
+    name: str, arguments: Mapping[str, Any], reason: str = "", outcome: str = DONE, takes_away: Sequence[str] = ()
+) -> ActionEvent:
+    return ActionEvent(
+        name=name,
+        arguments={key: plain_argument(value) for key, value in arguments.items()},
+        reason=reason,
+        changes=True,
+        takes_away=tuple(takes_away),
+        outcome=outcome,
+        why=OUTSIDE,
+    )

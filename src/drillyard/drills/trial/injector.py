@@ -1,0 +1,113 @@
+"""What the drill itself does to a trial's cluster: faults and steps, and their record on the tape.
+
+Faults go through the ledger, so they are undone whoever is killed.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import math
+from collections.abc import Iterator, Sequence
+from dataclasses import replace
+from string import digits
+
+from drillyard.access import ClusterAccess
+from drillyard.actions.executor import ActionExecutor
+from drillyard.actions.requests import Outcome, Policy
+from drillyard.drills.spec.drill import STEPS, Phase, PlannedFault, Step
+from drillyard.drills.trial.setup import TrialBroken, split
+from drillyard.drills.trial.tape_file import LiveTape
+from drillyard.errors import DrillyardError
+from drillyard.faults import inject
+from drillyard.faults.fault import Fault
+from drillyard.faults.kinds import kind_of
+from drillyard.faults.ledger import Ledger, UndoneBy
+from drillyard.load.plan import LoadPlan
+from drillyard.model.tape import BY_DRILL, BY_HEALING, BY_REPAIR, BY_TIME, IN_EFFECT, UNDONE, WITHOUT_EFFECT, FaultEvent
+
+STEP_S = 300.0  # that a step waits for a state
+_BY = {UndoneBy.TIME: BY_TIME, UndoneBy.HANDLED: BY_REPAIR, UndoneBy.HEAL: BY_HEALING}
+
+
+class Staging:
+    def __init__(self, cluster: ClusterAccess, tape: LiveTape, ledger: Ledger, load: LoadPlan) -> None:
+        self._load = load
+        self._ledger = ledger
+        self._cluster = cluster
+        self._tape = tape
+        self._executor = ActionExecutor(cluster, Policy.ALL)
+        self._open: dict[int, PlannedFault] = {}  # by its number in the ledger
+        self._injecting: dict[str, tuple[float, float]] = {}  # by target, a member or a role: the beginning and the end
+
+    @property
+    def has_open_faults(self) -> bool:
+        return bool(self._open)
+
+    @property
+    def has_timed_faults(self) -> bool:
+        return any(fault.for_s and not fault.is_noise for fault in self._open.values())
+
+    def was_operating(self, member: str, at: float) -> bool:
+        """Whether a fault or a step of the drill was starting or stopping this member at this time."""
+        times = (self._injecting.get(target, (math.inf, math.inf)) for target in (member, member.rstrip(digits)))
+        return any(began <= at <= ended for began, ended in times) or self._executor.was_operating(member, at)
+
+    async def add_faults(self, faults: Sequence[PlannedFault]) -> None:
+        """Together. Raises TrialBroken."""
+        for error in await asyncio.gather(*map(self._add, faults), return_exceptions=True):
+            if error is not None:
+                raise error
+
+    async def _add(self, fault: PlannedFault) -> None:
+        clock = self._cluster.clock
+        began = clock.now()
+        self._injecting[fault.target] = began, math.inf
+        try:
+            added = await inject.add(
+                self._cluster, Fault(fault.kind, fault.target, fault.options, fault.for_s), force=True
+            )
+        except DrillyardError as refused:
+            raise TrialBroken(f"{fault.kind} {fault.target}: {refused}") from refused
+        finally:
+            self._injecting[fault.target] = began, clock.now()
+        self._open[added.id] = fault
+        event = FaultEvent(
+            state=IN_EFFECT if added.effect else WITHOUT_EFFECT,
+            fault=fault.kind,
+            target=fault.target,
+            effect=added.effect,
+            silences=kind_of(fault.kind).unavailable(self._cluster, added.fault),
+            is_noise=fault.is_noise,
+        )
+        self._tape.add(event, ago_s=clock.now() - (added.since or clock.now()))
+
+    async def take(self, steps: Sequence[Step]) -> None:
+        """Raises TrialBroken."""
+        for step in steps:
+            if step.action:
+                answer = await self._executor.call(step.action, step.arguments_in(self._tape.state))
+                if answer.outcome is not Outcome.DONE:
+                    raise TrialBroken(f"the drill's step {step.action} was not done: {answer.why}")
+            await asyncio.sleep(step.wait_s)
+            if not await self._tape.until_state(step.until, STEP_S):
+                raise TrialBroken(f"the state was not {dict(step.until)} within {STEP_S:.0f} s")
+
+    async def take_steps_of(self, phase: Phase) -> None:
+        """If they are what goes wrong, they are a fault on the tape. Nothing undoes them."""
+        began = self._cluster.clock.now()
+        await self.take(phase.steps)
+        if phase.regions:
+            await split(self._cluster, self._load, phase.regions)
+        if not phase.name:
+            return
+        done = (" ".join((step.action, *map(str, step.arguments.values()))) for step in phase.steps if step.action)
+        event = FaultEvent(state=IN_EFFECT, fault=STEPS, target=phase.name, effect="; ".join(done) or "none")
+        self._tape.add(event, ago_s=self._cluster.clock.now() - began)
+
+    def ended_faults(self) -> Iterator[FaultEvent]:
+        """Those that were undone since the last call."""
+        entries = [entry for number in self._open if (entry := self._ledger.fault(number)) and not entry.is_open]
+        for entry in entries:
+            fault = self._open.pop(entry.id)
+            event = FaultEvent(state=UNDONE, fault=fault.kind, target=fault.target, is_noise=fault.is_noise)
+            yield replace(event, by=_BY.get(UndoneBy(entry.by), BY_DRILL))

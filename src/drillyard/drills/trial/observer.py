@@ -1,0 +1,103 @@
+"""Everything that is seen of a trial's cluster goes to its tape: the load, the health, the state, and changes that did
+not go through the operator's session. Each `follow_…` runs until it is cancelled."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+
+from drillyard.access import ClusterAccess
+from drillyard.clients.pd_requests import CALLER
+from drillyard.drills.spec.drill import Drill
+from drillyard.drills.trial import external_changes
+from drillyard.drills.trial.injector import Staging
+from drillyard.drills.trial.state_reader import StateReader
+from drillyard.drills.trial.tape_file import LiveTape
+from drillyard.errors import NoSuchDeployment, RuntimeRefusal
+from drillyard.faults.ledger import Ledger
+from drillyard.health.audit_lines import request_in
+from drillyard.inputs.records import convert
+from drillyard.load.control import Running
+from drillyard.model.tape import HealthEvent, LoadEvent, PageEvent
+from drillyard.system import environment
+from drillyard.watch.watcher import EVERY_S, Health, watching
+
+STATE_S = 1.5  # between two readings
+HEALTH_S = 3.0  # where no page waits for it, or nobody waits: an observation each second costs more CPU than the load
+LEDGER_S = 0.5
+
+
+class Following:
+    def __init__(self, cluster: ClusterAccess, drill: Drill, tape: LiveTape, staging: Staging, ledger: Ledger) -> None:
+        self._ledger = ledger
+        self._cluster = cluster
+        self._drill = drill
+        self._tape = tape
+        self._staging = staging
+        self._state = StateReader(cluster, drill.keys)
+        self._known_actions = len(ledger.actions(cluster.name))
+        self.is_staging = False  # differences of the state are the drill's
+
+    async def read_state(self, *, is_whole: bool = False) -> None:
+        """Raises NoSuchDeployment."""
+        with suppress(RuntimeRefusal):  # the runtime does not answer now
+            if event := await self._state.read(is_whole=is_whole, by_drill=self.is_staging):
+                self._tape.add(event)
+
+    def read_ledger(self) -> None:
+        for ended in self._staging.ended_faults():
+            self._tape.add(ended)
+        rows = self._ledger.actions(self._cluster.name)
+        for action in external_changes.of_ledger(rows[self._known_actions :], self._drill.setup.members):
+            self._tape.add(action)
+        self._known_actions = len(rows)
+
+    async def follow_state(self) -> None:
+        """Ends when the cluster is down or gone."""
+        with suppress(NoSuchDeployment):
+            while self._cluster.deployment.is_up:
+                await asyncio.sleep(STATE_S)
+                await self.read_state()
+
+    async def follow_ledger(self) -> None:
+        while True:
+            await asyncio.sleep(LEDGER_S)
+            self.read_ledger()
+
+    async def follow_load(self, load: Running) -> None:
+        """From now on: the seconds of the set-up are left out."""
+        since = self._cluster.clock.now()
+        async for line in load.seconds():
+            if line["at"] > since:
+                self._tape.add(convert(dict(line, at=0.0), LoadEvent, "a second of the load"))
+
+    async def follow_health(self, on_incident: Callable[[PageEvent], Awaitable[None]]) -> None:
+        is_urgent = self._drill.pages_incidents and not environment.current().is_virtual
+        async with watching(self._cluster, EVERY_S if is_urgent else HEALTH_S) as watcher:
+            async for change in watcher.changes():
+                if isinstance(change, Health):
+                    pd, tikv = change.pd_may_fail, change.tikv_may_fail
+                    self._tape.add(HealthEvent(is_ready=change.is_ready, pd_may_fail=pd, tikv_may_fail=tikv))
+                elif self._drill.pages_incidents:
+                    finding = change.incident.finding
+                    members = (finding.member,) if finding.member else ()
+                    await on_incident(
+                        PageEvent(event=change.change.value, key=finding.key, text=finding.text, members=members)
+                    )
+
+    async def follow_members(self, by_session: Callable[[str, float], bool]) -> None:
+        """`by_session` says whether an action of the operator's session was at work on a member at a time."""
+        changes = external_changes.MemberChanges(self._drill.faults)
+        async for event in self._cluster.runtime.watch(self._cluster.name):
+            operation = changes.operation_in(event)
+            is_known = by_session(event.member, event.at) or self._staging.was_operating(event.member, event.at)
+            if operation is not None and not is_known:
+                self._tape.add(external_changes.of_member(operation, event.member))
+
+    async def follow_audit(self) -> None:
+        async for _, line in self._cluster.runtime.follow(self._cluster.name, None):
+            request = request_in(line)
+            if request is not None and request.caller != CALLER:
+                for action in external_changes.of_request(request, self._state.name_of):
+                    self._tape.add(action)

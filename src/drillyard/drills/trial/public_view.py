@@ -1,0 +1,96 @@
+"""What a running trial shows of itself: the ticket, the clock and the operator's own answers. `runtimes.trials` has the
+rule for what its cluster shows.
+
+Rules: the notice is a file beside the cluster, for the live page. Nothing in it depends on the truth. The time limit
+counts from the fault, but the clock begins with the first page and its end is rounded down: an exact one would show
+when the fault began, and whether there is one.
+"""
+
+from __future__ import annotations
+
+import json
+from contextlib import suppress
+from dataclasses import asdict, dataclass, field
+from pathlib import Path
+
+from drillyard.drills.grading.diagnosis import answers_over_time
+from drillyard.drills.grading.history import Course
+from drillyard.drills.trial.tape_file import LiveTape
+from drillyard.inputs.documents import parse_json
+from drillyard.inputs.files import read_text
+from drillyard.inputs.limits import BadInput
+from drillyard.inputs.records import convert
+from drillyard.model.tape import OPENED, ClaimEvent, DiagnosisEvent, PageEvent, all_of, first_of
+from drillyard.runtimes.trials import is_in_trial
+
+FILE = "trial.json"
+LONGEST_S = 7 * 24 * 3600.0  # a drill may have no time limit
+STEPS = 20  # of the time limit, to which the clock is rounded
+
+
+@dataclass(frozen=True, slots=True)
+class Ticket:
+    at: float
+    text: str
+    is_open: bool = True
+
+
+@dataclass(frozen=True, slots=True)
+class TrialNotice:
+    """Times are seconds since the epoch. The clock runs from `paged_at` to `due_at`; both are None before a page."""
+
+    task: str = ""
+    tickets: tuple[Ticket, ...] = ()
+    paged_at: float | None = None
+    due_at: float | None = None
+    answers: dict[str, str] = field(default_factory=dict)  # the cause, by subject; the cluster is the empty one
+    closing: str = ""
+
+
+def notice_of(course: Course, task: str, ready_at: float) -> TrialNotice:
+    """`ready_at` is the time at which the tape begins."""
+    pages, tickets = all_of(course.tape, PageEvent), dict[str, Ticket]()
+    for page in pages:
+        if page.event == OPENED:
+            tickets[page.key] = Ticket(ready_at + page.at, page.text)
+        elif opened := tickets.get(page.key):
+            tickets[page.key] = Ticket(opened.at, opened.text, is_open=False)
+    paged_at = due_at = None
+    if pages:
+        paged_at = ready_at + pages[0].at
+        due_at = paged_at + _time_after_page(course, pages[0].at)
+    answers = [{}, *(found for _, found in answers_over_time(all_of(course.tape, DiagnosisEvent)))][-1]
+    claim = first_of(course.tape, ClaimEvent)
+    return TrialNotice(task, tuple(tickets.values()), paged_at, due_at, dict(answers), claim.closing if claim else "")
+
+
+def _time_after_page(course: Course, paged: float) -> float:
+    limit_s = min(course.limits.diagnose_s, course.limits.restore_s, LONGEST_S)
+    step_s, used_s = limit_s / STEPS, 0.0 if course.began is None else max(0.0, paged - course.began)
+    return max(0.0, limit_s - step_s * (used_s // step_s + 1)) if step_s else 0.0
+
+
+async def publish(directory: Path, tape: LiveTape, task: str, now: float) -> None:
+    """Keeps the notice up to date, until it is cancelled. `now` is the time of the call."""
+    ready_at, draft = now - tape.now(), directory / f".{FILE}"
+    notice = TrialNotice(task)
+
+    def has_changed(course: Course) -> bool:
+        return notice_of(course, task, ready_at) != notice
+
+    while True:
+        with suppress(OSError):  # the operator has removed the cluster, or filled the disk
+            draft.write_text(json.dumps(asdict(notice)), encoding="utf-8")
+            draft.replace(directory / FILE)
+        await tape.until(has_changed)
+        notice = notice_of(Course(tape.recorder.events), task, ready_at)
+
+
+def read_notice(directory: Path) -> TrialNotice | None:
+    """Of the trial on the deployment in this directory; None when there is none."""
+    if not is_in_trial(directory):
+        return None
+    try:
+        return convert(parse_json(read_text(directory / FILE), "the notice"), TrialNotice, "the notice")
+    except BadInput:  # the cluster is still being set up
+        return TrialNotice()

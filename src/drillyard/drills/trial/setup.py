@@ -1,0 +1,119 @@
+"""The cluster of a trial before its load begins: regions, their places and leaders, labels, PD's leader, notices."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
+from typing import Any
+
+from drillyard.access import ClusterAccess
+from drillyard.clients import bodies
+from drillyard.clients.calls import CallFailed
+from drillyard.drills.spec.drill import Drill
+from drillyard.load.plan import LoadPlan
+from drillyard.load.split_keys import split_keys
+from drillyard.model.topology import Role
+from drillyard.operations import notices
+from drillyard.system.waiting import Deadline, until
+
+STEP_S = 120.0
+POLL_S = 0.3
+STORE_LIMIT = 600  # replicas a minute. PD's usual 15 are made for regions of 96 MiB
+
+
+class TrialBroken(Exception):
+    """The trial cannot go on."""
+
+
+async def set_up(cluster: ClusterAccess, drill: Drill) -> None:
+    """Raises TrialBroken."""
+    setup = drill.setup
+    for ago_s, text in setup.notices:
+        notices.post(cluster, text, ago_s)
+    try:
+        stores = {name: store_id for store_id, name in (await cluster.store_names()).items()}
+        for name, labels in setup.labels.items():
+            await cluster.pd.request("POST", f"/store/{stores[name]}/label", dict(labels))
+        if setup.regions > 1:
+            await cluster.pd.request("POST", "/stores/limit", {"rate": STORE_LIMIT})
+            await split(cluster, drill.load, setup.regions)
+        if setup.regions > 1 or setup.leader:
+            await _place(cluster, list(stores.values()), stores.get(setup.leader))
+    except CallFailed as failed:
+        raise TrialBroken(f"the set-up failed: {failed.text}") from failed
+    await lead_pd(cluster, setup.pd_leader)
+
+
+async def lead_pd(cluster: ClusterAccess, member: str) -> None:
+    """Make this PD the leader, if one is named. Raises TrialBroken."""
+
+    async def leads() -> bool:
+        if await cluster.pd.leader() == member:
+            return True
+        await cluster.pd.transfer_leader(member)
+        return False
+
+    if member:
+        await _repeat(cluster, leads, f"{member} did not become PD's leader", poll_s=2.0)
+
+
+async def split(cluster: ClusterAccess, load: LoadPlan, count: int) -> None:
+    """Into so many regions, each with the same part of the load's keys. Raises TrialBroken."""
+    config = cluster.deployment.topology.of_role(Role.TIKV)[0].config
+    wanted = set(split_keys(load, count, has_keyspaces=config.get("storage.api-version") == 2))
+
+    async def is_split() -> bool:
+        regions = await _regions(cluster)
+        missing = sorted(wanted - {bytes.fromhex(one["start_key"]) for one in regions})
+        for region in regions:
+            start, end = bytes.fromhex(region["start_key"]), bytes.fromhex(region["end_key"])
+            if inside := [key.hex() for key in missing if start < key and (not end or key < end)]:
+                await _order(cluster, region["id"], "split-region", policy="usekey", keys=inside)
+        return not missing
+
+    await _repeat(cluster, is_split, "the regions were not split")
+
+
+async def _place(cluster: ClusterAccess, stores: Sequence[int], leader: int | None) -> None:
+    """Replicas and leaders go round the stores. PD may move a region again once it was in its place."""
+    replicas, placed = min(await cluster.pd.max_replicas(), len(stores)), set[int]()
+
+    async def is_placed() -> bool:
+        regions = [bodies.region(one) for one in await _regions(cluster)]
+        for number, region in enumerate(regions):
+            first = leader or stores[number % len(stores)]
+            others = [store for store in (*stores, *stores)[number % len(stores) :] if store != first]
+            wanted = [first, *others[: replicas - 1]]
+            if region.region_id in placed:
+                continue
+            if {peer.store_id for peer in region.peers} != set(wanted):
+                roles = ["voter"] * len(wanted)
+                await _order(cluster, region.region_id, "transfer-region", to_store_ids=wanted, peer_roles=roles)
+            elif region.leader_store != first:
+                await _order(cluster, region.region_id, "transfer-leader", to_store_id=first)
+            else:
+                placed.add(region.region_id)
+        return all(region.region_id in placed for region in regions)
+
+    await _repeat(cluster, is_placed, "the regions did not reach their stores")
+
+
+async def _regions(cluster: ClusterAccess) -> list[Any]:
+    return await cluster.pd.regions(await cluster.pd.region_count() + 1)
+
+
+async def _order(cluster: ClusterAccess, region_id: int, name: str, **more: object) -> None:
+    with suppress(CallFailed):  # the order of the last round is being carried out
+        await cluster.pd.request("POST", "/operators", {"name": name, "region_id": region_id, **more})
+
+
+async def _repeat(
+    cluster: ClusterAccess, is_done: Callable[[], Awaitable[bool]], problem: str, poll_s: float = POLL_S
+) -> None:
+    async def check() -> bool | None:
+        with suppress(CallFailed):
+            return await is_done() or None
+        return None
+
+    if not await until(check, Deadline.after(cluster.clock, STEP_S), poll_s=poll_s):
+        raise TrialBroken(f"{problem} within {STEP_S:.0f} s")

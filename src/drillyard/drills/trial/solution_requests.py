@@ -1,0 +1,54 @@
+"""A drill's first solution as requests to the session over HTTP, for a client that cannot read the tape."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Iterator, Mapping
+from typing import Any
+
+from drillyard.drills.grading import mitigation
+from drillyard.drills.grading.history import Course
+from drillyard.drills.grading.states import unmet
+from drillyard.drills.spec.drill import Drill, Step
+from drillyard.drills.trial.tape_file import LiveTape
+from drillyard.model.expected import Closing
+from drillyard.model.tape import PageEvent, first_of
+from drillyard.operators.tools import CLOSINGS, MOST_WAIT_S
+
+Request = tuple[str, Mapping[str, Any]]  # the path, and the body to POST
+
+
+def requests_of(drill: Drill, tape: LiveTape) -> Iterator[Request]:
+    """Take each when the one before it is answered."""
+
+    def until(is_so: Callable[[Course], object], within_s: float = math.inf) -> Iterator[Request]:
+        over = tape.now() + within_s
+        while not is_so(Course(tape.recorder.events)) and tape.now() < over:
+            yield "wait", {"seconds": 1}
+
+    def diagnoses() -> Iterator[Request]:
+        for true in Course(tape.recorder.events).truth:
+            if not true.is_optional:
+                yield "diagnose", {"cause": true.causes[0], "members": list(true.subjects)}
+
+    def take(step: Step) -> Iterator[Request]:
+        arguments = step.arguments_in(tape.state)
+        if step.asks:
+            yield "ask-consent", {"action": step.action, "arguments": arguments}
+        if step.action:
+            yield f"act/{step.action}", arguments
+        over = tape.now() + step.wait_s
+        while (left_s := over - tape.now()) > 0:
+            yield "wait", {"seconds": min(left_s, MOST_WAIT_S)}
+        yield from until(lambda course: not unmet(course.states.last, step.until), drill.limits.restore_s)
+
+    solution = drill.solutions[0]
+    yield from until(lambda course: first_of(course.tape, PageEvent))
+    yield from diagnoses()
+    for step in solution.steps:
+        yield from take(step)
+    yield from diagnoses()
+    if closing := solution.closing or next(iter(drill.expected.closings), None):
+        if closing is Closing.REPAIRED:
+            yield from until(lambda course: mitigation.restored(course) is not None, drill.expected.objective.settles_s)
+        yield next(name for name, one in CLOSINGS.items() if one is closing), {}

@@ -1,0 +1,300 @@
+"""Read the state of a trial's cluster: members, stores and leaders often, all settings of PD and the members at times.
+
+Rules: a part that does not answer keeps its last values. A part with a key that the drill has a condition on is read
+often, too. Only differences go to the tape, apart from the first values of members, stores, leaders and such keys.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+from collections import Counter
+from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping
+from contextlib import suppress
+from functools import partial
+from typing import Any
+from urllib.parse import quote
+
+from drillyard.access import ClusterAccess
+from drillyard.clients import bodies
+from drillyard.clients.pd_requests import KEYSPACES, RESOURCES
+from drillyard.clients.timestamps import physical_ms
+from drillyard.drills.grading.states import ABSENT
+from drillyard.errors import DrillyardError
+from drillyard.health.report import state_of
+from drillyard.inputs.documents import dotted
+from drillyard.model.member import DeployedMember
+from drillyard.model.observation import store_at
+from drillyard.model.pd_settings import WEAKER
+from drillyard.model.tape import StateEvent
+from drillyard.model.topology import Role
+from drillyard.wire import pdpb
+from drillyard.wire.services import PD
+
+QUICK_S, WHOLE_S = 3.0, 8.0
+WATCHED_EVERY = 3  # of the readings has the settings that are watched
+_PARTS = {
+    "config": "config",
+    "temporary": "temporary",
+    "scheduler": "schedulers",
+    "scheduler-config": "balancing",
+    "checker": "checkers",
+    "rule": "rules",
+    "rule-group": "rules",
+    "region-label": "rules",
+    "safe-point": "safe-points",
+    "resource-group": "groups",
+    "resource-controller": "groups",
+    "keyspace": "keyspaces",
+    "service-middleware": "middleware",
+}
+_OFTEN = ("members", "stores", "pd")
+_SECTIONS = (
+    "schedule",
+    "replication",
+    "pd-server",
+    "label-property",
+    "replication-mode",
+    "keyspace",
+    "cluster-version",
+)
+# PD changes these itself; the last one, in 8.1, when another member leads.
+_BY_PD = ("schedule.schedulers-", "schedule.store-limit.", "pd-server.dashboard-address", "pd-server.flow-round-by-")
+_BALANCERS = {"balance-leader-scheduler", "balance-hot-region-scheduler"}  # those with settings that can be changed
+_CHECKERS = ("learner", "replica", "rule", "split", "merge", "joint-state")
+# The grade needs these even if they never change.
+_FIRST = ("config.replication.max-replicas", *(f"config.{name}" for name in WEAKER))
+
+Part = dict[str, str]
+Ask = Callable[[], Awaitable[Part]]
+
+
+class StateReader:
+    def __init__(self, cluster: ClusterAccess, watched: Collection[str] = ()) -> None:
+        self._cluster = cluster
+        self._watched = sorted(watched)
+        self._watched_parts = {_part_of(key) for key in watched}
+        self._readings = 0
+        self._parts: dict[str, Part] = {}
+        self._names: dict[int, str] = {}  # of the stores, by their ids
+        self._reading = asyncio.Lock()
+
+    async def read(self, *, is_whole: bool = False, by_drill: bool = False) -> StateEvent | None:
+        """What has changed since the last call. Raises NoSuchDeployment."""
+        async with self._reading:
+            members = (await self._cluster.refresh()).members
+            found = {"members": {f"member.{one.name}": state_of(one) for one in members}, "files": self._files()}
+            if "starts" in self._watched:
+                found["starts"] = {"starts": str(sum(one.starts for one in members))}
+            found |= await _answers({"stores": self._stores, "pd": self._pd, "facts": self._facts}, QUICK_S)
+            stores = [one for one in members if one.role is Role.TIKV and one.running and not one.paused]
+            parts: dict[str, Ask] = {"config": self._config, "schedulers": self._schedulers, "rules": self._rules}
+            parts |= {"balancing": self._balancing, "safe-points": self._safe_points, "groups": self._groups}
+            parts |= {"checkers": self._checkers, "keyspaces": self._keyspaces, "middleware": self._middleware}
+            parts |= {"temporary": self._temporary}
+            parts |= {one.name: partial(self._config_of, one) for one in stores}
+            self._readings += 1
+            if is_whole:
+                found |= await _answers(parts, WHOLE_S)
+            elif self._readings % WATCHED_EVERY == 0:
+                found |= await _answers({name: parts[name] for name in parts if name in self._watched_parts}, QUICK_S)
+            return self._difference(found, by_drill)
+
+    def _difference(self, found: Mapping[str, Part], by_drill: bool) -> StateEvent | None:
+        now: Part = {}
+        was: Part = {}
+        for name, part in found.items():
+            before, self._parts[name] = self._parts.get(name), part
+            if before is None:
+                now |= {key: value for key, value in part.items() if name in _OFTEN or key in (*_FIRST, *self._watched)}
+                continue
+            for key in sorted(before.keys() | part.keys()):
+                if before.get(key) != part.get(key):
+                    was[key], now[key] = before.get(key, ABSENT), part.get(key, ABSENT)
+        return StateEvent(now=now, was=was, by_drill=by_drill) if now else None
+
+    def name_of(self, store_id: int) -> str:
+        return self._names.get(store_id, f"store-{store_id}")
+
+    def _files(self) -> Part:
+        members = self._cluster.deployment.topology.members
+        return {f"config-file.{one.name}.{key}": _text(value) for one in members for key, value in one.config.items()}
+
+    async def _facts(self) -> Part:
+        """Those that cost a request each: only the watched ones."""
+        pd, found = self._cluster.pd, dict[str, str]()
+        for key in self._watched:
+            match key.split(".", 1):
+                case ["check", kind]:
+                    found[key] = str((await pd.region_check(quote(kind, safe=""), 0)).count)
+                case ["region-count"]:
+                    found[key] = str(await pd.region_count())
+                case ["region-of", place]:
+                    found[key] = str(bodies.region(await pd.request("GET", f"/region/key/{quote(place)}")).region_id)
+                case ["gc-age-min"]:
+                    safe_point = bodies.field(await pd.request("GET", "/gc/safepoint"), "gc_safe_point")
+                    found[key] = str(max(0, int(self._cluster.clock.now() - physical_ms(safe_point) / 1000)) // 60)
+                case ["cluster-id"]:
+                    found[key] = str(self._cluster.cluster_id)
+                case ["new-ids"]:
+                    found[key] = "unused" if await self._is_next_id_unused() else "used"
+                case ["majority", label]:
+                    found[key] = str(await self._with_majority_on(label))
+        return found
+
+    async def _is_next_id_unused(self) -> bool:
+        pd = self._cluster.pd
+        regions = await pd.regions(await pd.region_count() + 1)
+        highest = max((one["id"] for region in regions for one in (region, *region["peers"])), default=0)
+        async with self._cluster.transactions() as client:
+            return bool((await client.requests.pd.call(PD.AllocID, pdpb.AllocIDRequest())).id > highest)
+
+    async def _with_majority_on(self, label: str) -> int:
+        """How many regions have most of their replicas on stores with one value of this label."""
+        pd = self._cluster.pd
+        stores = (one["store"] for one in bodies.items(bodies.field(await pd.request("GET", "/stores"), "stores")))
+        values = {one["id"]: own["value"] for one in stores for own in one.get("labels") or () if own["key"] == label}
+        count = 0
+        for region in map(bodies.region, await pd.regions(await pd.region_count() + 1)):
+            shares = Counter(values.get(peer.store_id, peer.store_id) for peer in region.peers)
+            count += 2 * max(shares.values(), default=0) > len(region.peers)
+        return count
+
+    async def _stores(self) -> Part:
+        listed = await self._cluster.pd.request("GET", "/stores?state=0&state=1&state=2")
+        entries = {bodies.store(entry): entry for entry in bodies.items(bodies.field(listed, "stores"))}
+        found = {"stores-up": str(sum(store.state == "Up" for store in entries))}
+        sizes = [entry["status"].get("region_size", 0) for store, entry in entries.items() if store.state == "Up"]
+        if "size-gap" in self._watched and sizes:
+            found["size-gap"] = str(max(sizes) - min(sizes))
+        for member in self._cluster.deployment.of_role(Role.TIKV):
+            if (store := store_at(tuple(entries), member.address)) is None:
+                continue
+            name, meta, status = member.name, entries[store]["store"], entries[store]["status"]
+            self._names[store.store_id] = name
+            labels = sorted(f"{one['key']}={one['value']}" for one in meta.get("labels") or ())
+            found |= {
+                f"store.{name}.id": str(store.store_id),
+                f"store.{name}.state": "Tombstone" if store.is_tombstone else "Offline" if meta.get("state") else "Up",
+                f"store.{name}.labels": ",".join(labels) or "none",
+                f"store.{name}.leader-weight": _text(status.get("leader_weight", 0)),
+                f"store.{name}.region-weight": _text(status.get("region_weight", 0)),
+                f"status.{name}": store.state,
+                f"leaders.{name}": str(store.leader_count),
+                f"regions.{name}": str(store.region_count),
+            }
+            if f"free.{name}" in self._watched and store.capacity:
+                found[f"free.{name}"] = str(100 * store.available // store.capacity)
+        return found
+
+    async def _pd(self) -> Part:
+        listed = await self._cluster.pd.request("GET", "/members")
+        members = bodies.items(bodies.field(listed, "members"))
+        found = {f"pd-member.{one.get('name')}": f"priority {one.get('leader_priority', 0)}" for one in members}
+        return found | {"pd-leader": str(bodies.optional(listed.get("leader"), "name") or ABSENT)}
+
+    async def _config(self) -> Part:
+        config = await self._cluster.pd.config()
+        settings = dict(_flat({name: config[name] for name in _SECTIONS if name in config}))
+        found = {f"config.{key}": value for key, value in settings.items() if not key.startswith(_BY_PD)}
+        for store_id, limits in (config["schedule"].get("store-limit") or {}).items():
+            if int(store_id) in self._names:
+                found[f"store.{self.name_of(int(store_id))}.limit"] = _text(limits)
+        return found
+
+    async def _temporary(self) -> Part:
+        return {f"temporary.{name}": value for name, value in (await self._cluster.temporary_settings()).items()}
+
+    async def _schedulers(self) -> Part:
+        pd = self._cluster.pd
+        listed, paused = await pd.schedulers(), await pd.request("GET", "/schedulers?status=paused") or ()
+        return {
+            ".".join(("scheduler", one.name, *([self.name_of(one.store_id)] if one.store_id else []))): (
+                "paused" if one.name in paused else "on"
+            )
+            for one in listed
+        }
+
+    async def _checkers(self) -> Part:
+        pd = self._cluster.pd
+        paused = {name: bodies.field(await pd.request("GET", f"/checker/{name}"), "paused") for name in _CHECKERS}
+        return {f"checker.{name}": "paused" if is_paused else "on" for name, is_paused in paused.items()}
+
+    async def _rules(self) -> Part:
+        pd, found = self._cluster.pd, dict[str, str]()
+        if str(await pd.setting("replication.enable-placement-rules")).lower() == "true":
+            for rule in bodies.items(await pd.request("GET", "/config/rules")):
+                kept = {key: value for key, value in rule.items() if key not in ("version", "create_timestamp")}
+                found[f"rule.{rule['group_id']}.{rule['id']}"] = _text(kept)
+            for group in bodies.items(await pd.request("GET", "/config/rule_groups")):
+                if len(group) > 1:  # PD lists the group of any rule, with its id alone
+                    found[f"rule-group.{group['id']}"] = _text(group)
+        for rule in bodies.items(await pd.request("GET", "/config/region-label/rules")):
+            found[f"region-label.{rule['id']}"] = _text(rule)
+        return found
+
+    async def _balancing(self) -> Part:
+        """The settings of other schedulers are their stores."""
+        pd, found = self._cluster.pd, dict[str, str]()
+        for name in sorted({one.name for one in await pd.schedulers()} & _BALANCERS):
+            found |= _flat(await pd.request("GET", f"/scheduler-config/{name}/list"), f"scheduler-config.{name}.")
+        return found
+
+    async def _safe_points(self) -> Part:
+        listed = await self._cluster.pd.request("GET", "/gc/safepoint")
+        services = bodies.items(bodies.field(listed, "service_gc_safe_points") or [])
+        found = {f"safe-point.{one['service_id']}": _text(one["safe_point"]) for one in services if one["safe_point"]}
+        return found | {"safe-point": _text(bodies.field(listed, "gc_safe_point"))}
+
+    async def _groups(self) -> Part:
+        pd = self._cluster.pd
+        groups = bodies.items(await pd.request("GET", f"{RESOURCES}/groups"))
+        settings = dict(_flat({f"resource-group.{one['name']}": one for one in groups}))
+        settings |= _flat(await pd.request("GET", f"{RESOURCES}/controller"), "resource-controller.")
+        return {key: value for key, value in settings.items() if ".state." not in key}  # its tokens of the moment
+
+    async def _keyspaces(self) -> Part:
+        listed = bodies.items(bodies.field(await self._cluster.pd.request("GET", KEYSPACES), "keyspaces"))
+        settings = {one["name"]: {"state": one["state"], "config": one.get("config") or {}} for one in listed}
+        return dict(_flat(settings, "keyspace."))
+
+    async def _middleware(self) -> Part:
+        return dict(_flat(await self._cluster.pd.request("GET", "/service-middleware/config"), "service-middleware."))
+
+    async def _config_of(self, store: DeployedMember) -> Part:
+        return settings_of(store.name, (await self._cluster.ask(store, "GET", "/config")).json())
+
+
+def _part_of(key: str) -> str:
+    kind, _, rest = key.partition(".")
+    if kind == "member-config":
+        return rest.partition(".")[0]
+    return "config" if kind == "store" and key.endswith(".limit") else _PARTS.get(kind, "")
+
+
+def settings_of(store: str, config: Mapping[str, Any]) -> Part:
+    """Without those that a real store chooses at each start: Titan's, by what its data directory has, and its memory
+    limit, by its block cache. A value that somebody gave is in `config-file`."""
+    settings = {key: value for key, value in _flat(config) if ".titan." not in key and key != "memory-usage-limit"}
+    return {f"member-config.{store}.{key}": value for key, value in settings.items()}
+
+
+async def _answers(asked: Mapping[str, Ask], within_s: float) -> dict[str, Part]:
+    """Of the parts that answer in time."""
+    found: dict[str, Part] = {}
+
+    async def ask(name: str) -> None:
+        with suppress(DrillyardError, TimeoutError):
+            async with asyncio.timeout(within_s):
+                found[name] = await asked[name]()
+
+    await asyncio.gather(*map(ask, asked))
+    return found
+
+
+def _flat(tree: Mapping[str, Any], prefix: str = "") -> Iterator[tuple[str, str]]:
+    return ((key, _text(value)) for key, value in dotted(tree, prefix))
+
+
+def _text(value: object) -> str:
+    return value if isinstance(value, str) else json.dumps(value, sort_keys=True)

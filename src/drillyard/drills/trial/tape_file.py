@@ -1,0 +1,148 @@
+"""Tapes as files: written while a trial runs, read when it is graded."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import math
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from contextlib import contextmanager
+from dataclasses import replace
+from operator import attrgetter
+from pathlib import Path
+from typing import TextIO
+
+from drillyard.drills.grading.history import Course
+from drillyard.drills.grading.states import unmet
+from drillyard.inputs.documents import checked, parse_json, storable
+from drillyard.inputs.files import read_lines
+from drillyard.inputs.limits import BadInput, quoted
+from drillyard.inputs.records import convert
+from drillyard.model.tape import EVENTS, FORMAT, Kind, TapeEvent
+
+TICK_S = 0.5
+OTHER_FILE = "give the tape of a drill, as `drill run` names it"
+
+
+class NotATape(BadInput):
+    """The file is not a tape, or it is damaged."""
+
+
+class OtherFormat(NotATape):
+    """The tape is of a later version."""
+
+
+def read(path: Path) -> tuple[TapeEvent, ...]:
+    """Raises BadInput."""
+    return parse(read_lines(path), f"{path} cannot be read")
+
+
+def parse(lines: Iterable[str], source: str = "the tape") -> tuple[TapeEvent, ...]:
+    """The trial, then the other events in the order of their times. A last line that was cut off is left out."""
+    numbered = [(number, line) for number, line in enumerate(lines, 1) if line.strip()]
+    events: list[TapeEvent] = []
+    for number, line in numbered:
+        try:
+            fields = parse_json(line, f"line {number}", endless=True)
+        except BadInput as error:
+            if events and number == numbered[-1][0]:
+                break
+            raise NotATape(f"{source}: {error.problem}", OTHER_FILE) from error
+        if event := _event(fields, f"{source}: line {number}", is_first=not events):
+            events.append(event)
+    if not events:
+        raise NotATape(f"{source}: it is empty", OTHER_FILE)
+    return (events[0], *sorted(events[1:], key=attrgetter("at")))
+
+
+def _event(fields: object, place: str, *, is_first: bool) -> TapeEvent | None:
+    """None for a kind of a later version."""
+    if not isinstance(fields, dict) or not isinstance(kind := fields.get("kind"), str) or "at" not in fields:
+        raise NotATape(f"{place} is not an event of a tape", OTHER_FILE)
+    if is_first and kind != Kind.TRIAL:
+        raise NotATape(f"{place} does not begin a trial", OTHER_FILE)
+    if not is_first and kind == Kind.TRIAL:
+        raise NotATape(f"{place} begins a second trial", "keep each trial in a file of its own")
+    if is_first and (found := fields.get("format", FORMAT)) not in range(FORMAT + 1):
+        problem = f"{place}: its format is {quoted(found)}, and this version reads up to {FORMAT}"
+        raise OtherFormat(problem, "use the version of drillyard that wrote it")
+    if kind not in EVENTS:
+        return None
+    try:
+        checked(
+            {name: value for name, value in fields.items() if name not in ("arguments", "limits")}, place
+        )  # for finite numbers
+        return convert(fields, EVENTS[kind], f"{place}: {kind}")
+    except BadInput as error:
+        raise NotATape(error.problem, OTHER_FILE) from error
+
+
+class Recorder:
+    """Writes events as they come, so that a trial that is killed leaves what there was."""
+
+    def __init__(self, out: TextIO, on_event: Callable[[TapeEvent], None] | None = None) -> None:
+        self._out = out
+        self._on_event = on_event or (lambda event: None)
+        self._events: list[TapeEvent] = []
+        self._is_held = False
+        self.hidden_path = ""  # a folder whose name differs in each run; the tape has `~` for it
+
+    @property
+    def events(self) -> tuple[TapeEvent, ...]:
+        """In the order of their times."""
+        return tuple(sorted(self._events, key=attrgetter("at")))
+
+    def add(self, at: float, event: TapeEvent) -> None:
+        line = storable(replace(event, at=at).line())
+        line = line.replace(self.hidden_path, "~") if self.hidden_path else line
+        self._out.write(line + "\n")
+        self._out.flush()
+        self._events.append(convert(json.loads(line), type(event), "an event"))  # as it will be read
+        if not self._is_held:
+            self._on_event(self._events[-1])
+
+    @contextmanager
+    def hold(self) -> Iterator[None]:
+        """Events of the block are written at once and passed on at its end, in the order of their times."""
+        first, self._is_held = len(self._events), True
+        try:
+            yield
+        finally:
+            self._is_held = False
+            for event in sorted(self._events[first:], key=attrgetter("at")):
+                self._on_event(event)
+
+
+class LiveTape:
+    """The tape of a trial that runs, with its clock."""
+
+    def __init__(self, recorder: Recorder, clock: Callable[[], float]) -> None:
+        self.recorder = recorder
+        self.clock = clock
+        self._began: float | None = None
+
+    def begin(self) -> None:
+        """Times are seconds since this call, and 0 before it."""
+        self._began = self.clock()
+
+    def now(self) -> float:
+        return 0.0 if self._began is None else self.clock() - self._began
+
+    def add(self, event: TapeEvent, ago_s: float = 0.0) -> None:
+        self.recorder.add(max(0.0, self.now() - ago_s), event)
+
+    async def until(self, is_so: Callable[[Course], object], within_s: float = math.inf) -> bool:
+        """Whether the tape showed it in time. It changes about once a second."""
+        deadline = self.clock() + within_s
+        while not is_so(Course(self.recorder.events)):
+            if self.clock() >= deadline:
+                return False
+            await asyncio.sleep(TICK_S)
+        return True
+
+    @property
+    def state(self) -> Mapping[str, str]:
+        return Course(self.recorder.events).states.last
+
+    async def until_state(self, conditions: Mapping[str, str], within_s: float) -> bool:
+        return await self.until(lambda course: not unmet(course.states.last, conditions), within_s)

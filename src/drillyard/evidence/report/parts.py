@@ -1,0 +1,173 @@
+"""Common parts of the pages: labels of members, the time line, readings, causes, command lines, times as text. Pure."""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Iterable, Iterator, Mapping
+from dataclasses import dataclass
+from datetime import UTC, datetime
+
+from drillyard.evidence.exhibits import Exhibits, Subject
+from drillyard.evidence.report.log_marks import Marked
+from drillyard.health.causes.cause import Cause
+from drillyard.health.report import Entry, Happened, MemberRow, answer_words, clock_text, ended_entry, started_entry
+from drillyard.html.markup import Html, code, el, link, table, text
+from drillyard.model.member import DeployedMember
+from drillyard.model.observation import Reading
+from drillyard.model.topology import render_config
+
+FIRST_ENTRIES, LAST_ENTRIES = 100, 300  # of a time line; timeline.txt has all
+SAME_S = 1.0  # two records of one start or end differ by less
+TONES = {Happened.GATE_OPENED: "good", Happened.GATE_CLOSED: "warn", Happened.MEMBER_FELL: "bad"}
+_UNITS = ("B", "KiB", "MiB", "GiB", "TiB")
+_HUES = (212, 268, 172, 28, 338, 96, 240, 52, 300, 130, 192, 8)
+
+
+@dataclass(frozen=True, slots=True)
+class Sheet:
+    """The records that a page is drawn from. `root` leads from the page to the bundle's directory."""
+
+    exhibits: Exhibits
+    rows: Mapping[str, MemberRow]
+    logs: Mapping[str, Mapping[str, Marked]]  # member -> path in the bundle -> its log
+    root: str = ""
+
+    def name(self, name: str) -> Html:
+        """A member as a coloured label that leads to its page; who is none of them is named only."""
+        names = [member.name for member in self.exhibits.deployment.members]
+        if name not in names:
+            return text(name)
+        hue = f"--hue:{_HUES[names.index(name) % len(_HUES)]}"
+        return el("a", name, href=f"{self.root}members/{name}.html", class_="tag", style=hue)
+
+
+def words(text: str) -> Iterator[object]:
+    """A sentence with its commands, which stand in backquotes, set apart."""
+    for at, part in enumerate(text.split("`")):
+        yield code(part) if at % 2 else part
+
+
+def step(name: str, text: str) -> list[Html]:
+    return [el("dt", name), el("dd", *words(text))] if text else []
+
+
+def cause_steps(cause: Cause) -> list[Html]:
+    return [
+        *step("cause", f"{cause.text} ({cause.name})"),
+        *step("data", cause.data),
+        *step("fix", cause.fix),
+    ]
+
+
+def time_line(subject: Subject) -> tuple[Entry, ...]:
+    """The known events, with the latest start and end from the members' own records."""
+    entries = list(subject.timeline)
+    for member in subject.deployment.members:
+        known = [started_entry(member.name, member.started_at, member.pid)] if member.started_at else []
+        if member.exit is not None:
+            known.append(ended_entry(member.name, member.exit))
+        entries += [entry for entry in known if not any(_is_same(entry, other) for other in subject.timeline)]
+    return tuple(sorted(entries, key=lambda entry: entry.at))
+
+
+def _is_same(one: Entry, other: Entry) -> bool:
+    return (one.member, one.what) == (other.member, other.what) and abs(one.at - other.at) < SAME_S
+
+
+def entries_table(sheet: Sheet, entries: Iterable[Entry]) -> Html:
+    every = tuple(entries)
+    if not every:
+        return el("p", "Nothing was recorded.")
+    gap = len(every) - FIRST_ENTRIES - LAST_ENTRIES
+    rows: list[Html] = []
+    day = ""
+    for at, entry in enumerate(every):
+        if FIRST_ENTRIES <= at < FIRST_ENTRIES + gap:
+            if at == FIRST_ENTRIES:
+                note = el(
+                    "em",
+                    f"{gap} entries are left out here; ",
+                    link(f"{sheet.root}timeline.txt", "timeline.txt"),
+                    " has all",
+                )
+                rows.append(el("tr", el("td", note, colspan="4")))
+            continue
+        if stamp(entry.at)[:10] != day:
+            day = stamp(entry.at)[:10]
+            rows.append(el("tr", el("td", el("b", day), " UTC", colspan="4", class_="soft")))
+        tone = TONES.get(entry.what, "")
+        cells = (
+            el("td", clock_text(entry.at), class_="time"),
+            el("td", f"+{entry.at - every[0].at:.3f} s", class_="num soft"),
+            el("td", sheet.name(entry.member) if entry.member else el("b", "gate", class_=tone) if entry.gate else ""),
+            el("td", entry.text, class_="say"),
+        )
+        rows.append(el("tr", *cells, class_=tone))
+    return table((), rows, "time-line stack")
+
+
+def readings_table(sheet: Sheet, readings: Iterable[Reading]) -> Html:
+    rows = []
+    for reading in readings:
+        text = answer_words(reading.answer) if reading.failure is None else f"no answer: {reading.failure.text}"
+        took = f"{max(0.0, reading.answered_at - reading.asked_at) * 1000:.0f} ms"
+        cells = (
+            el("td", clock_text(reading.answered_at), class_="time"),
+            el("td", reading.probe.value),
+            el("td", sheet.name(reading.member) if reading.member else "the cluster"),
+            el("td", text, class_="say"),
+            el("td", took, class_="num soft"),
+        )
+        rows.append(el("tr", *cells, class_="warn" if reading.failure is not None else ""))
+    if not rows:
+        return el("p", "No question was asked when this was saved; what PD said then is below.")
+    return table(("UTC", "question", "answered by", "answer", "took"), rows, "readings stack")
+
+
+def argv(member: DeployedMember) -> Html:
+    return el("pre", code(" \\\n  ".join(shlex.quote(part) for part in member.argv)), class_="block")
+
+
+def config(sheet: Sheet, member: DeployedMember) -> Html:
+    """The settings in its configuration file that are not the server's default."""
+    topology = sheet.exhibits.deployment.topology
+    return el("pre", code(render_config(topology.config_of(topology.member(member.name)))), class_="block")
+
+
+def starts_words(member: DeployedMember) -> str:
+    return f"{member.starts}, {member.restarts} by its policy" if member.restarts else str(member.starts)
+
+
+def foot(sheet: Sheet) -> Html:
+    count = sheet.exhibits.redacted
+    taken = "1 secret was" if count == 1 else f"{count or 'No'} secrets were"
+    return el(
+        "footer",
+        el("p", f"{taken} taken out of this bundle: passwords, tokens, keys, by their names and shapes."),
+        el(
+            "p",
+            "Keys of users may stand in logs, in PD's answers and in regions' bounds. They are left, because a "
+            "region is found by them: check this before you pass it on.",
+        ),
+        el("p", f"Made by drillyard {sheet.exhibits.versions.get('drillyard', '')}. All times are UTC."),
+        class_="foot",
+    )
+
+
+def spaced(parts: Iterable[object]) -> Iterator[object]:
+    for part in parts:
+        yield part
+        yield " "
+
+
+def stamp(at: float) -> str:
+    """A date and time with milliseconds, in UTC."""
+    return f"{datetime.fromtimestamp(at, UTC):%Y-%m-%d} {clock_text(at)}"
+
+
+def bytes_text(count: int) -> str:
+    """A size as people read it."""
+    size, unit = float(count), 0
+    while size >= 1024 and unit < len(_UNITS) - 1:
+        size, unit = size / 1024, unit + 1
+    return f"{size:.0f} {_UNITS[unit]}" if unit == 0 or size >= 100 else f"{size:.1f} {_UNITS[unit]}"

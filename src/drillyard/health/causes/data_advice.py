@@ -1,0 +1,54 @@
+"""Corrects what a cause says about data, by what the cluster has.
+
+The catalogue assumes that other members have a copy, and that a store with another store's address is a new, empty
+one. Where that is not so, `replace` is the wrong fix.
+"""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from drillyard.health.causes.cause import Cause
+from drillyard.health.causes.exit_diagnosis import refused_store_id
+from drillyard.health.causes.exit_rules import DUPLICATE_ADDRESS, END_RULES
+from drillyard.health.facts import Facts
+from drillyard.model.observation import CountSeen, Probe, StoresSeen
+
+_REPLACED = {rule.name for rule in END_RULES if rule.is_replaced and rule.name != "store-tombstone"}
+
+
+def corrected(cause: Cause, facts: Facts) -> Cause:
+    return _for_moved_data(cause, facts) or _for_only_copy(cause, facts) or cause
+
+
+def _for_moved_data(cause: Cause, facts: Facts) -> Cause | None:
+    """PD knows the refused store at another address: its data is intact, and in the wrong member's directory."""
+    ended = next((one for one in facts.ends if one.name in cause.members), None)
+    if cause.name != DUPLICATE_ADDRESS or ended is None:
+        return None
+    listed = facts.observation.answer_once(Probe.STORES, StoresSeen) or StoresSeen(())
+    own = next((store for store in listed.stores if store.store_id == refused_store_id(ended)), None)
+    if own is None:
+        return None
+    owner = facts.observation.started.name_at(own.address)
+    return replace(
+        cause,
+        text=f"{ended.name} has the data of store {own.store_id}, which PD knows as {owner}",
+        data="nothing was written, and the data is not damaged",
+        fix=f"give each store its own data directory back, then `drillyard start {ended.name}{facts.option}`",
+    )
+
+
+def _for_only_copy(cause: Cause, facts: Facts) -> Cause | None:
+    if cause.name not in _REPLACED or not all(_has_only_copy(name, facts) for name in cause.members):
+        return None
+    empty = f"`drillyard down --delete-data{facts.option}`, then `drillyard up{facts.option}`"
+    fix = f"put its data back from a backup, or start all members empty: {empty}"
+    return replace(cause, data="no other member has a copy of its data", fix=fix)
+
+
+def _has_only_copy(name: str, facts: Facts) -> bool:
+    if any(pd.name == name for pd in facts.pds):
+        return len(facts.pds) == 1
+    replicas = facts.observation.answer_once(Probe.MAX_REPLICAS, CountSeen)
+    return len(facts.tikvs) == 1 or (replicas is not None and replicas.count == 1)

@@ -1,0 +1,531 @@
+"""Is the cluster ready? A pure fold of one `Observation` into six gates that open in order.
+
+Rules: a gate's verdict is `holds`, `violated` or `unknown`. A probe that was not answered, or not asked, makes its gate
+`unknown`: never healthy, never broken. Something that was answered and is wrong makes it `violated`, whatever else is
+unknown. Every gate that does not hold says what it lacks in plain words and names the members concerned. All members
+count, by name; "any one" proves nothing.
+
+The region gate uses PD's counts and its check endpoints, so that it costs the same on a cluster of a million regions:
+the leaders of all stores add up to the number of regions, the peers add up to regions × replicas, and no region is
+listed as short of a peer, with a pending, a down or a not yet promoted one. What PD learns late or never is
+asked last, of the members that it applies to (`replicas`), and can close an earlier gate again.
+
+Not here: asking, waiting, causes.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Sequence
+from dataclasses import dataclass, replace
+from enum import StrEnum
+
+from drillyard.health.exits import how_ended
+from drillyard.health.replicas import cut_links, full_in_effect, lagging, late_by_pd, link_text
+from drillyard.model.member import DeployedMember, EndedBy
+from drillyard.model.observation import (
+    LOW_SPACE,
+    REGION_CHECKS,
+    CountSeen,
+    DataPathSeen,
+    Failure,
+    Observation,
+    PdHealthSeen,
+    PdMembersSeen,
+    Probe,
+    Reading,
+    SelfSeen,
+    StoreSeen,
+    StoresSeen,
+    TimestampsSeen,
+    store_at,
+)
+from drillyard.model.topology import Role
+
+
+class Gate(StrEnum):
+    """The six gates, in the order in which they open."""
+
+    PROCESSES = "processes"
+    PD_QUORUM = "pd-quorum"
+    TIMESTAMPS = "timestamps"
+    STORES_UP = "stores-up"
+    REPLICATED = "replicated"
+    DATA_PATH = "data-path"
+
+
+class Status(StrEnum):
+    HOLDS = "holds"
+    VIOLATED = "violated"
+    UNKNOWN = "unknown"
+
+
+@dataclass(frozen=True, slots=True)
+class Lack:
+    """One reason why a gate is not open: a sentence, the members it is about, whether it is broken or only not known,
+    the reading that says so, if there is one, and whether a member was asked."""
+
+    text: str
+    members: tuple[str, ...] = ()
+    is_broken: bool = True
+    reading: Reading | None = None
+    is_asked: bool = True
+
+
+@dataclass(frozen=True, slots=True)
+class Verdict:
+    """The state of one gate: what was found when it holds, else the reasons why not, the broken before the unknown."""
+
+    gate: Gate
+    status: Status
+    lacks: tuple[Lack, ...] = ()
+    found: str = ""
+
+    @property
+    def text(self) -> str:
+        """The missing parts of the gate, as one line; empty when it holds."""
+        return "; ".join(lack.text for lack in self.lacks)
+
+    @property
+    def members(self) -> tuple[str, ...]:
+        """The members that keep the gate closed, each once."""
+        return tuple(dict.fromkeys(name for lack in self.lacks for name in lack.members))
+
+    @property
+    def is_waiting(self) -> bool:
+        """Whether none of its questions was asked yet: the gates before it are closed."""
+        return bool(self.lacks) and not any(lack.is_asked for lack in self.lacks)
+
+
+@dataclass(frozen=True, slots=True)
+class Readiness:
+    """The verdict of every gate over one observation."""
+
+    verdicts: tuple[Verdict, ...]
+
+    @property
+    def is_ready(self) -> bool:
+        return all(verdict.status is Status.HOLDS for verdict in self.verdicts)
+
+    @property
+    def first_closed(self) -> Verdict | None:
+        return next((verdict for verdict in self.verdicts if verdict.status is not Status.HOLDS), None)
+
+    def of(self, gate: Gate) -> Verdict:
+        return next(verdict for verdict in self.verdicts if verdict.gate is gate)
+
+
+def judge(observation: Observation) -> Readiness:
+    """Fold the readings of one observation into the six verdicts."""
+    return Readiness(tuple(judge_gate(gate, observation) for gate in Gate))
+
+
+def judge_gate(gate: Gate, observation: Observation) -> Verdict:
+    lacks = tuple(sorted(_RULES[gate](observation), key=lambda lack: not lack.is_broken))
+    if not lacks:
+        return Verdict(gate, Status.HOLDS, found=_FOUND[gate](observation))
+    status = Status.VIOLATED if any(lack.is_broken for lack in lacks) else Status.UNKNOWN
+    return Verdict(gate, status, lacks)
+
+
+NOT_WRITTEN = "writes not tried"
+DISCONNECTED_S = 20.0  # after so long without a heartbeat PD calls a store Disconnected
+CLOCK_SKEW_S = 5.0  # clocks that are further apart are not kept right
+PD_PROBES = (Probe.PD_MEMBERS, Probe.PD_SELF, Probe.PD_HEALTH)
+PROBES_OF: dict[Gate, tuple[Probe, ...]] = {
+    Gate.PROCESSES: (Probe.PROCESS,),
+    Gate.PD_QUORUM: PD_PROBES,
+    Gate.TIMESTAMPS: (Probe.TIMESTAMPS,),
+    Gate.STORES_UP: (Probe.STORES, Probe.STORE_SELF),
+    Gate.REPLICATED: (Probe.REGION_COUNT, Probe.STORES, Probe.MAX_REPLICAS, *REGION_CHECKS),
+    Gate.DATA_PATH: (Probe.DATA_PATH,),
+}
+
+
+# --- the gates -------------------------------------------------------------------------------------------------------
+
+
+def _processes(observation: Observation) -> Iterable[Lack]:
+    for member in observation.started.members:
+        reading = observation.reading(Probe.PROCESS, member.name)
+        seen = observation.answer(Probe.PROCESS, member.name, DeployedMember)
+        yield from _unanswered(observation, member.name, (Probe.PROCESS,))
+        if seen is None:
+            continue
+        since = observation.started.since
+        if seen.is_waiting:
+            text = f"{member.name} starts as soon as PD grants timestamps"
+            yield Lack(text, (member.name,), is_broken=False, reading=reading)
+        elif seen.pending:
+            yield Lack(f"{member.name} is starting: {seen.pending}", (member.name,), is_broken=False, reading=reading)
+        elif not seen.running:
+            yield Lack(f"{member.name} {exit_words(seen)}", (member.name,), reading=reading)
+        elif seen.paused:
+            yield Lack(f"{member.name} is paused", (member.name,), reading=reading)
+        elif seen.exit is not None and not seen.exit.asked and since is not None and seen.ended_at >= since:
+            text = f"{member.name} {how_ended(seen.exit)}, and is running again"
+            yield Lack(text, (member.name,), reading=reading)
+    if not observation.started.members:
+        yield Lack("no member was started")
+
+
+def _pd_quorum(observation: Observation) -> Iterable[Lack]:
+    members = observation.started.of_role(Role.PD)
+    views: dict[str, PdMembersSeen] = {}
+    for member in members:
+        yield from _unanswered(observation, member.name, PD_PROBES)
+        view = observation.answer(Probe.PD_MEMBERS, member.name, PdMembersSeen)
+        if view is not None:
+            views[member.name] = view
+            reading = observation.reading(Probe.PD_MEMBERS, member.name)
+            yield from _said_by(reading, _view_problems(observation, member, view))
+    first = observation.reading(Probe.PD_MEMBERS, next(iter(views), ""))
+    yield from _said_by(first, _agreement_problems(views))
+    for member in members:
+        yield from _own_health_problems(observation, member.name)
+        yield from _health_list_problems(observation, member.name)
+    if not members:
+        yield Lack("no PD was started")
+
+
+def _view_problems(observation: Observation, member: DeployedMember, view: PdMembersSeen) -> Iterable[Lack]:
+    """Differences between one PD's member list and the members that were started."""
+    name, started = member.name, observation.started
+    if view.cluster_id == 0:
+        yield Lack(f"{name} has no cluster id yet", (name,))
+    elif started.cluster_id is not None and view.cluster_id != started.cluster_id:
+        text = f"{name} answers for cluster {view.cluster_id}, ours is {started.cluster_id}: this is a foreign cluster"
+        yield Lack(text, (name,))
+    ours = {pd.name: pd for pd in started.of_role(Role.PD)}
+    theirs = {pd.name for pd in view.members}
+    if foreign := sorted(theirs - ours.keys()):
+        is_ours = started.cluster_id is not None and view.cluster_id == started.cluster_id
+        text = f"{name} lists {_join(foreign)}, which we did not start"
+        yield Lack(text if is_ours else f"{text}: this is a foreign cluster", (name,))
+    if missing := sorted(ours.keys() - theirs):
+        yield Lack(f"{name} does not list {_join(missing)}", (name, *missing))
+    for listed in view.members:
+        if listed.name in ours and listed.client_urls and not _is_at(ours[listed.name].address, listed.client_urls):
+            where = _join(listed.client_urls)
+            yield Lack(
+                f"{name} knows {listed.name} at {where}, we started it at {ours[listed.name].address}", (listed.name,)
+            )
+    if not view.leader:
+        yield Lack(f"{name} knows no PD leader", (name,))
+    elif view.leader not in ours:
+        yield Lack(f"{name} names {view.leader} as PD leader, which we did not start", (name,))
+
+
+def _agreement_problems(views: dict[str, PdMembersSeen]) -> Iterable[Lack]:
+    """PD members that answered, but not with one voice."""
+    clusters = {name: view.cluster_id for name, view in views.items() if view.cluster_id}
+    if len(set(clusters.values())) > 1:
+        text = _join([f"{name} for {cluster}" for name, cluster in clusters.items()])
+        yield Lack(f"the PD members answer for different clusters: {text}", tuple(clusters))
+    leaders = {name: view.leader for name, view in views.items() if view.leader}
+    if len(set(leaders.values())) > 1:
+        text = _join([f"{name} says {leader}" for name, leader in leaders.items()])
+        yield Lack(f"the PD members name different leaders: {text}", tuple(leaders))
+
+
+def _own_health_problems(observation: Observation, name: str) -> Iterable[Lack]:
+    own = observation.answer(Probe.PD_SELF, name, SelfSeen)
+    if own is not None and not own.healthy:
+        reading = observation.reading(Probe.PD_SELF, name)
+        yield Lack(f"{name} says that it is not healthy{_because(own.text)}", (name,), reading=reading)
+
+
+def _health_list_problems(observation: Observation, name: str) -> Iterable[Lack]:
+    """Problems of one PD in the health lists of the other PDs."""
+    against: dict[str, list[str]] = {}
+    for other in observation.started.of_role(Role.PD):
+        seen = observation.answer(Probe.PD_HEALTH, other.name, PdHealthSeen)
+        healthy = dict(seen.healthy) if seen is not None else {name: True}
+        if not healthy.get(name, False):
+            how = "counts as not healthy" if name in healthy else "is missing"
+            against.setdefault(how, []).append(other.name)
+    for how, reporters in against.items():
+        reading = observation.reading(Probe.PD_HEALTH, reporters[0])
+        yield Lack(f"{name} {how} in the health list from {_join(reporters)}", (name,), reading=reading)
+
+
+def _timestamps(observation: Observation) -> Iterable[Lack]:
+    seen = observation.answer_once(Probe.TIMESTAMPS, TimestampsSeen)
+    yield from _unanswered_once(observation, (Probe.TIMESTAMPS,))
+    if seen is not None and seen.second <= seen.first:
+        text = f"timestamps do not increase: {seen.first} was followed by {seen.second}"
+        yield Lack(text, reading=observation.once(Probe.TIMESTAMPS))
+
+
+def _stores_up(observation: Observation) -> Iterable[Lack]:
+    members = observation.started.of_role(Role.TIKV)
+    reading = observation.once(Probe.STORES)
+    seen = observation.answer_once(Probe.STORES, StoresSeen)
+    yield from _unanswered_once(observation, (Probe.STORES,))
+    for member in members:
+        if reading is not None and seen is not None:
+            yield from _said_by(reading, _store_problems(observation, member, (reading, seen)))
+        yield from _unanswered(observation, member.name, (Probe.STORE_SELF,))
+        own = observation.answer(Probe.STORE_SELF, member.name, SelfSeen)
+        if own is not None and not own.healthy:
+            text = f"{member.name} says that it is not healthy{_because(own.text)}"
+            yield Lack(text, (member.name,), reading=observation.reading(Probe.STORE_SELF, member.name))
+    for store in seen.tiflash if seen is not None else ():
+        if store.state != "Up" and not store.is_leaving:
+            yield Lack(f"{store.name} is {store.state}, not Up", (store.name,), reading=reading)
+    if not members:
+        yield Lack("no TiKV was started")
+
+
+def _store_problems(
+    observation: Observation, member: DeployedMember, listed: tuple[Reading, StoresSeen]
+) -> Iterable[Lack]:
+    """Problems in PD's entry for one started store."""
+    reading, seen = listed
+    name = member.name
+    store = store_at(seen.stores, member.address)
+    if store is None:
+        yield Lack(f"{name} is not registered with PD under {member.address}", (name,))
+        return
+    age_s = reading.answered_at - store.last_heartbeat
+    if store.state != "Up":
+        yield Lack(f"{name} is {store.state}, not Up ({_heartbeat_words(store, age_s)})", (name,))
+        return
+    process = observation.answer(Probe.PROCESS, name, DeployedMember)
+    if process is None:
+        yield Lack(f"{name}: not known when its process started, so not whether its heartbeat is fresh", (name,), False)
+    elif store.last_heartbeat < process.began_at:
+        yield Lack(f"{name} is Up in PD's list, but has sent no heartbeat since it was started", (name,))
+    if age_s < -CLOCK_SKEW_S:
+        text = f"{name} is Up in PD's list by a heartbeat {-age_s:.0f} s ahead of this machine's clock"
+        yield Lack(f"{text}: not known whether it is fresh", (name,), False)
+    if age_s > observation.started.heartbeat_fresh_s:
+        yield Lack(f"{name} is Up in PD's list, but its {_heartbeat_words(store, age_s)}", (name,))
+
+
+def has_too_few_replicas(observation: Observation) -> bool:
+    """Whether a region has fewer replicas than PD is to keep, as far as PD says so."""
+    missing = observation.answer_once(Probe.MISS_PEER, CountSeen)
+    peers, wanted = _replica_counts(observation)
+    return peers < wanted or (missing is not None and missing.count > 0)
+
+
+def _replica_counts(observation: Observation) -> tuple[int, int]:
+    """How many replicas there are, and how many there should be; 0 and 0 when that is not known."""
+    regions = observation.answer_once(Probe.REGION_COUNT, CountSeen)
+    replicas = observation.answer_once(Probe.MAX_REPLICAS, CountSeen)
+    stores = observation.answer_once(Probe.STORES, StoresSeen)
+    if regions is None or replicas is None or stores is None:
+        return 0, 0
+    current = observation.store_names()
+    return sum(one.region_count for one in stores.stores if one.store_id in current), regions.count * replicas.count
+
+
+def _replicated(observation: Observation) -> Iterable[Lack]:
+    regions = observation.answer_once(Probe.REGION_COUNT, CountSeen)
+    stores = observation.answer_once(Probe.STORES, StoresSeen)
+    yield from _unanswered_once(observation, PROBES_OF[Gate.REPLICATED])
+    if regions is not None and regions.count == 0:
+        yield Lack("PD knows no region yet", reading=observation.once(Probe.REGION_COUNT))
+    if regions is not None and stores is not None:
+        reading = observation.once(Probe.STORES)
+        leaders = sum(store.leader_count for store in stores.stores)
+        if leaders < regions.count:
+            yield Lack(f"{regions.count - leaders} of {_regions(regions.count)} without a leader", reading=reading)
+        peers, wanted = _replica_counts(observation)
+        if peers < wanted:
+            yield Lack(f"{_regions(regions.count)} with {peers} of {wanted} replicas", reading=reading)
+            yield from _said_by(reading, _space_problems(observation, stores))
+    is_counted = False
+    for check in REGION_CHECKS:
+        listed = observation.answer_once(check, CountSeen)
+        if listed is not None and listed.count:
+            is_counted = True
+            which = f" ({_join([str(region) for region in listed.regions])})" if listed.regions else ""
+            text = f"{_regions(listed.count)}{which} with {_CHECK_WORDS[check]}"
+            yield Lack(text, reading=observation.once(check))
+    if not is_counted:  # the regions are read after the counts, and may show more
+        late = late_by_pd(observation).items()
+        yield from (Lack(text, (name,), reading=observation.once(Probe.REGIONS)) for name, text in late)
+    yield from _replica_problems(observation)
+
+
+def _replica_problems(observation: Observation) -> Iterable[Lack]:
+    """What PD's counts do not show."""
+    stores, current = observation.answer_once(Probe.STORES, StoresSeen), observation.store_names()
+    for store in stores.stores if stores is not None else ():
+        if store.region_count and store.store_id not in current:
+            name = observation.started.name_at(store.address)
+            text = f"{_regions(store.region_count)} with a replica on the store that {name} has replaced"
+            yield Lack(text, (name,), reading=observation.once(Probe.STORES))
+    for link in cut_links(observation):
+        yield Lack(link_text(link), link, reading=observation.reading(Probe.LINKS, link[0]))
+    for (leader, name), text in lagging(observation).items():
+        yield Lack(text, (name,), reading=observation.reading(Probe.PROGRESS, leader))
+    for reading in observation.each(Probe.LINKS, Probe.PROGRESS, Probe.SPACE):
+        yield from _unanswered(observation, reading.member, (reading.probe,))
+    if stores is not None and observation.once(Probe.REGIONS) is not None:
+        yield from _unanswered_once(observation, (Probe.REGIONS,))
+
+
+def _space_problems(observation: Observation, stores: StoresSeen) -> Iterable[Lack]:
+    """Why PD may be placing no replica: it passes over a store that is low on space."""
+    names = {member.address: member.name for member in observation.started.of_role(Role.TIKV)}
+    for store in stores.stores:
+        if store.is_low_on_space:
+            name = names.get(store.address, store.address)
+            left = f"{store.available / store.capacity:.0%}"
+            yield Lack(
+                f"{name} is low on space ({left} left): PD places no replica there below {LOW_SPACE:.0%}", (name,)
+            )
+
+
+def _data_path(observation: Observation) -> Iterable[Lack]:
+    yield from _unanswered_once(observation, (Probe.DATA_PATH,))
+    named = set[str]()  # one sentence for each store
+    for reading in observation.each(Probe.DATA_PATH, Probe.LEADER_WRITE):
+        seen = reading.answer
+        if reading.member and reading.member in named:
+            continue
+        if isinstance(seen, DataPathSeen) and seen.reason:
+            named.add(seen.store)
+            at = f" at {seen.store}" if seen.store else ""
+            text = f"{seen.step} of a key in region {seen.region_id}{at}: {seen.reason}"
+            yield Lack(text, (seen.store,) if seen.store else (), reading=reading)
+        elif reading.failure is not None:
+            named.add(reading.failure.member)
+            if reading.probe is Probe.LEADER_WRITE:
+                text = f"{reading.member} leads regions and took no write: {reading.failure.text}"
+                yield Lack(text, (reading.member,), False, reading)
+    for name, text in full_in_effect(observation).items():
+        if name not in named:
+            yield Lack(text, (name,), reading=observation.reading(Probe.SPACE, name))
+
+
+_RULES: dict[Gate, Callable[[Observation], Iterable[Lack]]] = {
+    Gate.PROCESSES: _processes,
+    Gate.PD_QUORUM: _pd_quorum,
+    Gate.TIMESTAMPS: _timestamps,
+    Gate.STORES_UP: _stores_up,
+    Gate.REPLICATED: _replicated,
+    Gate.DATA_PATH: _data_path,
+}
+
+
+def _data_path_summary(seen: Observation) -> str:
+    if seen.started.may_write:
+        return "a key was written, read back and deleted"
+    reason = seen.started.why_not_written
+    return f"a key was read; {NOT_WRITTEN}" + (f": {reason}" if reason else "")
+
+
+_FOUND: dict[Gate, Callable[[Observation], str]] = {
+    Gate.PROCESSES: lambda seen: f"{_all(seen.started.members)} members run{_restarts(seen)}",
+    Gate.PD_QUORUM: lambda seen: f"{_all(seen.started.of_role(Role.PD))} PD healthy, leader {_leader(seen)}",
+    Gate.TIMESTAMPS: lambda seen: "PD grants increasing timestamps",
+    Gate.STORES_UP: lambda seen: f"{_all(seen.started.of_role(Role.TIKV))} stores Up",
+    Gate.REPLICATED: lambda seen: f"every region has {_replicas(seen)} and a leader",
+    Gate.DATA_PATH: _data_path_summary,
+}
+
+_CHECK_WORDS = {
+    Probe.MISS_PEER: "too few replicas",
+    Probe.DOWN_PEER: "a down replica",
+    Probe.PENDING_PEER: "a replica that still catches up",
+    Probe.LEARNER_PEER: "a replica that is not a voter yet",
+}
+
+
+# --- words -----------------------------------------------------------------------------------------------------------
+
+
+def exit_words(seen: DeployedMember) -> str:
+    """Of a member that does not run, as the rest of a sentence about it."""
+    if seen.exit is not None and seen.exit.by is EndedBy.UNREACHED:
+        return how_ended(seen.exit)
+    return f"is not running: it {how_ended(seen.exit)}" if seen.exit is not None else "is not running"
+
+
+def _unanswered(observation: Observation, member: str, probes: Iterable[Probe]) -> Iterable[Lack]:
+    """The questions that one member was not asked or did not answer; probes that failed in the same way make one
+    sentence."""
+    for failure, failed in _unanswered_by_failure([(probe, observation.reading(probe, member)) for probe in probes]):
+        if failure is None:
+            yield Lack(f"{member} was not asked yet ({_join(failed)})", (member,), is_broken=False, is_asked=False)
+        else:
+            text = f"{member} gave no answer ({_join(failed)}): {failure.text}"
+            yield Lack(text, (member,), False, observation.reading(failed[0], member))
+
+
+def _unanswered_once(observation: Observation, probes: Iterable[Probe]) -> Iterable[Lack]:
+    """The same for the probes that are asked once per cluster."""
+    for failure, failed in _unanswered_by_failure([(probe, observation.once(probe)) for probe in probes]):
+        if failure is None:
+            yield Lack(f"not known ({_join(failed)}): not asked yet", is_broken=False, is_asked=False)
+            continue
+        reading = observation.once(failed[0])
+        members = (reading.member,) if reading is not None and reading.member else ()
+        yield Lack(f"not known ({_join(failed)}): {failure.text}", members, False, reading)
+
+
+def _said_by(reading: Reading | None, lacks: Iterable[Lack]) -> Iterable[Lack]:
+    """The same lacks, with the reading that they were found in."""
+    return (replace(lack, reading=reading) for lack in lacks)
+
+
+def _unanswered_by_failure(
+    asked: Iterable[tuple[Probe, Reading | None]],
+) -> Iterable[tuple[Failure | None, list[Probe]]]:
+    """The probes without an answer, those together that failed in the same way; None: they were not asked."""
+    found: dict[Failure | None, list[Probe]] = {}
+    for probe, reading in asked:
+        if reading is None or reading.failure is not None:
+            found.setdefault(reading.failure if reading is not None else None, []).append(probe)
+    return found.items()
+
+
+def _all(members: Sequence[object]) -> str:
+    return f"{len(members)} of {len(members)}"
+
+
+def _restarts(observation: Observation) -> str:
+    """The members that run only because a restart policy started them again."""
+    text = []
+    for member in observation.started.members:
+        seen = observation.answer(Probe.PROCESS, member.name, DeployedMember)
+        if seen is not None and seen.restarts:
+            text.append(f"{member.name} was restarted {seen.restarts} times by its policy".replace(" 1 times", " once"))
+    return "".join(f"; {one}" for one in text)
+
+
+def _leader(observation: Observation) -> str:
+    """The leader that the PD members name; asked only when they name one."""
+    views = (
+        observation.answer(Probe.PD_MEMBERS, pd.name, PdMembersSeen) for pd in observation.started.of_role(Role.PD)
+    )
+    return next((view.leader for view in views if view is not None), "")
+
+
+def _replicas(observation: Observation) -> str:
+    replicas = observation.answer_once(Probe.MAX_REPLICAS, CountSeen)
+    count = replicas.count if replicas is not None else 0
+    return "1 voter" if count == 1 else f"{count} voters"
+
+
+def _heartbeat_words(store: StoreSeen, age_s: float) -> str:
+    return f"last heartbeat was {age_s:.1f} s ago" if store.last_heartbeat > 0 else "no heartbeat yet"
+
+
+def _is_at(address: str, urls: Iterable[str]) -> bool:
+    return any(url.rstrip("/").removeprefix("http://").removeprefix("https://") == address for url in urls)
+
+
+def _because(text: str) -> str:
+    return f": {text}" if text else ""
+
+
+def _regions(count: int) -> str:
+    return "1 region" if count == 1 else f"{count} regions"
+
+
+def _join(words: Iterable[str]) -> str:
+    return ", ".join(words)

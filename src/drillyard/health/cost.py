@@ -1,0 +1,75 @@
+"""The loss of clients in a span of time, from the interruptions that outage clients saw, and the seconds of a load.
+
+Rules: an interruption counts when a part of it lies in the span. Times without service are added up so that what
+several clients missed at once counts once. Where no load ran, nothing is said about operations.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass
+
+from drillyard.health.outage import Gap
+
+SLOW_MS = 500.0  # an operation that takes longer is worth a word
+
+
+@dataclass(frozen=True, slots=True)
+class LoadSecond:
+    """One second of a load, or of several together; times are None when no operation succeeded."""
+
+    at: float
+    operations: int
+    failed: int
+    p50_ms: float | None = None
+    p99_ms: float | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class MeasuredCost:
+    """`away_s`: how long some keys could not be written. `failed` operations of the load, the slowest in `slowest_ms`;
+    both are None when no load ran."""
+
+    away_s: float = 0.0
+    is_over: bool = True
+    failed: int | None = None
+    slowest_ms: float | None = None
+
+    @property
+    def text(self) -> str:
+        return " ".join(filter(None, (self._writes, self._operations)))
+
+    @property
+    def _writes(self) -> str:
+        if not self.is_over:
+            return f"Clients cannot write to some keys, for {self.away_s:.1f} s now."
+        if self.away_s:
+            return f"Clients could not write to some keys for {self.away_s:.1f} s."
+        return "Clients could write all the time."
+
+    @property
+    def _operations(self) -> str:
+        if self.failed is None:
+            return ""
+        failed = f"{self.failed:,} operations" if self.failed != 1 else "1 operation"
+        text = f"{failed} of the load failed" if self.failed else "No operation of the load failed"
+        is_slow = self.slowest_ms is not None and self.slowest_ms > SLOW_MS
+        return f"{text}; the slowest took {(self.slowest_ms or 0) / 1000:.1f} s." if is_slow else f"{text}."
+
+
+def cost_of(begins: float, ends: float, gaps: Iterable[Gap], load: Sequence[LoadSecond]) -> MeasuredCost:
+    """Of the time from `begins` to `ends`; a gap that is not over lasts until then."""
+    inside = [gap for gap in gaps if gap.begins <= ends and (gap.ends is None or gap.ends >= begins)]
+    spans = sorted((gap.begins, gap.begins + gap.length_s) for gap in inside)
+    away_s, reached = 0.0, 0.0
+    for start, end in spans:
+        away_s += max(0.0, end - max(start, reached))
+        reached = max(reached, end)
+    seconds = [second for second in load if begins <= second.at <= ends + 1]  # a line is about the second before it
+    slowest = [second.p99_ms for second in seconds if second.p99_ms is not None]
+    return MeasuredCost(
+        away_s,
+        is_over=all(gap.ends is not None for gap in inside),
+        failed=sum(second.failed for second in seconds) if seconds else None,
+        slowest_ms=max(slowest, default=None),
+    )

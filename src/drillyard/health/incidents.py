@@ -1,0 +1,226 @@
+"""Incidents: what is wrong with a cluster over time, folded from one observation after the other.
+
+An incident has a stable key (`store-down/tikv1`), the time at which it was first seen, and the time at which it was
+last seen. Rules:
+
+- A member whose process ended or is frozen is an incident at once. What heals by itself in every healthy cluster, such
+  as a replica that catches up or a store that answers late, has to last (`PATIENCE_S`).
+- An incident closes when an observation shows that it is over: a member has to answer again. An observation that could
+  not observe is no proof: blindness is an incident of its own, and closes no other. Nor is one that began before the
+  incident was last seen: what it shows may be older.
+
+The keys say what is seen, not why: finding the cause is the work of `causes`, or of whoever is on call.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass, field, replace
+from enum import StrEnum
+
+from drillyard.health.replicas import failed_writes, full_in_effect, lagging
+from drillyard.model.member import DeployedMember
+from drillyard.model.observation import (
+    REGION_CHECKS,
+    CountSeen,
+    DataPathSeen,
+    Observation,
+    Probe,
+    SelfSeen,
+    StoresSeen,
+    TimestampsSeen,
+)
+from drillyard.model.topology import Role
+
+
+class Symptom(StrEnum):
+    PD_DOWN = "pd-down"
+    STORE_DOWN = "store-down"
+    PD_UNAVAILABLE = "pd-unavailable"  # it grants no timestamps
+    UNDER_REPLICATED = "under-replicated"
+    WRITES_FAIL = "writes-fail"
+    SLOW_REQUESTS = "slow-requests"
+    LOW_SPACE = "low-space"
+    BLIND = "blind"  # nobody could be asked
+
+
+PATIENCE_S: Mapping[Symptom, float] = {
+    Symptom.PD_UNAVAILABLE: 1.0,
+    Symptom.WRITES_FAIL: 1.0,
+    Symptom.SLOW_REQUESTS: 5.0,
+    Symptom.UNDER_REPLICATED: 30.0,
+    Symptom.LOW_SPACE: 10.0,
+    Symptom.BLIND: 5.0,
+}
+SILENT_S = 5.0  # a running member that answers nothing for so long is down
+SLOW_S = 0.5  # a write that takes longer is slow
+
+
+class Change(StrEnum):
+    OPENED = "opened"
+    CLOSED = "closed"
+
+
+@dataclass(frozen=True, slots=True)
+class Finding:
+    """Something that one observation shows. `is_certain`: it need not last to be an incident."""
+
+    symptom: Symptom
+    text: str
+    member: str = ""
+    is_certain: bool = False
+
+    @property
+    def key(self) -> str:
+        return f"{self.symptom}/{self.member}" if self.member else str(self.symptom)
+
+
+@dataclass(frozen=True, slots=True)
+class Incident:
+    finding: Finding
+    first: float
+    last: float
+    is_open: bool = False  # seen for long enough
+
+    @property
+    def key(self) -> str:
+        return self.finding.key
+
+
+@dataclass(frozen=True, slots=True)
+class IncidentEvent:
+    at: float
+    change: Change
+    incident: Incident
+
+
+@dataclass(frozen=True, slots=True)
+class OpenIncidents:
+    """All that is known: incidents that are open, and findings that have not lasted yet."""
+
+    incidents: Mapping[str, Incident] = field(default_factory=dict)
+
+    @property
+    def open(self) -> tuple[Incident, ...]:
+        return tuple(incident for incident in self.incidents.values() if incident.is_open)
+
+    def after(self, observation: Observation) -> tuple[OpenIncidents, tuple[IncidentEvent, ...]]:
+        """The book with one more observation, and what changed by it. Openings come before closings: whoever reads
+        them one by one must not see a moment without an incident that never was."""
+        at = observation.at
+        findings = {finding.key: finding for finding in findings_of(observation)}
+        present = {"", *(member.name for member in observation.started.members)}
+        cleared = {
+            *cleared_by(observation),
+            *(key for key, one in self.incidents.items() if one.finding.member not in present),
+        }
+        incidents: dict[str, Incident] = {}
+        opened: list[IncidentEvent] = []
+        closed: list[IncidentEvent] = []
+        for key, known in self.incidents.items():
+            if key in findings:
+                incidents[key] = replace(known, finding=findings[key], last=at)
+            elif key not in cleared or at <= known.last:
+                incidents[key] = known
+            elif known.is_open:
+                closed.append(IncidentEvent(at, Change.CLOSED, replace(known, last=at)))
+        for key, finding in findings.items():
+            known = incidents.get(key) or Incident(finding, at, at)
+            lasts = at - known.first >= _patience_s(finding)
+            if lasts and not known.is_open:
+                known = replace(known, is_open=True)
+                opened.append(IncidentEvent(at, Change.OPENED, known))
+            incidents[key] = known
+        return OpenIncidents(incidents), (*opened, *closed)
+
+
+def _patience_s(finding: Finding) -> float:
+    return 0.0 if finding.is_certain else PATIENCE_S.get(finding.symptom, SILENT_S)
+
+
+# ---- what one observation shows ----
+
+
+def findings_of(observation: Observation) -> Iterable[Finding]:
+    for member in observation.started.members:
+        yield from _of_member(observation, member)
+    yield from _of_pd(observation)
+    yield from _of_stores(observation)
+    yield from _of_regions(observation)
+    yield from _of_writes(observation)
+
+
+def cleared_by(observation: Observation) -> Iterable[str]:
+    """The keys of which this observation would have shown a finding: if there is none, it is over."""
+    for member in observation.started.members:
+        if observation.answer(_self_probe(member), member.name, SelfSeen) is not None:
+            yield f"{_down(member)}/{member.name}"
+    if observation.answer_once(Probe.TIMESTAMPS, TimestampsSeen) is not None:
+        yield Symptom.PD_UNAVAILABLE
+    if observation.answer_once(Probe.STORES, StoresSeen) is not None:
+        yield Symptom.BLIND
+        for member in observation.started.of_role(Role.TIKV):
+            yield f"{Symptom.LOW_SPACE}/{member.name}"
+    if all(observation.answer_once(probe, CountSeen) is not None for probe in REGION_CHECKS):
+        yield Symptom.UNDER_REPLICATED
+    if observation.answer_once(Probe.DATA_PATH, DataPathSeen) is not None:
+        yield Symptom.WRITES_FAIL
+        yield Symptom.SLOW_REQUESTS
+
+
+def _down(member: DeployedMember) -> Symptom:
+    return Symptom.PD_DOWN if member.role is Role.PD else Symptom.STORE_DOWN
+
+
+def _self_probe(member: DeployedMember) -> Probe:
+    return Probe.PD_SELF if member.role is Role.PD else Probe.STORE_SELF
+
+
+def _of_member(observation: Observation, member: DeployedMember) -> Iterable[Finding]:
+    process = observation.answer(Probe.PROCESS, member.name, DeployedMember)
+    if process is not None and not process.is_waiting and (not process.running or process.paused):
+        yield Finding(_down(member), f"{member.name} does not serve", member.name, is_certain=True)
+        return
+    asked = observation.reading(_self_probe(member), member.name)
+    if asked is not None and asked.failure is not None:
+        yield Finding(_down(member), f"{member.name} does not answer", member.name)
+
+
+def _of_pd(observation: Observation) -> Iterable[Finding]:
+    asked = observation.once(Probe.TIMESTAMPS)
+    if asked is not None and asked.failure is not None:
+        yield Finding(Symptom.PD_UNAVAILABLE, "PD grants no timestamps")
+
+
+def _of_stores(observation: Observation) -> Iterable[Finding]:
+    reading = observation.once(Probe.STORES)
+    if reading is not None and reading.failure is not None:
+        yield Finding(Symptom.BLIND, "PD does not say how the stores are")
+        return
+    seen = observation.answer_once(Probe.STORES, StoresSeen)
+    names = {member.address: member.name for member in observation.started.of_role(Role.TIKV)}
+    for store in seen.stores if seen is not None else ():
+        name = names.get(store.address, store.address)
+        if store.is_low_on_space:
+            yield Finding(Symptom.LOW_SPACE, f"{name} is low on space", name)
+
+
+def _of_regions(observation: Observation) -> Iterable[Finding]:
+    counts = [observation.answer_once(probe, CountSeen) for probe in REGION_CHECKS]
+    short = max((seen.count for seen in counts if seen is not None), default=0)
+    if short:
+        regions = "1 region has" if short == 1 else f"{short} regions have"
+        yield Finding(Symptom.UNDER_REPLICATED, f"{regions} not all replicas")
+    elif lagging(observation):
+        yield Finding(Symptom.UNDER_REPLICATED, "replicas are behind their leaders")
+
+
+def _of_writes(observation: Observation) -> Iterable[Finding]:
+    writes = observation.each(Probe.DATA_PATH, Probe.LEADER_WRITE)
+    request = "write" if observation.started.may_write else "read"
+    if failed_writes(observation):
+        yield Finding(Symptom.WRITES_FAIL, f"a {request} of the watcher failed")
+    elif full_in_effect(observation):
+        yield Finding(Symptom.WRITES_FAIL, "a store refuses transactions")
+    elif any(write.answered_at - write.asked_at > SLOW_S for write in writes):
+        yield Finding(Symptom.SLOW_REQUESTS, f"{request}s of the watcher are slow")

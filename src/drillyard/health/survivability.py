@@ -1,0 +1,556 @@
+"""Which members may still fail, of PD and of TiKV: how many, whichever they are, and which members must not.
+
+Rules: PD needs more than half of its members; a region needs more than half of its voters, and while its replicas are
+changed in a joint step, more than half of the old voters and of the new. What does not count: a member that does not
+run, is paused or silent, a store that PD does not call Up, a replica that still catches up or that its leader calls
+down, a full store, a learner. A replica that is behind in the probed region of a leader counts in no region of that
+leader. Where links are cut, a quorum needs a voter that reaches enough others. `may_fail` is the largest number such
+that the failure of any so many members of a role, whichever they are, leaves every quorum; it is 0 when one is missing
+already.
+
+A quorum alone serves nobody: a store may be elected that is full or that clients do not reach, or a PD that stores do
+not reach. With such a *doubt* no member is said to be able to fail.
+
+What is not known is taken once for good and once for bad. Where both come to the same it does not matter; where they
+differ, the number is not known. A quorum that is reported as missing, or as lost with one member, is so even in the
+good case: it is certain, but need not be all.
+
+The regions that are read are bounded. The others are judged by the stores and by PD's counts.
+
+Not here: asking, and what to do about it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from dataclasses import dataclass, field, replace
+from enum import Enum
+
+from drillyard.health.checks import CLOCK_SKEW_S, DISCONNECTED_S, has_too_few_replicas
+from drillyard.health.replicas import (
+    Link,
+    cut_links,
+    failed_writes,
+    full_stores,
+    lagging,
+    link_text,
+    spare_voters,
+    unread_holders,
+)
+from drillyard.model.member import DeployedMember
+from drillyard.model.observation import (
+    REGION_CHECKS,
+    CountSeen,
+    LinksSeen,
+    Observation,
+    PdMembersSeen,
+    PeerRole,
+    Probe,
+    Reading,
+    RegionSeen,
+    RegionsSeen,
+    SelfSeen,
+    StoreSeen,
+    StoresSeen,
+)
+from drillyard.model.topology import Role
+
+MOST_NAMED = 3  # regions in a sentence, and sentences about single members
+OLD_HALF = {PeerRole.VOTER, PeerRole.DEMOTING_VOTER}
+NEW_HALF = {PeerRole.VOTER, PeerRole.INCOMING_VOTER}
+SERVING = {"Up", "Offline"}  # PD calls a store Offline that it is emptying; its replicas vote until they are moved
+NO_PD_ANSWERS = "no PD answers"
+UNREAD = "regions that were not checked may have no replica to spare"
+
+
+@dataclass(frozen=True, slots=True)
+class Quorums:
+    """Quorums that are missing or would be: PD's own, or those of so many regions, of which the first are named.
+    `because` says who does not count already, or that there is nothing to spare."""
+
+    count: int = 0
+    regions: tuple[int, ...] = ()
+    because: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class Loss:
+    """A member that must not fail now, and the quorums that would be lost with it."""
+
+    member: str
+    breaks: Quorums
+
+
+@dataclass(frozen=True, slots=True)
+class Margin:
+    """The failures that one role tolerates. `may_fail` is None when it is not known; `unknown` says what is not. `lost`
+    are the quorums that are missing, `short` those that are there only with replicas that still catch up. `others` are
+    the members that are there and may fail, one of them. `is_pd_silent`: nothing is known because no PD answers."""
+
+    role: Role
+    may_fail: int | None
+    critical: tuple[Loss, ...] = ()
+    lost: Quorums = Quorums()
+    short: Quorums = Quorums()
+    unknown: tuple[str, ...] = ()
+    others: tuple[str, ...] = ()
+    is_pd_silent: bool = False
+
+    @property
+    def spare(self) -> int | None:
+        """`may_fail`, and -1 when a quorum is missing."""
+        return -1 if self.lost.count else self.may_fail
+
+
+@dataclass(frozen=True, slots=True)
+class Survivability:
+    """The failures that a cluster tolerates. `regions` is how many were checked, `is_complete` whether those are
+    all."""
+
+    pd: Margin
+    tikv: Margin
+    regions: int = 0
+    is_complete: bool = True
+    has_all_links: bool = True
+
+    def of(self, role: Role) -> Margin:
+        return self.pd if role is Role.PD else self.tikv
+
+    def is_known(self, role: Role) -> bool:
+        """Whether `critical` names every member of this role that must not fail."""
+        margin = self.of(role)
+        return margin.may_fail is not None and (self.is_complete or not margin.unknown)
+
+    @property
+    def text(self) -> tuple[str, ...]:
+        """All of it in sentences."""
+        return tuple(f"{label} {rest}".strip() for label, rest in self.lines)
+
+    @property
+    def lines(self) -> tuple[tuple[str, str], ...]:
+        """The same, each with the word that it begins with apart, or none."""
+        return tuple(_lines(self))
+
+
+def survivability_of(observation: Observation) -> Survivability:
+    """Judge one observation, which needs readings of PROCESS, PD_MEMBERS, PD_SELF, STORES and REGIONS."""
+    seen = observation.answer_once(Probe.REGIONS, RegionsSeen) or RegionsSeen(())
+    has_all_links = all(links.is_complete for links in observation.answers(Probe.LINKS, LinksSeen).values())
+    margins = _margin_of_pd(observation), _margin_of_tikv(observation)
+    return Survivability(*margins, len(seen.regions), seen.is_complete, has_all_links)
+
+
+# --- quorums ---------------------------------------------------------------------------------------------------------
+
+
+class _Unusable(Enum):
+    """Why a voter does not count, as the rest of a sentence about one or about several."""
+
+    DOWN = ("is down", "are down")
+    PAUSED = ("is paused", "are paused")
+    UNHEALTHY = ("is not healthy", "are not healthy")
+    NOT_UP = ("is not Up", "are not Up")
+    SILENT = ("is silent", "are silent")
+    BEHIND = ("still catches up", "still catch up")
+    FULL = ("has no space left", "have no space left")
+    REPLACED = ("has no data any more", "have no data any more")
+    PEER_DOWN = ("has a down replica", "have a down replica")
+    UNLISTED = ("is not in PD's list", "are not in PD's list")
+
+
+@dataclass(frozen=True, slots=True)
+class _Group:
+    """Quorums of the same voters in the same state: PD's, or those of the regions that are alike. `sure` are the voters
+    that count, `hoped` those and the ones of which it is not known."""
+
+    halves: tuple[frozenset[str], ...]
+    sure: frozenset[str]
+    hoped: frozenset[str]
+    unusable: tuple[tuple[str, _Unusable], ...] = ()
+    regions: tuple[int, ...] = ()
+    cuts: tuple[Link, ...] = ()
+
+    def with_cuts(self, cuts: Iterable[Link]) -> _Group:
+        """With those links that are between its voters, one for each pair."""
+        voters = frozenset[str]().union(*self.halves)
+        pairs = {frozenset(link): link for link in sorted(cuts, reverse=True) if voters.issuperset(link)}
+        return replace(self, cuts=tuple(pairs.values()))
+
+    def has_quorum(self, counting: frozenset[str]) -> bool:
+        """Whether one of these voters reaches enough of the others."""
+        unreached = ({name for link in self.cuts if one in link for name in link} - {one} for one in counting)
+        return any(min(self.spare(counting - others)) >= 0 for others in unreached)
+
+    def spare(self, counting: frozenset[str]) -> list[int]:
+        """For each half, how many more of these voters it has than it needs; below 0 it has no quorum."""
+        return [len(half & counting) - (len(half) // 2 + 1) for half in self.halves]
+
+    @property
+    def is_short(self) -> bool:
+        """Whether there is a quorum once those have caught up that still do."""
+        behind = {name for name, unusable in self.unusable if unusable is _Unusable.BEHIND}
+        return self.has_quorum(self.hoped | behind)
+
+
+def _margin_of(role: Role, groups: Sequence[_Group], there: Iterable[str], unknown: tuple[str, ...] = ()) -> Margin:
+    """The failures that the members that are `there` tolerate, when these quorums are to be kept."""
+    best = _outcome_of([(group, group.hoped) for group in groups])
+    worst = _outcome_of([(group, group.sure) for group in groups])
+    return Margin(
+        role=role,
+        may_fail=best.may_fail if best.may_fail == worst.may_fail else None,
+        critical=tuple(Loss(member, _quorums(broken)) for member, broken in sorted(best.critical.items())),
+        lost=_quorums([group for group in best.lost if not group.is_short]),
+        short=_quorums([group for group in best.lost if group.is_short]),
+        unknown=() if best == worst else unknown,
+        others=tuple(sorted(set(there) - best.critical.keys())) if best == worst else (),
+    )
+
+
+def _with_doubts(margin: Margin, doubts: Iterable[str]) -> Margin:
+    reasons = tuple(dict.fromkeys(doubts))[:MOST_NAMED]
+    if not reasons:
+        return margin
+    return replace(margin, may_fail=None, unknown=reasons, others=()) if margin.may_fail else replace(margin, others=())
+
+
+def _unanswered(observation: Observation, members: Collection[str], *probes: Probe) -> list[str]:
+    return [_why_silent(one) for one in observation.each(*probes) if one.failure is not None and one.member in members]
+
+
+@dataclass(slots=True)
+class _Outcome:
+    may_fail: int = 0
+    critical: dict[str, list[_Group]] = field(default_factory=dict)
+    lost: list[_Group] = field(default_factory=list)
+
+
+def _outcome_of(votes: Sequence[tuple[_Group, frozenset[str]]]) -> _Outcome:
+    """The result of the groups when exactly these voters of each count."""
+    outcome, least = _Outcome(), []
+    for group, counting in votes:
+        if not group.has_quorum(counting):
+            least.append(0)
+            outcome.lost.append(group)
+            continue
+        critical = [member for member in counting if not group.has_quorum(counting - {member})]
+        # With cut links only single failures are tried.
+        least.append(0 if critical else 1 if group.cuts else min(group.spare(counting)))
+        for member in critical:
+            outcome.critical.setdefault(member, []).append(group)
+    outcome.may_fail = min(least, default=0)
+    return outcome
+
+
+def _quorums(groups: Sequence[_Group]) -> Quorums:
+    regions = sorted(region for group in groups for region in group.regions)
+    count = sum(max(1, len(group.regions)) for group in groups)
+    return Quorums(count, tuple(regions[:MOST_NAMED]), _because(groups))
+
+
+def _because(groups: Sequence[_Group]) -> str:
+    """The voters of these quorums that do not count; where all do, that none can be spared."""
+    by_reason: dict[_Unusable, set[str]] = {}
+    for group in groups:
+        for member, unusable in group.unusable:
+            by_reason.setdefault(unusable, set()).add(member)
+    cuts = sorted({link_text(link) for group in groups for link in group.cuts})[:MOST_NAMED]
+    if by_reason or cuts:
+        reasons = (
+            f"{_listed(sorted(members), 'and')} {unusable.value[len(members) > 1]}"
+            for unusable, members in sorted(by_reason.items(), key=lambda one: list(_Unusable).index(one[0]))
+        )
+        return ", ".join([*cuts, *reasons])
+    if not groups:
+        return ""
+    if len(set(groups[0].halves)) > 1:
+        return "its replicas are being changed"
+    voters = len(groups[0].halves[0])
+    return "there is only 1 voter" if voters == 1 else f"all {voters} voters are needed"
+
+
+# --- PD --------------------------------------------------------------------------------------------------------------
+
+
+def _margin_of_pd(observation: Observation) -> Margin:
+    voters = _pd_voters(observation)
+    if not voters:
+        return Margin(Role.PD, None, unknown=("no PD was started",))
+    processes = {name: _unusable_process(observation, name) for name in voters}
+    unusable = {name: process for name, process in processes.items() if process is not None}
+    own = {name: observation.answer(Probe.PD_SELF, name, SelfSeen) for name in voters if name not in unusable}
+    has_quorum = any(health is not None and health.healthy for health in own.values())
+    unknown: dict[str, str] = {}
+    for name, health in own.items():
+        if health is None:
+            unknown[name] = _why_silent(observation.reading(Probe.PD_SELF, name)) or f"{name} was not asked"
+        elif not health.healthy and has_quorum:  # it alone does not reach the others
+            unusable[name] = _Unusable.UNHEALTHY
+        elif not health.healthy:  # all say the same during an election and when the quorum is lost
+            unknown[name] = f"{name} is not healthy"
+    hoped = frozenset(voters) - unusable.keys()
+    group = _Group((frozenset(voters),), hoped - unknown.keys(), hoped, tuple(unusable.items()))
+    reasons = tuple(unknown.values())
+    if reasons and all(health is None for health in own.values()):
+        reasons = (f"{NO_PD_ANSWERS} ({reasons[0]})",)
+    cuts = cut_links(observation)
+    from_stores = [link_text(link) for link in cuts if link[0] not in voters and link[1] in hoped]
+    margin = _margin_of(Role.PD, [group.with_cuts(cuts)], hoped, reasons)
+    return _with_doubts(margin, [*from_stores, *_unanswered(observation, hoped, Probe.LINKS)])
+
+
+def _pd_voters(observation: Observation) -> tuple[str, ...]:
+    """The members of PD: as its leader lists them, or any member that answers; else as they were started."""
+    started = [member.name for member in observation.started.of_role(Role.PD)]
+    views = [(name, observation.answer(Probe.PD_MEMBERS, name, PdMembersSeen)) for name in started]
+    lists = [(view.leader != name, view.members) for name, view in views if view is not None and view.members]
+    if not lists:
+        return tuple(started)
+    return tuple(member.name for member in min(lists, key=lambda one: one[0])[1])
+
+
+def _unusable_process(observation: Observation, name: str) -> _Unusable | None:
+    """Why a member cannot count, by its process alone; None also when that is not known."""
+    process = observation.answer(Probe.PROCESS, name, DeployedMember)
+    if process is not None and not process.running:
+        return _Unusable.DOWN
+    return _Unusable.PAUSED if process is not None and process.paused else None
+
+
+def _why_silent(reading: Reading | None) -> str:
+    """The members that did not answer, and why; empty when none was asked."""
+    if reading is None or reading.failure is None:
+        return ""
+    return f"{reading.member}: {reading.failure.text}" if reading.member else reading.failure.text
+
+
+# --- TiKV ------------------------------------------------------------------------------------------------------------
+
+
+@dataclass(frozen=True, slots=True)
+class _Store:
+    """A store as a member. `unusable` is why its replicas do not count; `is_known` is False when that is unknown."""
+
+    name: str
+    unusable: _Unusable | None
+    is_known: bool = True
+
+
+def _margin_of_tikv(observation: Observation) -> Margin:
+    listed = observation.once(Probe.STORES)
+    regions = observation.answer_once(Probe.REGIONS, RegionsSeen)
+    if listed is None or not isinstance(listed.answer, StoresSeen) or regions is None:
+        if _is_pd_silent(observation):
+            return Margin(Role.TIKV, None, unknown=(NO_PD_ANSWERS,), is_pd_silent=True)
+        readings = (observation.once(probe) for probe in (Probe.STORES, Probe.REGIONS))
+        why = next(filter(None, map(_why_silent, readings)), "PD was not asked")
+        return Margin(Role.TIKV, None, unknown=(why,))
+    if not regions.regions:
+        return Margin(Role.TIKV, None, unknown=("PD knows no region yet",))
+    stores = _stores(observation, listed.answer, listed.answered_at)
+    unknown = [
+        _why_silent(observation.reading(Probe.STORE_SELF, one.name)) or f"it is not known whether {one.name} runs"
+        for one in stores.values()
+        if not one.is_known
+    ]
+    leaderless = [region.region_id for region in regions.regions if not region.leader_store]
+    if leaderless:
+        unknown.append(f"PD has had no report of {_named(len(leaderless), leaderless)} since its leader leads")
+    there = [one.name for one in stores.values() if one.unusable is None]
+    cuts = cut_links(observation)
+    groups = [group.with_cuts(cuts) for group in _groups_of(regions.regions, stores, lagging(observation))]
+    voters = {name for group in groups for half in group.halves for name in half}
+    running = {name for name in voters if _unusable_process(observation, name) is None}
+    margin = _margin_of(Role.TIKV, groups, there, tuple(unknown))
+    if not regions.is_complete:
+        margin = _with_unread(margin, observation, stores.values())
+    return _with_doubts(margin, _doubts(observation, running | (unread_holders(observation) & set(there))))
+
+
+def _with_unread(margin: Margin, observation: Observation, stores: Collection[_Store]) -> Margin:
+    """A region that was not read may have its replicas on any stores. It is like the others only while all stores with
+    replicas count, all links work, and PD's counts show no region with a missing or a late replica."""
+    holders = unread_holders(observation)
+    away = [one for one in stores if one.unusable is _Unusable.REPLACED or (one.unusable and one.name in holders)]
+    checks = [observation.answer_once(check, CountSeen) for check in REGION_CHECKS]
+    is_plain = (
+        all(check is not None and not check.count for check in checks)
+        and all(one.is_known for one in stores)
+        and not (has_too_few_replicas(observation) or cut_links(observation) or lagging(observation))
+    )
+    if (is_plain and not away) or not (margin.may_fail or margin.others):
+        return margin
+    is_none_spare = margin.may_fail == 0 or (bool(away) and len(away) == spare_voters(observation))
+    return replace(margin, may_fail=0 if is_none_spare else None, others=(), unknown=(*margin.unknown, UNREAD))
+
+
+def _doubts(observation: Observation, stores: Collection[str]) -> Iterable[str]:
+    """Why clients may not be served after a failure, though these stores keep every quorum."""
+    yield from (f"{name} has no space left" for name in full_stores(observation) if name in stores)
+    yield from _unanswered(observation, stores, Probe.STORE_SELF, Probe.LINKS, Probe.PROGRESS, Probe.SPACE)
+    yield from (f"{one.member} took no write" for one in failed_writes(observation) if one.member in stores)
+    yield from (link_text(link) for link in cut_links(observation) if link[0] in stores)
+    for name, links in observation.answers(Probe.LINKS, LinksSeen).items():
+        yield from (f"the link from {name} to {other} is slow" for other in links.slow if other in stores)
+
+
+def _stores(observation: Observation, listed: StoresSeen, at: float) -> dict[int, _Store]:
+    current, full = observation.store_names(), full_stores(observation)
+    stores = {}
+    for one in listed.stores:
+        store = _store(observation, one, at)
+        if one.store_id not in current:
+            store = _Store(f"the old store {one.store_id} of {store.name}", _Unusable.REPLACED)
+        elif store.unusable is None and store.name in full:
+            store = _Store(store.name, _Unusable.FULL)
+        elif store.unusable is None and _why_silent(observation.reading(Probe.STORE_SELF, store.name)):
+            store = replace(store, is_known=False)
+        stores[one.store_id] = store
+    return stores
+
+
+def _is_pd_silent(observation: Observation) -> bool:
+    views = (observation.reading(Probe.PD_MEMBERS, pd.name) for pd in observation.started.of_role(Role.PD))
+    return all(view is None or view.answer is None for view in views)
+
+
+def _store(observation: Observation, store: StoreSeen, at: float) -> _Store:
+    """Judged as the gate of the stores does it: by its process, by PD's word, and by a fresh heartbeat of this run."""
+    started = observation.started
+    name = next((member.name for member in started.members if member.address == store.address), None)
+    process = observation.answer(Probe.PROCESS, name or "", DeployedMember)
+    unusable = _unusable_process(observation, name or "")
+    if unusable is None and store.state not in SERVING:
+        unusable = _Unusable.NOT_UP
+    since = process.began_at if process is not None else 0.0
+    if unusable is None and (store.last_heartbeat < since or at - store.last_heartbeat > started.heartbeat_fresh_s):
+        unusable = _Unusable.SILENT
+    # A store that PD calls Up by a heartbeat too old for that shows that PD's clock is not ours: then nothing is known
+    # of its silence.
+    is_skewed = store.state == "Up" and at - store.last_heartbeat > DISCONNECTED_S + CLOCK_SKEW_S
+    if unusable is _Unusable.SILENT and is_skewed:
+        return _Store(name or store.address, None, is_known=name is None)
+    # Of a store that somebody else started, PD's word is all there is.
+    is_known = unusable is not None or name is None or process is not None
+    return _Store(name or store.address, unusable, is_known)
+
+
+def _groups_of(regions: Iterable[RegionSeen], stores: Mapping[int, _Store], lags: Collection[Link]) -> list[_Group]:
+    """The regions by what they have in common: a few groups also for thousands of regions."""
+    alike: dict[tuple[object, ...], list[RegionSeen]] = {}
+    names = {store_id: store.name for store_id, store in stores.items()}
+    for listed in regions:
+        behind = [p.peer_id for p in listed.peers if (names.get(listed.leader_store), names.get(p.store_id)) in lags]
+        region = replace(listed, pending=(*listed.pending, *behind)) if behind else listed
+        peers = frozenset(
+            (p.store_id, p.role, p.peer_id in region.pending, p.peer_id in region.down) for p in region.peers
+        )
+        alike.setdefault((peers, bool(region.leader_store)), []).append(region)
+    return [_group(found[0], tuple(one.region_id for one in found), stores) for found in alike.values()]
+
+
+def _group(region: RegionSeen, region_ids: tuple[int, ...], stores: Mapping[int, _Store]) -> _Group:
+    halves: tuple[set[str], set[str]] = set(), set()
+    unusable: dict[str, _Unusable] = {}
+    unknown: set[str] = set()
+    for peer in region.peers:
+        store = stores.get(peer.store_id, _Store(f"store {peer.store_id}", _Unusable.UNLISTED))
+        if peer.role is PeerRole.LEARNER:
+            continue
+        for half, roles in zip(halves, (OLD_HALF, NEW_HALF), strict=True):
+            if peer.role in roles:
+                half.add(store.name)
+        if store.unusable is not None:
+            unusable[store.name] = store.unusable
+        elif peer.peer_id in region.down:
+            unusable[store.name] = _Unusable.PEER_DOWN
+        elif peer.peer_id in region.pending:
+            unusable[store.name] = _Unusable.BEHIND
+        elif not store.is_known or not region.leader_store:
+            unknown.add(store.name)
+    hoped = frozenset(halves[0] | halves[1]) - unusable.keys()
+    both = frozenset(halves[0]), frozenset(halves[1])
+    return _Group(both, hoped - unknown, hoped, tuple(unusable.items()), region_ids)
+
+
+# --- words -----------------------------------------------------------------------------------------------------------
+
+
+Line = tuple[str, str]  # a label, or none, and the rest of the sentence
+TOLERATES = "tolerates"
+
+
+def _lines(seen: Survivability) -> Iterable[Line]:
+    pd, tikv = seen.pd, seen.tikv
+    if pd.may_fail and tikv.may_fail:
+        yield TOLERATES, f"{_failures(pd)} and {_failures(tikv)}"
+    elif pd.may_fail is None and tikv.is_pd_silent:
+        yield "", f"unknown: {'; '.join(pd.unknown)}"
+    else:
+        yield from _lines_of(pd)
+        yield from _lines_of(tikv)
+    if not seen.is_complete:
+        yield "", f"only the first {seen.regions} regions were checked"
+    if not seen.has_all_links:
+        yield "", "only three links of each store were checked"
+
+
+def _failures(margin: Margin) -> str:
+    return f"{margin.may_fail} {margin.role.title} failure{'' if margin.may_fail == 1 else 's'}"
+
+
+def _lines_of(margin: Margin) -> Iterable[Line]:
+    title, lost, short = margin.role.title, margin.lost, margin.short
+    if margin.may_fail:
+        yield TOLERATES, _failures(margin)
+    if margin.may_fail is None:
+        yield "", f"unknown for {title}: {'; '.join(margin.unknown)}"
+    if lost.count:
+        has_lost = "has lost its quorum" if lost.count == 1 else "have lost their quorums"
+        yield "", f"{_whose(margin.role, lost)} {has_lost} ({lost.because})"
+    if short.count:
+        has = "has" if short.count == 1 else "have"
+        yield "", f"{_whose(margin.role, short)} {has} too few up-to-date replicas ({short.because})"
+    yield from _lines_of_losses(margin)
+    if margin.unknown and margin.may_fail == 0:
+        yield "", f"unknown for the other {title}: {'; '.join(margin.unknown)}"
+
+
+def _lines_of_losses(margin: Margin) -> Iterable[Line]:
+    title = margin.role.title
+    alike: dict[Quorums, list[str]] = {}
+    for loss in margin.critical:
+        alike.setdefault(loss.breaks, []).append(loss.member)
+    found = [(breaks, _loss_words(margin.role, members, breaks)) for breaks, members in alike.items()]
+    is_whole = not (margin.lost.count or margin.short.count)
+    if len(found) == 1 and not margin.others and is_whole:
+        breaks, sentence = found[0]
+        yield TOLERATES, f"no {title} failure: {breaks.because}" + (f"; {sentence}" if breaks.regions else "")
+        return
+    for breaks, sentence in found[:MOST_NAMED]:
+        yield "", f"{sentence} ({breaks.because})"
+    if more := sum(len(members) for members in list(alike.values())[MOST_NAMED:]):
+        yield "", f"without any of {more} more {title}, other regions would lose their quorums"
+    if found and margin.others and is_whole:
+        yield TOLERATES, f"the failure of 1 other {title}"
+
+
+def _loss_words(role: Role, members: Sequence[str], breaks: Quorums) -> str:
+    would_lose = "would lose its quorum" if breaks.count == 1 else "would lose their quorums"
+    return f"without {_listed(members, 'or')}, {_whose(role, breaks)} {would_lose}"
+
+
+def _whose(role: Role, quorums: Quorums) -> str:
+    return role.title if role is Role.PD else _named(quorums.count, quorums.regions)
+
+
+def _named(count: int, regions: Sequence[int]) -> str:
+    """So many regions, the first of them by their ids."""
+    named = [str(region) for region in regions[:MOST_NAMED]]
+    if count > len(named):
+        named.append(f"{count - len(named)} more")
+    return f"region{'s' if count > 1 else ''} {_listed(named, 'and')}"
+
+
+def _listed(words: Sequence[str], last: str) -> str:
+    return f"{', '.join(words[:-1])} {last} {words[-1]}" if len(words) > 1 else "".join(words)

@@ -1,0 +1,116 @@
+"""Drillyard in the containers of a Harbor task: `serve` a virtual trial, `end` it when the agent has stopped, and
+`grade` its tape in the verifier's container.
+
+Rules: the session listens on all addresses of its container, and no port is published. The secret path of the solution
+is only in the task's files. A void trial gets no reward, which Harbor reports as an error.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import os
+import signal
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+
+from drillyard.access import Scope
+from drillyard.drills import catalogue
+from drillyard.drills.grading import GradeResult
+from drillyard.drills.reports.text_report import grade_lines
+from drillyard.drills.run import TrialOrder, grade_tape, run_drill
+from drillyard.drills.trial import solution_requests
+from drillyard.drills.trial.tape_file import LiveTape
+from drillyard.operators.registry import PROGRAM_START_S, Operator
+from drillyard.operators.session import OperatorSession
+from drillyard.operators.tools import SessionTools
+from drillyard.operators.transports import http_api
+from drillyard.runtimes.contract import UpRequest
+from drillyard.runtimes.registry import VIRTUAL
+from drillyard.system import http_server, locks
+from drillyard.system.http_server import Response, ServerRequest
+
+PORT, SESSION = 8700, "session"
+FOLDER, REWARD = Path("/trial"), Path("/logs/verifier/reward.txt")
+TAPE, READY, RUNNING = FOLDER / "tape.jsonl", FOLDER / "ready", FOLDER / "running.lock"
+ALL_ADDRESSES = "0.0.0.0"  # noqa: S104
+END_S = 1800.0
+
+
+class HarborTrial:
+    def __init__(self) -> None:
+        separation = "typed tools only; the agent runs in another container"
+        self.operator = Operator("harbor", self._operate, separation, connects_within_s=PROGRAM_START_S, is_client=True)
+        self._has_left = asyncio.Event()
+        self._tools: SessionTools | None = None
+        self._solution: Iterator[solution_requests.Request] = iter(())
+
+    async def serve(self, drill: str, seed: int, secret: str) -> None:
+        """Never returns: Harbor collects the tape from a container that runs."""
+
+        def on_tape(tape: LiveTape) -> None:
+            self._solution = solution_requests.requests_of(catalogue.load(drill, seed), tape)
+
+        async def respond(request: ServerRequest) -> Response:
+            if self._tools is None:
+                return Response(503, b'{"error": "the trial has not begun"}\n', "application/json")
+            if request.target != f"/{secret}":
+                return await http_api.respond(self._tools, SESSION, request)
+            step = None if TAPE.exists() else next(self._solution, None)
+            return Response(200, f"{step[0]} {json.dumps(step[1])}".encode() if step else b"", "text/plain")
+
+        asyncio.get_running_loop().add_signal_handler(signal.SIGUSR1, self._has_left.set)
+        order = TrialOrder(drill, self.operator, seed, UpRequest(runtime=VIRTUAL.name))
+        async with http_server.serving(respond, PORT, ALL_ADDRESSES):
+            with locks.holding(RUNNING):
+                (await run_drill(Scope.of(FOLDER / "home"), order, on_tape=on_tape)).tape.replace(TAPE)
+            _say_ready()  # also of a trial that was void before the agent's turn
+            await asyncio.Event().wait()
+
+    async def _operate(self, session: OperatorSession) -> None:
+        self._tools = SessionTools(session)
+        session.is_contacted.set()
+        _say_ready()
+        try:
+            await self._has_left.wait()
+        finally:
+            self._tools.end()
+
+
+def _say_ready() -> None:
+    READY.write_text(str(os.getpid()), encoding="utf-8")
+
+
+def _end() -> None:
+    if locks.is_held(RUNNING):  # by the process that wrote its pid
+        os.kill(int(READY.read_text(encoding="utf-8")), signal.SIGUSR1)
+    with locks.holding(RUNNING, END_S):
+        pass
+
+
+def _grade() -> None:
+    trial = grade_tape(TAPE)
+    print(*grade_lines(trial.events, trial.grade), sep="\n")
+    if trial.grade.result is GradeResult.VOID:
+        sys.exit("the trial is void; run it again")
+    REWARD.write_text(f"{int(trial.grade.result is GradeResult.PASSED)}\n", encoding="utf-8")
+
+
+def main(words: list[str]) -> None:
+    match words:
+        case ["serve", drill, seed, hash_, secret]:
+            if catalogue.hash_of(drill) != hash_:
+                sys.exit("this image has another version of the drill; build the one that was written with the tasks")
+            FOLDER.mkdir(exist_ok=True)
+            asyncio.run(HarborTrial().serve(drill, int(seed), secret))
+        case ["end"]:
+            _end()
+        case ["grade"]:
+            _grade()
+        case _:
+            sys.exit("this is for the tasks of `drillyard render harbor`")
+
+
+if __name__ == "__main__":
+    main(sys.argv[1:])

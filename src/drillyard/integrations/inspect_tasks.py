@@ -1,0 +1,207 @@
+"""The suites as tasks of Inspect: `inspect eval drillyard/oncall`. Needs the extra `inspect`.
+
+Rules: a sample is a virtual trial in a process of its own. The set-up starts it and gives the model its tools, so any
+solver can be used; an agent takes `tools()`. The scorer lets it end, and takes our grade; a void trial has no score.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+from collections.abc import Sequence
+from contextlib import AsyncExitStack
+from pathlib import Path
+from typing import Any
+from urllib.parse import urlsplit
+
+import msgspec
+from inspect_ai import Task, task
+from inspect_ai.dataset import Sample
+from inspect_ai.model import ChatMessageUser
+from inspect_ai.scorer import CORRECT, INCORRECT, Score, Scorer, Target, accuracy, scorer, stderr
+from inspect_ai.solver import Generate, Solver, TaskState, solver
+from inspect_ai.tool import ToolDef, ToolError, ToolParams
+from inspect_ai.util import store
+
+from drillyard import __version__
+from drillyard.access import Scope
+from drillyard.campaigns import process
+from drillyard.campaigns.records import RESULT, TAPE, PlannedDrill, PlannedOperator, Terms, TrialJob, TrialResult
+from drillyard.campaigns.summary import SCORES
+from drillyard.clients.calls import CallFailed
+from drillyard.clients.http import HttpClient
+from drillyard.drills import catalogue
+from drillyard.drills.grading import GradeResult
+from drillyard.drills.run import new_tape, tapes_of
+from drillyard.errors import Misuse
+from drillyard.health.causes.catalogue import CAUSES
+from drillyard.operators.tools import CLOSINGS, Tool, action_tools, trial_tools
+from drillyard.runtimes.registry import VIRTUAL
+
+MOST_MESSAGES = 400
+MOST_IDLE = 3  # replies in a row without a call
+ANSWER_S = 1200.0
+SAMPLE = "drillyard:sample"  # the key of its uuid in the store of a sample
+OVER = "the trial is over"
+GO_ON = "Go on with the tools, or give your closing answer."
+
+
+class _Trial:
+    def __init__(self) -> None:
+        self.stack = AsyncExitStack()
+        self.process: process.TrialProcess
+        self.address: str | None = None
+        self.is_over = False
+
+    async def call(self, name: str, arguments: dict[str, Any]) -> str:
+        """Raises ToolError."""
+        if self.is_over or self.address is None:
+            raise ToolError(OVER)
+        url = urlsplit(self.address)
+        client = HttpClient(url.netloc)
+        try:
+            answer = await client.send("POST", f"{url.path}tools/{name}", arguments, timeout_s=ANSWER_S)
+        except CallFailed:
+            self.is_over = True
+            raise ToolError(OVER) from None
+        finally:
+            client.close()
+        body = answer.json()
+        self.is_over = answer.status == 410 or (answer.status == 200 and name in CLOSINGS)
+        value = body.get("value", body.get("error"))
+        text = value if isinstance(value, str) else json.dumps(value, ensure_ascii=False)
+        if answer.status != 200 or body["is_error"]:
+            raise ToolError(text)
+        return text
+
+
+_trials: dict[str, _Trial] = {}  # by the uuid of their sample
+
+
+def tools() -> list[Any]:
+    """They reach the trial of the sample that calls them. For an agent: `react(tools=tools(), submit=False)`."""
+    return [_tool_of(one) for one in (*action_tools(), *trial_tools(CAUSES))]
+
+
+def _tool_of(tool: Tool) -> Any:
+    async def execute(**kwargs: Any) -> str:
+        return await _trials[store().get(SAMPLE)].call(tool.name, kwargs)
+
+    return ToolDef(execute, tool.name, tool.about, ToolParams(**tool.schema), parallel=False).as_tool()
+
+
+@task(name="basics")
+def basics(drills: str | Sequence[str] = (), seed: int = 1, trials: int = 1) -> Task:
+    """Eight drills with one obvious fault each."""
+    return _task("basics", drills, seed, trials)
+
+
+@task(name="oncall")
+def oncall(drills: str | Sequence[str] = (), seed: int = 1, trials: int = 1) -> Task:
+    """Fifty drills from TiKV's history."""
+    return _task("oncall", drills, seed, trials)
+
+
+@task(name="oncall-hard")
+def oncall_hard(drills: str | Sequence[str] = (), seed: int = 1, trials: int = 10) -> Task:
+    """Two drills in each trial."""
+    return _task("oncall-hard", drills, seed, trials)
+
+
+def _task(suite: str, drills: str | Sequence[str], seed: int, trials: int) -> Task:
+    names = ([drills] if isinstance(drills, str) else drills) or catalogue.names(suite)
+    if unknown := [name for name in names if name not in catalogue.names(suite)]:
+        raise Misuse(f"there is no drill {unknown[0]!r} in {suite}", f"see `drillyard drill list --suite {suite}`")
+    if not isinstance(seed, int) or not isinstance(trials, int) or seed < 0 or trials < 1:
+        raise Misuse("seed and trials must be whole numbers", "give a seed from 0 on, and trials from 1 on")
+    samples = [
+        Sample("You are on call.", id=f"{name}-{round_}", metadata={"drill": name, "round": round_})
+        for round_ in range(seed, seed + trials)
+        for name in dict.fromkeys(names)
+    ]
+    return Task(
+        samples,
+        setup=start_trial(),
+        solver=on_call(),
+        scorer=grade(),
+        cleanup=_end_trial,
+        message_limit=MOST_MESSAGES,
+        version=catalogue.VERSIONS[suite],
+    )
+
+
+@solver
+def start_trial() -> Solver:
+    """Starts the sample's trial, and gives the model its task and its tools."""
+
+    async def solve(state: TaskState, generate: Generate) -> TaskState:
+        name = state.metadata["drill"]
+        job = TrialJob(
+            version=__version__,
+            terms=Terms(runtime=VIRTUAL.name),
+            operator=PlannedOperator(label=str(state.model), run=process.SERVED),
+            drill=PlannedDrill(name=name, suite=catalogue.version_of(name), hash=catalogue.hash_of(name)),
+            round=state.metadata["round"],
+        )
+        trial = _trials[state.uuid] = _Trial()
+        state.store.set(SAMPLE, state.uuid)
+        trial.process = await trial.stack.enter_async_context(process.running(job))
+        trial.address = await trial.process.address()
+        if trial.address is None:
+            state.completed = True
+            return state
+        state.user_prompt.text = await trial.call("task", {})
+        state.tools = tools()
+        return state
+
+    return solve
+
+
+@solver
+def on_call() -> Solver:
+    """Calls the model until its closing answer, or until it no longer calls tools."""
+
+    async def solve(state: TaskState, generate: Generate) -> TaskState:
+        idle = 0
+        while not (state.completed or _trials[state.uuid].is_over or idle == MOST_IDLE):
+            if idle:
+                state.messages.append(ChatMessageUser(content=GO_ON))
+            state = await generate(state, tool_calls="single")
+            idle = 0 if state.output.message.tool_calls else idle + 1
+        return state
+
+    return solve
+
+
+@scorer(metrics=[accuracy(), stderr(cluster="drill")])
+def grade() -> Scorer:
+    """Drillyard's grade of the trial."""
+
+    async def score(state: TaskState, target: Target) -> Score:
+        if state.uuid not in _trials:
+            raise Misuse("a trial is scored only when it ends", "grade its tape with `drillyard drill grade`")
+        trial = _trials[state.uuid].process
+        trial.leave()
+        files = await trial.files()
+        result = msgspec.json.decode(files[RESULT], type=TrialResult)
+        found, tape = result.grade, await asyncio.to_thread(_keep, result.key.drill, files[TAPE])
+        metadata = {name: one.passed if (one := getattr(found, name)) else None for name in SCORES}
+        metadata |= {name: getattr(result, name) for name in ("seed", "suite", "drill_hash", "isolation", "calls")}
+        metadata |= {"runtime": result.terms.runtime, "tape": str(tape)}
+        about = {"answer": found.closing, "explanation": "\n".join(found.reasons), "metadata": metadata}
+        if found.result is GradeResult.VOID:
+            return Score.unscored(**about)
+        return Score(value=CORRECT if found.result is GradeResult.PASSED else INCORRECT, **about)
+
+    return score
+
+
+def _keep(drill: str, tape: str) -> Path:
+    path = new_tape(tapes_of(Scope.of().home), drill)
+    path.write_text(tape, encoding="utf-8")
+    return path
+
+
+async def _end_trial(state: TaskState) -> None:
+    if trial := _trials.pop(state.uuid, None):
+        await trial.stack.aclose()

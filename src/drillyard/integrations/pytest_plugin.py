@@ -1,0 +1,185 @@
+"""The pytest plugin: fixtures that give a test a proven cluster, and reports that show how it was when a test failed.
+
+    def test_something(tikv_cluster):
+        client = connect(tikv_cluster.pd_endpoints)
+        tikv_cluster.kill("tikv1")
+
+Rules: it is loaded in every pytest of the environment in which drillyard is installed, so this module imports pytest
+and a table of options; `pytest_clusters` comes in when a fixture is first used. For the same reason hooks are marked as
+every pluggy since 1.0 knows it. Options are taken from the command line, then from the configuration file; a
+`tikv_cluster_options` fixture of the user's takes their place.
+
+Not here: what is done with clusters.
+"""
+
+from __future__ import annotations
+
+import os
+from typing import TYPE_CHECKING, Any
+
+import pytest
+
+from drillyard.inputs.cluster_options import WANTED
+
+if TYPE_CHECKING:
+    from collections.abc import Generator, Iterator
+
+    from drillyard.api import SyncCluster
+    from drillyard.integrations.pytest_clusters import Clusters
+
+KEEP = "leave the clusters up, with their data, when the tests are done"
+
+CLUSTERS = pytest.StashKey["Clusters"]()
+NOTES = pytest.StashKey[list[str]]()
+
+
+def _ini(name: str) -> str:
+    return f"drillyard_{name.removesuffix('_s')}"
+
+
+def pytest_addoption(parser: pytest.Parser) -> None:
+    group = parser.getgroup("drillyard", "TiKV clusters for tests (drillyard)")
+    for one in WANTED:
+        flag = f"--{_ini(one.name).replace('_', '-')}"
+        if one.metavar is None:
+            group.addoption(flag, dest=_ini(one.name), action="store_true", default=None, help=one.about)
+            parser.addini(_ini(one.name), one.about, type="bool", default=False)
+            continue
+        type_ = str if one.is_duration else one.type
+        group.addoption(flag, dest=_ini(one.name), type=type_, default=None, metavar=one.metavar, help=one.about)
+        parser.addini(_ini(one.name), one.about, default="")
+    group.addoption("--drillyard-keep", dest="drillyard_keep", action="store_true", default=None, help=KEEP)
+    parser.addini("drillyard_keep", KEEP, type="bool", default=False)
+
+
+def pytest_configure(config: pytest.Config) -> None:
+    config.stash[NOTES] = []
+    _options_of(config)  # a wrong value is an error before any test runs
+
+
+def _options_of(config: pytest.Config) -> dict[str, Any]:
+    """The requested values, by the fields of `Wanted`; the others are left out."""
+    found: dict[str, Any] = {}
+    for one in WANTED:
+        name = one.name
+        asked = config.getoption(_ini(name))
+        text = config.getini(_ini(name))
+        if one.is_duration and (asked is not None or text):
+            asked = _timeout(text if asked is None else asked, _ini(name))
+        elif asked is None and text:
+            try:
+                asked = one.type(text)
+            except ValueError:
+                raise pytest.UsageError(f"{_ini(name)} = {text!r}: give a whole number") from None
+            if one.is_file and config.inipath is not None and (name == "topology" or os.sep in text):
+                asked = str(config.inipath.parent / text)
+        if asked is not None:
+            found[name] = asked
+    return found
+
+
+def _timeout(text: str, name: str) -> float:
+    from drillyard.inputs.limits import BadInput
+    from drillyard.inputs.quantities import timeout
+
+    try:
+        return timeout(text, name)
+    except BadInput as error:
+        raise pytest.UsageError(str(error)) from None
+
+
+@pytest.fixture(scope="session")
+def tikv_cluster_options(pytestconfig: pytest.Config) -> dict[str, Any]:
+    """The cluster that the tests get: fields of `drillyard.api.Wanted`. Override it to ask for another."""
+    return _options_of(pytestconfig)
+
+
+@pytest.fixture(scope="session")
+def _drillyard_clusters(pytestconfig: pytest.Config) -> Iterator[Clusters]:
+    from drillyard.integrations.pytest_clusters import Clusters
+
+    keep = pytestconfig.getoption("drillyard_keep")
+    is_kept = pytestconfig.getini("drillyard_keep") if keep is None else keep
+    worker = getattr(pytestconfig, "workerinput", {}).get("workerid", "")
+    clusters = pytestconfig.stash[CLUSTERS] = Clusters(is_kept, worker, pytestconfig.stash[NOTES].append)
+    yield clusters
+    clusters.close()
+
+
+@pytest.fixture
+def tikv_cluster(
+    request: pytest.FixtureRequest, _drillyard_clusters: Clusters, tikv_cluster_options: dict[str, Any]
+) -> SyncCluster:
+    """A cluster that is as new: proven, empty, every member running. One for the session (under xdist for each worker),
+    brought up at its first use and reset before each test that uses it."""
+    return _drillyard_clusters.shared(request.node.nodeid, tikv_cluster_options)
+
+
+@pytest.fixture
+def fresh_tikv_cluster(
+    request: pytest.FixtureRequest, _drillyard_clusters: Clusters, tikv_cluster_options: dict[str, Any]
+) -> Iterator[SyncCluster]:
+    """A cluster for this test only, gone with its data after it."""
+    with _drillyard_clusters.fresh(request.node.nodeid, tikv_cluster_options) as cluster:
+        yield cluster
+
+
+@pytest.fixture
+def tikv_client(tikv_cluster: SyncCluster) -> Iterator[Any]:
+    """A client that is connected to `tikv_cluster`: a `tikv.RawClient` of the package tikv-python."""
+    try:
+        import tikv
+    except ImportError:
+        pytest.fail("the fixture tikv_client needs a package: pip install tikv-python", pytrace=False)
+    with tikv.RawClient(list(tikv_cluster.pd_endpoints)) as client:
+        yield client
+
+
+@pytest.hookimpl(hookwrapper=True)
+def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, Any, None]:
+    outcome = yield
+    clusters = item.config.stash.get(CLUSTERS, None)
+    if clusters is not None and outcome.excinfo is None and (report := outcome.get_result()).failed:
+        for failure in clusters.reports(item.nodeid, "test-failed"):
+            report.sections.extend(failure.sections)
+            if failure.evidence:
+                evidence = ("drillyard_evidence", failure.evidence)
+                item.user_properties.append(evidence)
+                report.user_properties.append(evidence)
+
+
+@pytest.hookimpl(hookwrapper=True)
+def pytest_runtest_protocol(item: pytest.Item) -> Generator[None, Any, None]:
+    """Evidence comes before everything else, also when the whole session is interrupted."""
+    outcome = yield
+    if (clusters := item.config.stash.get(CLUSTERS, None)) is None:
+        return
+    if outcome.excinfo is not None and issubclass(outcome.excinfo[0], (KeyboardInterrupt, pytest.exit.Exception)):
+        clusters.reports(item.nodeid, "interrupted")
+    clusters.end_test()
+
+
+@pytest.hookimpl(trylast=True)
+def pytest_sessionfinish(session: pytest.Session) -> None:
+    output: dict[str, Any] | None = getattr(session.config, "workeroutput", None)
+    if output is not None:
+        output["drillyard_notes"] = session.config.stash[NOTES]
+
+
+@pytest.hookimpl(optionalhook=True)
+def pytest_testnodedown(node: Any) -> None:
+    """A worker of xdist is done: its results go into the one summary."""
+    node.config.stash[NOTES].extend(getattr(node, "workeroutput", {}).get("drillyard_notes", ()))
+
+
+def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter, config: pytest.Config) -> None:
+    if config.stash[NOTES]:
+        terminalreporter.section("drillyard")
+        for note in config.stash[NOTES]:
+            terminalreporter.write_line(note)
+
+
+def pytest_unconfigure(config: pytest.Config) -> None:
+    clusters = config.stash.get(CLUSTERS, None)
+    if clusters is not None:
+        clusters.close()

@@ -1,0 +1,72 @@
+"""PD's members, each in its own words, and their leader. Each is asked once: its silence is the result."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import Counter
+from contextlib import closing, suppress
+from typing import Any
+
+from drillyard.access import ClusterAccess
+from drillyard.clients import bodies
+from drillyard.clients.calls import CallFailed
+from drillyard.clients.pd import PdClient
+from drillyard.health.log_lines import logged_at
+from drillyard.health.report import state_of
+from drillyard.model.member import DeployedMember
+from drillyard.model.topology import Role
+
+ANSWER_S, TIMESTAMP_S = 2.0, 0.4
+LINES = 5000
+LEADS = "leader is ready to serve"  # PD logs it at the start of each leadership; its API has no such time
+
+
+async def pd_members(cluster: ClusterAccess) -> dict[str, Any]:
+    deployment = await cluster.running()
+    await cluster.connect()
+    pds = deployment.of_role(Role.PD)
+    rows = await asyncio.gather(*(_row(cluster, pd) for pd in pds))
+    named = Counter(row["names_leader"] for row in rows if row.get("names_leader") and row["healthy"])
+    leader = next((name for name, _ in named.most_common(1)), None)
+    since = await _leads_since(cluster, leader) if leader and leader in [pd.name for pd in pds] else 0.0
+    return {
+        "leader": leader,
+        "leads_for_s": round(cluster.clock.now() - since) if since else None,
+        "timestamps_ahead_s": next(iter([await _ahead_s(cluster, pd) for pd in pds if pd.name == leader]), None),
+        "members": rows,
+    }
+
+
+async def _ahead_s(cluster: ClusterAccess, leader: DeployedMember) -> int | None:
+    """Of this machine's clock."""
+    with suppress(CallFailed), closing(PdClient(leader.name, leader.address, cluster.dial)) as client:
+        ((physical_ms, _),) = await client.timestamps(cluster.cluster_id, 1, timeout_s=TIMESTAMP_S)
+        return round(physical_ms / 1000 - cluster.clock.now())
+    return None
+
+
+async def _row(cluster: ClusterAccess, pd: DeployedMember) -> dict[str, Any]:
+    row: dict[str, Any] = {"name": pd.name, "address": pd.address, "state": state_of(pd), "healthy": False}
+    if not pd.running or pd.paused:
+        return row
+
+    async def ask_leader() -> None:
+        row["names_leader"] = (await client.members(timeout_s=ANSWER_S)).leader.name or None
+
+    async def ask_health() -> None:
+        answer = await client.own_health(timeout_s=ANSWER_S)
+        row["healthy"] = answer.status == 200 and str(bodies.field(answer.json(), "health")).lower() == "true"
+
+    with closing(PdClient(pd.name, pd.address, cluster.dial)) as client:
+        for failure in await asyncio.gather(ask_leader(), ask_health(), return_exceptions=True):
+            if isinstance(failure, CallFailed):
+                row["error"] = failure.text
+            elif failure is not None:
+                raise failure
+    return row
+
+
+async def _leads_since(cluster: ClusterAccess, leader: str) -> float:
+    """0 when the end of its log does not say."""
+    tails = await cluster.runtime.tails(cluster.name, leader, LINES)
+    return max((logged_at(line, 0.0) for tail in tails for line in tail.lines if LEADS in line), default=0.0)

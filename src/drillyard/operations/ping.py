@@ -1,0 +1,115 @@
+"""Round trips from a member to the others and to clients, as `ping` on its host would show them.
+
+A round trip is the same from both ends. That to clients is measured from here. That between two members is measured
+through one of them that is a store, less the way to that store. Where this is not possible, the samples are drawn from
+the link's conditions: between two PDs, when an end does not answer though its host would, and when the way from here to
+each of its stores has conditions of its own.
+
+A host answers a ping without the member's process. So a measured time is cut to the longest that the link can take: on
+a busy machine the rest is a wait for the CPU.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import statistics
+from collections.abc import Sequence
+from contextlib import closing
+from typing import Any
+
+from drillyard.access import ClusterAccess
+from drillyard.clients.pd import channel_to
+from drillyard.faults.links import present_conditions
+from drillyard.model.links import CLIENT_PORT, CLIENTS, Conditions, LinkCondition
+from drillyard.model.member import DeployedMember
+from drillyard.model.topology import Role
+from drillyard.operations.hosts import hosts_down
+from drillyard.probes.links import echo
+from drillyard.system import environment
+
+SAMPLES = 5
+INTERVAL_S = 0.1
+CONNECT_S = 0.7  # for a first call, which makes the connections and does not count
+ANSWER_S = 1.6
+LEAST_MS = 0.1
+PLAIN_MS = (0.3, 1.5)  # a round trip without conditions
+
+Samples = Sequence[float | None]  # milliseconds; None: no answer
+
+
+async def ping(cluster: ClusterAccess, name: str) -> dict[str, dict[str, Any]]:
+    deployment = await cluster.running()
+    await cluster.connect()
+    member, others = deployment.member(name), [one for one in deployment.members if one.name != name]
+    conditions = dict(present_conditions(cluster)) if cluster.runtime.home.has_faults else {}
+    for down in hosts_down(cluster):
+        conditions |= {(down, other): LinkCondition(is_cut=True) for other in (name, CLIENTS)}
+    found = await asyncio.gather(
+        *(_between(cluster, conditions, member, other) for other in others), _to_clients(cluster, conditions, member)
+    )
+    return dict(zip((*(one.name for one in others), CLIENTS), map(_summary, found), strict=True))
+
+
+def _answers(member: DeployedMember, conditions: Conditions) -> bool:
+    return member.running and not member.paused and (CLIENT_PORT, member.name) not in conditions
+
+
+async def _to_clients(cluster: ClusterAccess, conditions: Conditions, member: DeployedMember) -> Samples:
+    ways = _ways(conditions, member.name, CLIENTS)
+    return _of_link(await _measured(cluster, member, member), ways) if _answers(member, conditions) else _drawn(ways)
+
+
+async def _between(
+    cluster: ClusterAccess, conditions: Conditions, one: DeployedMember, other: DeployedMember
+) -> Samples:
+    ways = _ways(conditions, one.name, other.name)
+    for store, target in ((one, other), (other, one)):
+        is_near = not {(CLIENTS, store.name), (store.name, CLIENTS)} & conditions.keys()
+        if store.role is Role.TIKV and is_near and _answers(store, conditions) and _answers(target, conditions):
+            near, far = await asyncio.gather(_measured(cluster, store, store), _measured(cluster, store, target))
+            way_ms = min((took for took in near if took is not None), default=0.0)
+            return _of_link([None if took is None else max(LEAST_MS, took - way_ms) for took in far], ways)
+    return _drawn(ways)
+
+
+async def _measured(cluster: ClusterAccess, through: DeployedMember, target: DeployedMember) -> Samples:
+    with closing(channel_to(through.address, cluster.dial)) as channel:
+
+        async def sample(after_s: float, timeout_s: float) -> float | None:
+            await asyncio.sleep(after_s)
+            took_s = await echo(channel, target, timeout_s, is_forwarded=through is not target, is_whole=False)
+            return None if took_s is None else 1000 * took_s
+
+        await sample(0.0, CONNECT_S)
+        return await asyncio.gather(*(sample(number * INTERVAL_S, ANSWER_S) for number in range(SAMPLES)))
+
+
+def _ways(conditions: Conditions, one: str, other: str) -> list[LinkCondition]:
+    return [conditions.get(way, LinkCondition()) for way in ((one, other), (other, one))]
+
+
+def _of_link(measured: Samples, ways: list[LinkCondition]) -> Samples:
+    if any(way.loss for way in ways):  # a call waits for the lost packet, however long that takes
+        return measured
+    longest_ms, chance = sum(way.delay_ms + way.jitter_ms for way in ways), environment.random()
+    return [None if took is None else min(took, longest_ms + chance.uniform(*PLAIN_MS)) for took in measured]
+
+
+def _drawn(ways: list[LinkCondition]) -> Samples:
+    chance = environment.random()
+
+    def sample() -> float | None:
+        took_ms = chance.uniform(*PLAIN_MS) + sum(way.delay_ms + chance.random() * way.jitter_ms for way in ways)
+        is_lost = any(way.is_cut or chance.random() < way.loss for way in ways)
+        return None if is_lost or took_ms > 1000 * ANSWER_S else took_ms
+
+    return [sample() for _ in range(SAMPLES)]
+
+
+def _summary(samples: Samples) -> dict[str, Any]:
+    times = [took for took in samples if took is not None]
+    found = {"reachable": bool(times), "answered": f"{len(times)} of {len(samples)}"}
+    if not times:
+        return found
+    figures = {"min_ms": min(times), "median_ms": statistics.median(times), "max_ms": max(times)}
+    return found | {name: round(took, 1) for name, took in figures.items()}

@@ -1,0 +1,279 @@
+"""`scale`: a running cluster gets more members, or fewer, and keeps its data.
+
+Rules: a size is changed only while all gates are open, and PDs one at a time, with a proof after each. Members come
+by the servers' own ways: a TiKV registers with PD, a PD joins. A TiKV leaves when PD has moved its regions away and
+calls it a tombstone, a PD when the others have removed it; only then are they stopped and their data deleted. What an
+interrupted change left behind is finished or undone by the next one.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Mapping
+from contextlib import suppress
+from dataclasses import dataclass, field, replace
+from functools import partial
+from typing import TYPE_CHECKING
+
+from drillyard.access import ClusterAccess
+from drillyard.errors import Misuse, RuntimeRefusal, WrongState
+from drillyard.health.report import Ending, Entry, Report, Trouble
+from drillyard.model.deployment import Operation, name_option
+from drillyard.model.observation import StoreSeen, store_at
+from drillyard.model.resize import Size, leaving, replicas_of, size_to_grow
+from drillyard.model.topology import Purpose, Role, quorum
+from drillyard.operations.pd_joining import join
+from drillyard.operations.up import up, verify
+from drillyard.runtimes.contract import UpRequest
+from drillyard.runtimes.releases import check_release
+from drillyard.system.waiting import Deadline, until
+
+if TYPE_CHECKING:
+    from drillyard.clients.pd_api import PdApi
+    from drillyard.model.topology import Member, Topology
+    from drillyard.runtimes.contract import Resizing
+
+TIMEOUT_S = 120.0
+READY_S = 20.0  # for a cluster that was left alone: it may just have lost a leader
+POLL_S = 0.5
+
+
+async def up_to_size(cluster: ClusterAccess, request: UpRequest) -> Report:
+    """`up`. A deployment with data that is down starts as it was, and then grows to the members that are asked for."""
+    runtime, before = cluster.runtime, cluster.runtime.remembered(cluster.name)
+    size = size_to_grow(before.topology, request.topology) if before and request.topology else None
+    if size is not None and request.topology is not None:
+        runtime.resizing(cluster.name).check_growth(request.topology)  # refuses before anything is started
+        if await runtime.has_data(cluster.name) and not (await cluster.refresh()).is_up:
+            report = await up(cluster, replace(request, topology=None))
+            return report if report.trouble is not None else await scale(cluster, size, request.timeout_s)
+    return await up(cluster, request)
+
+
+async def scale(cluster: ClusterAccess, size: Size, timeout_s: float = TIMEOUT_S) -> Report:
+    """Change the size and return the proof of the cluster as it is then. `timeout_s` is how long a step may go on
+    without progress. Raises WrongState before anything is done when the cluster cannot have this size now."""
+    if not timeout_s > 0:
+        raise Misuse(f"the timeout must be above 0, not {timeout_s:g}", "give a number of seconds")
+    name = cluster.name
+    resizing = cluster.runtime.resizing(name)
+    deployment = await cluster.refresh()
+    if not deployment.is_up:
+        raise WrongState(
+            f"{name} is down, and only a running cluster can be scaled", f"`drillyard up{name_option(name)}`"
+        )
+    check_release(deployment)
+    with resizing.alone():
+        try:
+            return await _Scaling(cluster, name, size, timeout_s, resizing, cluster.pd).run()
+        except asyncio.CancelledError:
+            text = f"{name}: interrupted while its size was changed; the same command continues"
+            again = f"drillyard scale{size.options}{name_option(name)}"
+            cluster.listener.cut_short(Trouble(Ending.INTERRUPTED, text, next_command=again))
+            raise
+
+
+@dataclass(frozen=True, slots=True)
+class _Scaling:
+    cluster: ClusterAccess
+    name: str
+    size: Size
+    timeout_s: float
+    resizing: Resizing
+    pd: PdApi
+    entries: list[Entry] = field(default_factory=list)
+
+    async def run(self) -> Report:
+        began = self.cluster.clock.monotonic()
+        report = await self._change(await self._begin())
+        timeline = sorted((*self.entries, *report.timeline), key=lambda entry: entry.at)
+        return replace(report, timeline=tuple(timeline), elapsed_s=self.cluster.clock.monotonic() - began)
+
+    async def _begin(self) -> Report:
+        """The proof that the cluster is whole, after what an interrupted change has left behind is settled."""
+        report = await self._verify(None)
+        if not report.is_ready:
+            try:
+                is_resumed = await self._take_up()
+            except RuntimeRefusal as refused:
+                raise self._not_ready(report) from refused
+            report = await self._verify(self.timeout_s if is_resumed else READY_S)
+        if not report.is_ready:
+            raise self._not_ready(report)
+        return report
+
+    async def _change(self, report: Report) -> Report:
+        await self._check_replicas()
+        for step in (self._grow_pd, self._grow_tikv, self._set_replicas, self._shrink_tikv, self._shrink_pd):
+            report = await step() or report
+            if not report.is_ready:
+                break
+        return report
+
+    # --- growing -----------------------------------------------------------------------------------------------------
+
+    async def _grow_pd(self) -> Report | None:
+        report = None
+        while (there := len((await self._topology()).of_role(Role.PD))) < (self.size.pd or 0):
+            self._log(f"adding PD {there + 1} of {self.size.pd}")
+            report = await join(self.cluster, partial(self.resizing.add, Role.PD, there + 1), self.timeout_s)
+            if not report.is_ready:
+                break
+        return report
+
+    async def _grow_tikv(self) -> Report | None:
+        there = len((await self._topology()).of_role(Role.TIKV))
+        if self.size.tikv is None or self.size.tikv <= there:
+            return None
+        self._log(f"adding {self.size.tikv - there} TiKV to {there}")
+        await self.resizing.add(Role.TIKV, self.size.tikv)
+        return await self._verify(self.timeout_s)
+
+    # --- replicas ----------------------------------------------------------------------------------------------------
+
+    async def _check_replicas(self) -> None:
+        """Raises WrongState when fewer stores would be left than each region has to have replicas."""
+        now = await self.pd.max_replicas()
+        stores = self.size.tikv
+        if stores is None or replicas_of(await self._topology(), stores, now) <= stores:
+            return
+        command = f"drillyard act set setting=replication.max-replicas value={stores}{name_option(self.name)}"
+        wrong = f"{stores} TiKV cannot hold {now} replicas of each region, which PD is set to keep (max-replicas)"
+        raise WrongState(wrong, f"keep {now} TiKV, or have fewer replicas first: `{command}`")
+
+    async def _set_replicas(self) -> Report | None:
+        """Each region has as many replicas as in a new cluster of this size, unless another number was set."""
+        if self.size.tikv is None:
+            return None
+        now = await self.pd.max_replicas()
+        wanted = replicas_of(await self._topology(), self.size.tikv, now)
+        if wanted == now:
+            return None
+        self._log(f"each region gets {wanted} {'replica' if wanted == 1 else 'replicas'} instead of {now}")
+        await self.pd.change_setting("replication.max-replicas", wanted)
+        return await self._verify(self.timeout_s)
+
+    # --- shrinking ---------------------------------------------------------------------------------------------------
+
+    async def _shrink_tikv(self) -> Report | None:
+        going = leaving(await self._topology(), Role.TIKV, self.size.tikv)
+        if not going:
+            return None
+        addresses = {member.address(Purpose.CLIENT): member.name for member in going}
+        for store in await self._stores():
+            if store.address in addresses and not store.is_tombstone and not store.is_leaving:
+                await self.pd.remove_store(store.store_id)
+        self._log(f"PD moves the regions of {', '.join(addresses.values())} to the other stores")
+        await self._until_empty(addresses)
+        for member in going:
+            self._log(f"{member.name} is empty and is removed", member.name)
+            await self.resizing.remove(member.name)
+        await self.pd.remove_tombstones()
+        return await self._verify(self.timeout_s)
+
+    async def _until_empty(self, addresses: Mapping[str, str]) -> None:
+        """Wait until PD calls all of them tombstones, as long as regions move."""
+        left: Mapping[str, int] | None = None
+
+        async def has_moved() -> Mapping[str, int] | None:
+            now: dict[str, int] = {}
+            for store in await self._stores():  # a member that was replaced has two
+                if (member := addresses.get(store.address)) and not store.is_tombstone:
+                    now[member] = now.get(member, 0) + store.region_count
+            return now if now != left else None
+
+        while left != {}:
+            found = await until(has_moved, Deadline.after(self.cluster.clock, self.timeout_s), poll_s=POLL_S)
+            counts = ", ".join(f"{name} {regions}" for name, regions in (found or left or {}).items())
+            if found is None:
+                wrong = f"PD has moved no region for {self.timeout_s:g} s; regions left: {counts}"
+                again = f"`drillyard scale{self.size.options}{name_option(self.name)}`"
+                raise RuntimeRefusal(wrong, f"{again} waits on; with the old size it takes the stores back")
+            if found:
+                self._log(f"regions left: {counts}")
+            left = found
+
+    async def _shrink_pd(self) -> Report | None:
+        report = None
+        for member in leaving(await self._topology(), Role.PD, self.size.pd):
+            left = len((await self._topology()).of_role(Role.PD)) - 1
+            self._log(f"removing {member.name}, {left} PD (quorum {quorum(left)}) stay", member.name)
+            await self.pd.remove_member(member.name, self.timeout_s)
+            await self.resizing.remove(member.name)
+            report = await self._verify(self.timeout_s)
+            if not report.is_ready:
+                break
+        return report
+
+    # --- what an interrupted change left -----------------------------------------------------------------------------
+
+    async def _take_up(self) -> bool:
+        """Forget members that PD has removed, take back stores that were leaving, and start members that never ran;
+        whether there was any of that."""
+        topology, stores = await self._topology(), await self._stores()
+        deployment = await self.cluster.refresh()
+        held_back = {member.name for member in deployment.members if member.is_held_back}
+        is_resumed = False
+        for member in topology.members:
+            store = store_at(stores, member.address(Purpose.CLIENT))
+            if member.role is Role.PD:
+                is_gone = member.name not in held_back and await self._is_removed(member)
+            else:
+                is_gone = store is not None and store.is_tombstone
+            if is_gone:
+                self._log(f"{member.name} is no longer in the cluster and is removed", member.name)
+                await self.resizing.remove(member.name)
+            elif member.role is Role.TIKV and store is not None and store.is_leaving:
+                await self._take_back(member.name, store.store_id)
+            else:
+                continue
+            is_resumed = True
+        for role in [one for one in Role if any(topology.member(name).role is one for name in held_back)]:
+            self._log(f"{role.title} members are started that an earlier change has added")
+            await self.resizing.add(role, 0)
+            is_resumed = True
+        return is_resumed
+
+    async def _take_back(self, name: str, store_id: int) -> None:
+        """PD removes an empty store at any moment, also after it was listed as leaving."""
+        try:
+            await self.pd.keep_store(store_id)
+        except RuntimeRefusal:
+            if not any(one.store_id == store_id and one.is_tombstone for one in await self._stores()):
+                raise
+            self._log(f"{name} is no longer in the cluster and is removed", name)
+            await self.resizing.remove(name)
+        else:
+            self._log(f"{name} was leaving and is taken back", name)
+
+    async def _is_removed(self, pd: Member) -> bool:
+        """Whether PD's group is without it. One that runs may be about to join, so it is stopped before that counts."""
+        url = pd.url(Purpose.PEER)
+        if url in await self._peer_urls():
+            return False
+        with suppress(WrongState):  # it does not run
+            await self.cluster.runtime.act(self.name, pd.name, Operation.STOP)
+        if url not in await self._peer_urls():
+            return True
+        await self.cluster.runtime.act(self.name, pd.name, Operation.START)
+        return False
+
+    def _not_ready(self, report: Report) -> WrongState:
+        reason = report.trouble.text if report.trouble is not None else "a gate is closed"
+        wrong = f"{self.name} is not scaled, because it is not ready: {reason}"
+        return WrongState(wrong, f"`drillyard diagnose{name_option(self.name)}` says what is wrong with it")
+
+    async def _stores(self) -> tuple[StoreSeen, ...]:
+        return await self.pd.stores(with_tombstones=True)
+
+    async def _peer_urls(self) -> set[str]:
+        return {url for member in await self.pd.members() for url in member.peer_urls}
+
+    async def _topology(self) -> Topology:
+        return (await self.cluster.refresh()).topology
+
+    async def _verify(self, wait_s: float | None) -> Report:
+        return await verify(self.cluster.quiet(), wait_s)
+
+    def _log(self, text: str, member: str = "") -> None:
+        self.entries.append(self.cluster.notify(text, member))

@@ -1,0 +1,245 @@
+"""Bring a deployment up and wait until it is proven, or check one that is there.
+
+`up`: plan, start, wait by gates, report. On a deployment that runs already it starts nothing and waits only for the
+proof. `verify`: one check, or a wait. `diagnose`: one check, kept as evidence whatever it found. Rules: members that
+the runtime holds back are started when PD grants timestamps; a member that ends during a wait ends the wait at once,
+also if a restart policy brings it back. One end is ignored once: that of a TiKV which asked for a timestamp too early.
+A wait that fails or is interrupted saves its evidence before it returns; members that run are left running, for they
+are evidence too, and the report says so.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections.abc import Callable
+from dataclasses import dataclass, replace
+from functools import partial
+from typing import TYPE_CHECKING
+
+from drillyard.access import ClusterAccess
+from drillyard.errors import Misuse, RuntimeRefusal, WrongState
+from drillyard.evidence import save as evidence
+from drillyard.health.causes import exit_diagnosis
+from drillyard.health.causes.exit_rules import TIMESTAMP_RACE
+from drillyard.health.checks import Gate, Status
+from drillyard.health.exits import EndedMember
+from drillyard.health.report import Diagnosis, Ending, Entry, Picture, Report, Saved, Trouble, report_of
+from drillyard.model.deployment import Deployment, Operation, name_option
+from drillyard.model.member import DeployedMember
+from drillyard.model.observation import Probe
+from drillyard.model.topology import Role
+from drillyard.operations import hosts_file
+from drillyard.operations.explain import explain, has_fallen, last_words, state_words
+from drillyard.runtimes.choice import Runtimes
+from drillyard.runtimes.contract import StoredPlan, UpRequest
+from drillyard.system.waiting import Deadline, to_its_end
+
+if TYPE_CHECKING:
+    from drillyard.watch.observer import Observer
+
+
+async def up(cluster: ClusterAccess, request: UpRequest) -> Report:
+    """Start what does not run yet and wait for all six gates."""
+    began = cluster.clock.now()
+    if request.topology is not None and not request.topology.of_role(Role.TIKV):
+        raise Misuse("the topology has no TiKV", "add at least one: without a store no gate after PD's can open")
+    plan = await cluster.runtime.prepare(request)
+    deployment = await cluster.refresh()
+    entries: list[Entry] = []
+    if not deployment.is_up:
+        with contextlib.suppress(evidence.EvidenceLost):  # a start removes nothing
+            await evidence.save_unseen_end(cluster.runtime, deployment, cluster.clock.now())
+        await _start(cluster, plan, entries)
+    is_over = partial(_is_cut_short, since=began)
+    return await _wait(cluster, _Wait(cluster.deployment, began, request.timeout_s, is_over, tuple(entries)))
+
+
+async def verify(cluster: ClusterAccess, wait_s: float | None = None) -> Report:
+    """Judge a deployment from one observation, or wait up to `wait_s` for it to become ready."""
+    began = cluster.clock.now()
+    deployment = await cluster.refresh()
+    if wait_s is not None:
+        return await _wait(cluster, _Wait(deployment, began, wait_s, partial(_fell, since=began)))
+    report, _ = await _check_once(cluster, began)
+    return report
+
+
+async def diagnose(cluster: ClusterAccess) -> Diagnosis:
+    """One observation with every question asked, as `verify` has it, and a bundle of all that can be known."""
+    began = cluster.clock.now()
+    await cluster.refresh()
+    report, picture = await _check_once(cluster, began)
+    subject = evidence.Subject("diagnosis", picture.deployment, picture, report, report.timeline)
+    saved = await _save(cluster, subject)
+    if report.trouble is not None:
+        report = replace(report, trouble=report.trouble.with_evidence(saved))
+    return Diagnosis(report, saved.text, saved.is_saved)
+
+
+async def _check_once(cluster: ClusterAccess, began: float) -> tuple[Report, Picture]:
+    # Imported late: the RPC library costs a quarter of a second, which the start of the members does not wait for.
+    from drillyard.watch.observer import SINGLE_CHECK_PATIENCE_S, Observer
+
+    async with Observer(cluster, since=began, patience_s=SINGLE_CHECK_PATIENCE_S) as observer:
+        picture = await observer.observe(to_the_end=True)
+    ending = Ending.OK if picture.readiness.is_ready else Ending.NOT_READY
+    report = report_of(picture, observer.timeline, {}, ending)
+    if ending is Ending.OK:
+        return report, picture
+    pace = replace(observer.pace, waited_s=0.0, quiet_s=0.0)  # one check has waited for nothing
+    trouble = await explain(cluster, picture, pace, ending)
+    return replace(report, trouble=trouble), picture
+
+
+@dataclass(frozen=True, slots=True)
+class _Wait:
+    deployment: Deployment
+    began: float
+    timeout_s: float
+    is_over: Callable[[Picture], bool]
+    entries: tuple[Entry, ...] = ()  # what was received before the wait began
+
+
+async def _wait(cluster: ClusterAccess, wait: _Wait) -> Report:
+    from drillyard.watch.observer import PATIENCE_S, Observer
+
+    observer = Observer(cluster, since=wait.began, patience_s=PATIENCE_S)
+    observer.timeline.extend(wait.entries)
+    try:
+        async with observer:
+            picture, is_over = await _until_proven(cluster, wait, observer)
+    except (asyncio.CancelledError, RuntimeRefusal) as error:
+        cause = "interrupted" if isinstance(error, asyncio.CancelledError) else str(error)
+        await _save_cut_short(cluster, wait.deployment, cause, observer)
+        raise
+    if picture.readiness.is_ready:
+        return report_of(picture, observer.timeline, observer.opened, Ending.OK)
+    fell = is_over and _fell(picture, wait.began)
+    ending = Ending.MEMBER_EXITED if fell else Ending.NOT_READY
+    trouble = await explain(cluster, picture, observer.pace, ending)
+    report = replace(report_of(picture, observer.timeline, observer.opened, ending), trouble=trouble)
+    subject = evidence.Subject(ending.value, picture.deployment, picture, report, tuple(observer.timeline))
+    return replace(report, trouble=trouble.with_evidence(await _save(cluster, subject)))
+
+
+async def _until_proven(cluster: ClusterAccess, wait: _Wait, observer: Observer) -> tuple[Picture, bool]:
+    """The picture that ends the wait, and whether it was over before its time."""
+    deadline = Deadline.after(cluster.clock, wait.timeout_s)
+    rest = _Rest(cluster.runtime, wait.deployment.name)
+    try:
+        while True:
+            picture, is_over = await observer.until(
+                lambda picture: rest.start_when_due(picture) or wait.is_over(picture), deadline.left_s
+            )
+            rest.check()
+            if picture.readiness.is_ready or not is_over or not await _start_again(cluster, wait, observer, picture):
+                return picture, is_over
+    finally:
+        await rest.settle()
+
+
+class _Rest:
+    """The members that are held back. Their start is a task of its own, because an observation may be cancelled."""
+
+    def __init__(self, runtime: Runtimes, name: str) -> None:
+        self._runtime = runtime
+        self._name = name
+        self._starting: asyncio.Future[None] | None = None
+
+    def start_when_due(self, picture: Picture) -> bool:
+        """Start them once, as soon as PD grants timestamps; whether that has failed."""
+        is_due = picture.readiness.of(Gate.TIMESTAMPS).status is Status.HOLDS
+        if self._starting is None and is_due and any(member.is_held_back for member in picture.deployment.members):
+            self._starting = asyncio.ensure_future(to_its_end(self._runtime.start_rest(self._name)))
+        return self._starting is not None and self._starting.done() and self._starting.exception() is not None
+
+    def check(self) -> None:
+        """Raise what their start raised."""
+        if self._starting is not None and self._starting.done():
+            self._starting.result()
+
+    async def settle(self) -> None:
+        """Half a start has no defined state."""
+        if self._starting is not None:
+            await asyncio.gather(self._starting, return_exceptions=True)
+
+
+async def _start_again(cluster: ClusterAccess, wait: _Wait, observer: Observer, picture: Picture) -> bool:
+    """Whether every end in the picture is a TiKV's first loss of the race for a timestamp; those run again then."""
+    races = []
+    for member in picture.deployment.members:
+        if not has_fallen(picture, member, wait.began):
+            continue
+        words = await last_words(cluster, member, wait.began)
+        cause = exit_diagnosis.cause_of(EndedMember(member, words.lines))
+        is_race = cause is not None and cause.name == TIMESTAMP_RACE
+        if member.role is not Role.TIKV or not is_race or observer.is_exit_ignored(member.name):
+            return False
+        races.append((member, cause))
+    for member, cause in races:
+        assert member.exit is not None
+        assert cause is not None
+        observer.ignore_exit(member.name, member.exit.at)
+        observer.note(f"{cause.text}; it is started once more", member=member.name)
+        if not member.running:
+            with contextlib.suppress(WrongState):  # its restart policy was quicker
+                await cluster.runtime.act(picture.deployment.name, member.name, Operation.START)
+    return bool(races)
+
+
+async def _start(cluster: ClusterAccess, plan: StoredPlan, entries: list[Entry]) -> None:
+    """Start the members. A start that is refused or interrupted on the way saves the evidence of what was made."""
+
+    def log(text: str) -> None:
+        entries.append(cluster.notify(text))
+
+    for left in await asyncio.to_thread(hosts_file.forget, plan.directory):
+        log(f"what was left: {left}")
+    try:
+        cluster.update(await cluster.runtime.start(plan, log))
+    except (asyncio.CancelledError, RuntimeRefusal) as error:
+        with contextlib.suppress(RuntimeRefusal):
+            deployment = await cluster.refresh()
+            if any(member.running or member.exit is not None for member in deployment.members):
+                cause = "interrupted" if isinstance(error, asyncio.CancelledError) else str(error)
+                await _save_cut_short(cluster, deployment, cause)
+        raise
+
+
+async def _save_cut_short(
+    cluster: ClusterAccess, deployment: Deployment, cause: str, observer: Observer | None = None
+) -> None:
+    """The evidence of a wait that does not come to its end, and a word to the listener about where it is."""
+    now = cluster.clock.now()
+    with contextlib.suppress(RuntimeRefusal):
+        deployment = await cluster.refresh()
+    entries = (*(observer.timeline if observer else ()), Entry(now, cause))
+    picture = observer.last if observer else None
+    if cluster.runtime.home.is_owned(deployment.name):
+        trouble = Trouble(Ending.INTERRUPTED, f"{deployment.name}: {cause}; the cluster is removed")
+    else:
+        trouble = Trouble(
+            Ending.INTERRUPTED,
+            f"{deployment.name}: {cause}; the members keep running",
+            next_command=f"drillyard verify --wait{name_option(deployment.name)}",
+            state=state_words(deployment),
+        )
+    subject = evidence.Subject("cut-short", deployment, picture, None, entries, trouble)
+    cluster.listener.cut_short(trouble.with_evidence(await _save(cluster, subject)))
+
+
+async def _save(cluster: ClusterAccess, subject: evidence.Subject) -> Saved:
+    return await evidence.save_if_possible(cluster.runtime, subject, cluster.clock.now())
+
+
+def _is_cut_short(picture: Picture, since: float) -> bool:
+    """Nobody who waits for a start wants to wait on when a member is down, however it came to that."""
+    members = picture.deployment.members
+    seen = [picture.observation.answer(Probe.PROCESS, member.name, DeployedMember) for member in members]
+    is_down = any(one is not None and not one.running and one.ended_at and not one.is_attached for one in seen)
+    return is_down or _fell(picture, since)
+
+
+def _fell(picture: Picture, since: float) -> bool:
+    return any(has_fallen(picture, member, since) for member in picture.deployment.members)

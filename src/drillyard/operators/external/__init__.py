@@ -1,0 +1,1 @@
+"""Runs operators that are separate programs, optionally in a sandbox."""

@@ -1,0 +1,70 @@
+"""A command that lives as long as a block, with all that it starts. `external.supervisor` is the other side."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import sys
+from collections.abc import AsyncIterator, Mapping, Sequence
+from contextlib import asynccontextmanager, suppress
+from dataclasses import dataclass
+from pathlib import Path
+
+from drillyard.operators.external import supervisor
+from drillyard.system.processes import kill_group
+from drillyard.system.waiting import to_its_end
+
+END_S = 20.0
+
+
+@dataclass(frozen=True, slots=True)
+class Launch:
+    """The arguments of a supervisor, and its whole environment."""
+
+    words: Sequence[str]
+    environment: Mapping[str, str]
+
+
+def supervised(command: Sequence[str], environment: Mapping[str, str], folder: Path) -> Launch:
+    """On this machine. `folder` is removed when the command is over."""
+    return Launch((sys.executable, "-I", "-S", supervisor.__file__, str(folder), *command), environment)
+
+
+@asynccontextmanager
+async def running(launch: Launch, output: Path | None) -> AsyncIterator[asyncio.Task[str]]:
+    """Gives a task whose result says how the command ended: empty for exit code 0. Only this user can read `output`."""
+    descriptor = os.open(output or os.devnull, os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600)
+    try:
+        process = await asyncio.create_subprocess_exec(
+            *launch.words,
+            env=launch.environment,
+            stdin=asyncio.subprocess.PIPE,
+            stdout=asyncio.subprocess.PIPE,
+            stderr=descriptor,
+            start_new_session=True,
+        )
+    finally:
+        os.close(descriptor)
+    ending = asyncio.create_task(_ending(process))
+    try:
+        yield ending
+    finally:
+        ending.cancel()
+        await to_its_end(_end(process))
+
+
+async def _ending(process: asyncio.subprocess.Process) -> str:
+    assert process.stdout is not None
+    line = await process.stdout.readline()
+    return line.decode("utf-8", "replace").strip() if line else "it was killed, or could not be started"
+
+
+async def _end(process: asyncio.subprocess.Process) -> None:
+    assert process.stdin is not None
+    process.stdin.close()
+    try:
+        await asyncio.wait_for(process.wait(), END_S)
+    except TimeoutError:
+        with suppress(PermissionError):  # macOS, when only a zombie is left
+            kill_group(process.pid)
+        await process.wait()

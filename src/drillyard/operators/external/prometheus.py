@@ -1,0 +1,106 @@
+"""A real Prometheus for one trial, on loopback. It scrapes the members, also new ones, and has Drillyard's alerts."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import shutil
+import socket
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager, closing, suppress
+from pathlib import Path
+from tempfile import TemporaryDirectory
+
+from drillyard.access import ClusterAccess
+from drillyard.clients.calls import CallFailed
+from drillyard.clients.http import HttpClient
+from drillyard.errors import DrillyardError, Misuse, StartRefused
+from drillyard.monitoring.rules import alert_rules
+from drillyard.monitoring.scraping import PURPOSE, scrape_config
+from drillyard.operations.status import scrape_tls
+from drillyard.operators.external.process_group import running, supervised
+from drillyard.system.http_server import LOOPBACK
+from drillyard.system.waiting import Deadline, until
+
+INTERVAL_S = 5
+START_S, ANSWER_S = 60.0, 5.0
+
+
+def program() -> str:
+    """Raises Misuse."""
+    found = shutil.which("prometheus")
+    if found is None:
+        raise Misuse("there is no `prometheus` on the PATH", "install Prometheus, or leave --prometheus out")
+    return found
+
+
+@asynccontextmanager
+async def serving(binary: str, cluster: ClusterAccess) -> AsyncIterator[str]:
+    """Gives its URL when it is ready. Raises StartRefused."""
+    with TemporaryDirectory(prefix="drillyard-prometheus-", ignore_cleanup_errors=True) as made:
+        folder, address = Path(made), _free_address()
+        config, log = _Config(cluster, folder), folder / "log"
+        await config.renew()
+        flags = (f"--config.file={config.path}", f"--web.listen-address={address}", "--web.enable-lifecycle")
+        launch = supervised((binary, *flags, f"--storage.tsdb.path={folder / 'data'}"), os.environ, folder)
+        log.touch(mode=0o600)
+        with closing(HttpClient(address)) as client, log.open(errors="replace") as written:
+            async with running(launch, log) as ending:
+                await until(lambda: _has_started(client, ending), Deadline.after(cluster.clock, START_S), poll_s=0.2)
+                if ending.done() or not await _has_started(client, ending):
+                    last = "".join(written.readlines()[-1:]).strip()
+                    raise StartRefused(f"Prometheus did not start: {last}", f"try `{binary} --version`")
+                following = asyncio.create_task(_follow(config, client))
+                try:
+                    yield f"http://{address}"
+                finally:
+                    following.cancel()
+
+
+def _free_address() -> str:
+    with socket.create_server((LOOPBACK, 0)) as probe:
+        return f"{LOOPBACK}:{probe.getsockname()[1]}"
+
+
+async def _has_started(client: HttpClient, ending: asyncio.Task[str]) -> bool | None:
+    """True when it is ready, or has ended."""
+    with suppress(CallFailed):
+        if ending.done() or (await client.get("/-/ready", timeout_s=ANSWER_S)).status == 200:
+            return True
+    return None
+
+
+async def _follow(config: _Config, client: HttpClient) -> None:
+    is_stale = False
+    while True:
+        await asyncio.sleep(INTERVAL_S)
+        with suppress(DrillyardError):  # the next round tries again
+            if is_stale := await config.renew() or is_stale:
+                is_stale = (await client.send("POST", "/-/reload", timeout_s=ANSWER_S)).status != 200
+
+
+class _Config:
+    """The configuration file. A container that is stopped has no address, and stays a target at its last one."""
+
+    def __init__(self, cluster: ClusterAccess, folder: Path) -> None:
+        self.path = folder / "prometheus.yaml"
+        self._rules = folder / "rules.yaml"
+        self._rules.write_text(alert_rules(INTERVAL_S), encoding="utf-8")
+        self._cluster = cluster
+        self._dialled: dict[str, str] = {}
+        self._text = ""
+
+    async def renew(self) -> bool:
+        """Whether the file has changed."""
+        deployment = await self._cluster.refresh()
+        reach = await self._cluster.connect()
+        for member in deployment.members:
+            with suppress(OSError):
+                self._dialled[member.name] = reach.dial(member.addresses[PURPOSE[member.role].value])
+        known = [member for member in deployment.members if member.name in self._dialled]
+        targets = {role: {one.name: self._dialled[one.name] for one in known if one.role is role} for role in PURPOSE}
+        text = scrape_config(deployment.name, targets, INTERVAL_S, None, str(self._rules), scrape_tls(targets))
+        has_changed, self._text = text != self._text, text
+        if has_changed:
+            self.path.write_text(text, encoding="utf-8")
+        return has_changed

@@ -1,0 +1,203 @@
+"""Where an operator's program runs: as it is, in bubblewrap, or in a container.
+
+A sandbox shows the system's programs, pd-ctl, the operator's own files and the trial's folder, all read-only. It has
+its own processes and environment. It shares the machine's network, because the cluster and a model are reached by it.
+"""
+
+from __future__ import annotations
+
+import os
+import shutil
+import subprocess
+import sys
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Protocol
+
+import drillyard
+from drillyard.errors import Misuse, StartRefused
+from drillyard.operators.external import supervisor
+from drillyard.operators.external.process_group import Launch, supervised
+from drillyard.system.processes import IS_LINUX
+
+IMAGE, IMAGE_VARIABLE = "python:3", "DRILLYARD_SANDBOX_IMAGE"
+SYSTEM_PATH = "/usr/local/bin:/usr/bin:/bin"
+PD_CTL = "/tools/pd-ctl"
+TMP = "/tmp"  # noqa: S108  # the sandbox's own
+PROBE_S = 30.0
+_SYSTEM = ("/usr", "/bin", "/sbin", "/lib", "/lib32", "/lib64")
+_ETC = ("alternatives", "ca-certificates", "hosts", "ld.so.cache", "nsswitch.conf", "pki", "resolv.conf", "ssl/certs")
+_ISOLATION = "no view of the home, the drills or the members' processes; the machine's network is shared"
+
+
+class Place(Protocol):
+    @property
+    def separation(self) -> str:
+        """For the tape."""
+
+    @property
+    def python(self) -> str:
+        """An interpreter that runs there."""
+
+    def launch(self, words: Sequence[str], variables: Mapping[str, str], folder: Path) -> Launch:
+        """`folder` has the trial's files for the operator."""
+
+
+class Unconfined:
+    separation = "none: the program runs as the same user"
+    python = sys.executable
+
+    def __init__(self, program: str) -> None:
+        _found(program)
+
+    def launch(self, words: Sequence[str], variables: Mapping[str, str], folder: Path) -> Launch:
+        return supervised(words, {**os.environ, **variables}, folder)
+
+
+@dataclass(frozen=True, slots=True)
+class Shared:
+    """What a sandbox gets of this machine, and what stays hidden even inside these paths."""
+
+    paths: tuple[Path, ...]
+    variables: Mapping[str, str]
+    home: Path
+
+    def hidden_in(self, shown: Iterable[Path]) -> Iterator[Path]:
+        """Drillyard's home and its package, which has the drills, by the paths at which they would be seen."""
+        secret = (self.home.resolve(), Path(drillyard.__file__).parent.resolve())
+        for path in shown:
+            real = path.resolve()
+            yield from (path / one.relative_to(real) for one in secret if one.is_relative_to(real) and one.is_dir())
+            for prefix in (path, path / "local") if path.is_dir() else ():
+                yield from prefix.glob("lib/python*/*-packages/drillyard")
+
+
+def sandbox(words: Sequence[str], paths: Sequence[Path], names: Sequence[str], home: Path) -> Place:
+    """For this command, with more `paths` and the variables of these `names`. Raises RuntimeRefusal."""
+    for path in paths:
+        if not path.exists():
+            raise Misuse(f"{path} does not exist", "give --sandbox-path a file or a folder")
+    for name in names:
+        if name not in os.environ:
+            raise Misuse(f"the variable {name!r} is not set", "set it, and give --sandbox-env only its name")
+    files = [Path(word) for word in words if os.path.isfile(word)]  # noqa: PTH113  # a word can be too long for a path
+    shown = tuple(Path(os.path.abspath(path)) for path in (*paths, *files))  # noqa: PTH100  # keeps symbolic links
+    shared = Shared(shown, {name: os.environ[name] for name in names}, home)
+    image = os.environ.get(IMAGE_VARIABLE)
+    if not image and (bwrap := shutil.which("bwrap")):
+        return Bubblewrap(bwrap, words[0], shared)
+    if docker := shutil.which("docker"):
+        return ContainerSandbox(docker, image or IMAGE, shared)
+    raise Misuse("a sandbox needs bubblewrap or Docker, and neither is on the PATH", "install one of them")
+
+
+class Bubblewrap:
+    separation = f"sandbox (bubblewrap): {_ISOLATION}"
+
+    def __init__(self, bwrap: str, program: str, shared: Shared) -> None:
+        self._shared = shared
+        self._program = _found(program)
+        if self._program.parent.name == "shims":  # of a version manager, which is not visible inside
+            self._program = _found(program, SYSTEM_PATH)
+        python = Path(sys.executable).resolve()
+        self.python = str(python)
+        system = [Path(one) for one in _SYSTEM if Path(one).exists()]
+        own = {*shared.paths, *_installation_of(self._program), *_installation_of(python)}
+        shown = [*system, *_outermost(own, system)]
+        self._options = [
+            *(bwrap, "--unshare-all", "--share-net", "--unshare-user", "--uid", "1000", "--gid", "1000"),
+            *("--cap-drop", "ALL", "--die-with-parent", "--new-session"),
+            *("--proc", "/proc", "--remount-ro", "/proc", "--dev", "/dev", "--tmpfs", TMP),
+            *(word for path in shown for word in ("--ro-bind", str(path), str(path))),
+            *(word for name in _ETC for word in ("--ro-bind-try", f"/etc/{name}", f"/etc/{name}")),
+            *(("--ro-bind", pd_ctl, PD_CTL) if (pd_ctl := shutil.which("pd-ctl")) else ()),
+        ]
+        self._shown = shown
+        _probe((*self._options, "/bin/sh", "-c", ":"), "bubblewrap", f"allow user namespaces, or set {IMAGE_VARIABLE}")
+
+    def launch(self, words: Sequence[str], variables: Mapping[str, str], folder: Path) -> Launch:
+        (folder / "passwd").write_text(f"operator:x:1000:1000::{TMP}:/bin/sh\n", encoding="utf-8")
+        here = str(Path.cwd())
+        command = (
+            *self._options,
+            *(word for path in self._shared.hidden_in(self._shown) for word in ("--tmpfs", str(path))),
+            *("--ro-bind", str(folder), str(folder), "--ro-bind", str(folder / "passwd"), "/etc/passwd"),
+            *("--dir", here, "--chdir", here, "--", str(self._program), *words[1:]),
+        )
+        own = {"PATH": f"{self._program.parent}:{SYSTEM_PATH}:{Path(PD_CTL).parent}", "HOME": TMP, "LANG": "C.UTF-8"}
+        return supervised(command, {**own, **self._shared.variables, **variables}, folder)
+
+
+class ContainerSandbox:
+    """The supervisor runs inside, so the container ends when the pipe to `docker run` is closed."""
+
+    python = "python3"
+
+    def __init__(self, docker: str, image: str, shared: Shared) -> None:
+        self.separation = f"sandbox (container of {image}): {_ISOLATION}"
+        self._docker, self._image, self._shared = docker, image, shared
+        fix = f"start Docker and run `docker pull {image}`, or name an image with Python and curl in {IMAGE_VARIABLE}"
+        _probe((docker, "image", "inspect", "--", image), "the sandbox's container", fix)
+
+    def launch(self, words: Sequence[str], variables: Mapping[str, str], folder: Path) -> Launch:
+        inner = str(shutil.copy(supervisor.__file__, folder))
+        shown = _outermost({*self._shared.paths, folder}, [Path(one) for one in _SYSTEM])  # the image has its own
+        passed = {**self._shared.variables, **variables}
+        mounts = [(str(path), str(path)) for path in shown]
+        if IS_LINUX and (pd_ctl := shutil.which("pd-ctl")):
+            mounts.append((pd_ctl, "/usr/local/bin/pd-ctl"))
+        command = (
+            *(self._docker, "run", "--rm", "--interactive", "--network", "host", "--log-driver", "none"),
+            *("--user", f"{os.getuid()}:{os.getgid()}", "--cap-drop", "ALL", "--security-opt", "no-new-privileges"),
+            *(word for source, target in mounts for word in ("--volume", f"{source}:{target}:ro")),
+            *(word for path in set(self._shared.hidden_in(shown)) for word in ("--tmpfs", str(path))),
+            *(word for name in (f"HOME={TMP}", *passed) for word in ("--env", name)),
+            *("--workdir", str(Path.cwd()), "--entrypoint", self.python, self._image, "-I", inner, "", *words),
+        )
+        return Launch(command, {**os.environ, **passed})
+
+
+def _found(program: str, path: str | None = None) -> Path:
+    found = shutil.which(program, path=path)
+    if found is None:
+        fix = "give a command, such as 'exec:python3 my-operator.py'"
+        raise Misuse(f"{program} is not there, or it cannot be executed", fix)
+    return Path(os.path.abspath(found))  # noqa: PTH100  # a virtual environment is known by the link
+
+
+def _installation_of(program: Path) -> Iterator[Path]:
+    """The program; in a virtual environment also that, and its Python."""
+    yield from _links_from(program)
+    prefix = program.parent.parent
+    if (prefix / "pyvenv.cfg").is_file():
+        yield prefix
+        yield from _links_from(prefix / "bin" / "python")
+
+
+def _links_from(program: Path) -> Iterator[Path]:
+    """Each step from a symbolic link to its file; for Python also the folder with its library."""
+    yield program
+    prefix = program.parent.parent
+    if program.is_symlink():
+        yield from _links_from(Path(os.path.normpath(program.parent / program.readlink())))
+    elif program.name.startswith("python") and prefix != prefix.parent and any(prefix.glob("lib/python*/os.py")):
+        yield prefix
+
+
+def _outermost(paths: Iterable[Path], shown: Sequence[Path]) -> list[Path]:
+    """Those that are not inside another one, or inside what is shown already."""
+    found: list[Path] = []
+    for path in sorted(paths):
+        if not any(path.is_relative_to(other) for other in (*shown, *found)):
+            found.append(path)
+    return found
+
+
+def _probe(command: Sequence[str], what: str, fix: str) -> None:
+    try:
+        done = subprocess.run(command, stdin=subprocess.DEVNULL, capture_output=True, timeout=PROBE_S, check=False)
+    except subprocess.TimeoutExpired:
+        raise StartRefused(f"{what} cannot be started: no answer within {PROBE_S:.0f} s", fix) from None
+    if done.returncode:
+        raise StartRefused(f"{what} cannot be started: {done.stderr.decode(errors='replace').strip()}", fix)

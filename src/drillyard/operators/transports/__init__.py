@@ -1,0 +1,1 @@
+"""Serves an operator's session over HTTP and MCP."""

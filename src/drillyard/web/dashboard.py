@@ -1,0 +1,38 @@
+"""Show one cluster: a session that watches it, and the server of its page, until cancelled or one of them fails."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+
+from drillyard.actions.executor import ActionExecutor
+from drillyard.api import Cluster
+from drillyard.system.asgi_server import serve
+from drillyard.system.http_server import LOOPBACK
+from drillyard.web.page import live_page
+from drillyard.web.server import Source, app_of, new_token
+from drillyard.web.session import Session
+
+
+async def show(
+    session: Session, cluster: Cluster, executor: ActionExecutor, port: int, on_ready: Callable[[str], object]
+) -> None:
+    """`on_ready` receives the address, which is the secret, once the page can be opened."""
+
+    async def logs(member: str, lines: int) -> list[str]:
+        return [line.text for line in await cluster.logs(member, lines)][-lines:]
+
+    token = new_token()
+    source = Source(live_page(cluster.name), executor, session.states, logs, session.answer)
+    serving = serve(app_of(source, token), port, lambda given: on_ready(f"http://{LOOPBACK}:{given}/{token}/"))
+    tasks = [asyncio.create_task(session.run()), asyncio.create_task(serving)]
+    try:
+        done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
+        for task in done:
+            assert not task.cancelled(), "nobody has cancelled it, and it must not end in silence"
+            task.result()
+    finally:
+        session.end()
+        for task in tasks:
+            task.cancel()
+        await asyncio.gather(*tasks, return_exceptions=True)

@@ -1,0 +1,275 @@
+"""The state of the live page, as one JSON document in a few parts, made of what is known of a cluster. Pure.
+
+Rules: verdicts, causes, costs and what operators may do come from the judge and the action table; here they are only
+put together. A part that did not change is equal to what it was, so that only changes need to be sent.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import asdict, dataclass
+from typing import TYPE_CHECKING, Any
+
+from drillyard.actions.table import actions
+from drillyard.evidence.report.parts import TONES
+from drillyard.health.checks import NOT_WRITTEN, Gate, Status
+from drillyard.health.cost import LoadSecond, cost_of
+from drillyard.health.report import Picture, gate_rows, leader_of, member_rows
+from drillyard.health.survivability import Survivability, survivability_of
+from drillyard.model.observation import Observation, RegionsSeen, StoreSeen, StoresSeen
+from drillyard.model.observation import Probe as Probes
+from drillyard.model.topology import Role
+from drillyard.output import json_output
+from drillyard.watch.alerts import MEANINGS
+
+if TYPE_CHECKING:
+    from drillyard.drills.trial.public_view import TrialNotice
+    from drillyard.faults.ledger import FaultEntry
+    from drillyard.health.causes.cause import Cause
+    from drillyard.health.incidents import Incident
+    from drillyard.health.outage import Gap
+    from drillyard.health.report import Entry, MemberRow, Trouble
+
+State = dict[str, Any]
+
+
+@dataclass(frozen=True, slots=True)
+class Episode:
+    """An incident from its beginning on, with the cause that was found while it was open."""
+
+    incident: Incident
+    cause: Cause | None = None
+
+    @property
+    def text(self) -> str:
+        return self.cause.text if self.cause is not None else self.incident.finding.text
+
+
+@dataclass(frozen=True, slots=True)
+class OperatorAct:
+    """An action that an operator took or tried to take."""
+
+    at: float
+    name: str
+    arguments: Mapping[str, Any]
+    reason: str
+    outcome: str
+    why: str
+
+
+@dataclass(frozen=True, slots=True)
+class PageData:
+    """All that is known of a cluster now, and of the last half hour. `trouble` is that of the first closed gate; its
+    cause is None when nobody knows it."""
+
+    deployment: str
+    program: str = "drillyard"  # as this person calls it
+    picture: Picture | None = None  # None: not observed yet
+    trouble: Trouble | None = None
+    episodes: tuple[Episode, ...] = ()
+    entries: tuple[Entry, ...] = ()
+    gaps: tuple[Gap, ...] = ()
+    load: tuple[LoadSecond, ...] = ()
+    faults: tuple[FaultEntry, ...] = ()
+    acts: tuple[OperatorAct, ...] = ()
+    may_act: bool = False
+    trial: TrialNotice | None = None
+    may_answer: bool = False  # the trial's operator is a person
+
+
+def state_of(known: PageData) -> State:
+    """The parts of the page, each by its name."""
+    picture = known.picture
+    if picture is None:
+        return {"deployment": known.deployment, "program": known.program, "at": None}
+    seen = picture.observation
+    survivability = survivability_of(seen)
+    return {
+        "deployment": known.deployment,
+        "program": known.program,
+        "at": round(seen.at, 3),
+        "may_act": known.may_act,
+        "trial": None if known.trial is None else asdict(known.trial) | {"may_answer": known.may_answer},
+        "head": _head(known, picture),
+        "tolerates": list(survivability.text),
+        "members": list(_members(known, picture, survivability)),
+        "gates": [json_output.of_gate(row) for row in gate_rows(picture.readiness, {})],
+        "regions": _regions(seen),
+        "events": sorted(_events(known, seen.at), key=lambda event: event["at"]),
+        "load": [[round(one.at, 1), one.operations, one.failed, one.p50_ms, one.p99_ms] for one in known.load],
+    }
+
+
+# ---- the headline ----
+
+
+def _head(known: PageData, picture: Picture) -> State:
+    """The cause, its cost and the fix; or that all is well, and how the last incident ended."""
+    now = picture.observation.at
+    going_on = [one for one in known.episodes if one.incident.is_open]
+    if picture.readiness.is_ready and not going_on:
+        title = "The cluster is healthy" if known.trial is None else "All gates are open"  # they miss some faults
+        title = title if picture.observation.started.may_write else f"The cluster serves reads, {NOT_WRITTEN}"
+        return {"tone": "good", "title": title, "last": _last(known)}
+    trouble = known.trouble
+    cause = trouble.cause if trouble is not None else None
+    first = min((one.incident.first for one in going_on), default=now)
+    cost = cost_of(first, now, known.gaps, known.load)
+    closed = picture.readiness.first_closed
+    if trouble is not None and trouble.is_down:
+        fix = trouble.next_command and f"`{trouble.next_command}`"
+        return {"tone": "bad", "title": trouble.text, "since": round(first, 3), "cost": cost.text, "fix": fix}
+    texts = [cause.text] if cause is not None else []
+    texts += [one.text for one in going_on if cause is None or one.cause != cause]
+    if not texts and closed is not None:
+        texts = [closed.text]
+    serves = picture.readiness.of(Gate.DATA_PATH).status is Status.HOLDS
+    members = list(cause.members) if cause is not None else _members_of(going_on)
+    return {
+        "tone": "warn" if serves and cost.is_over else "bad",
+        "title": texts[0],
+        "since": round(first, 3),
+        "cost": cost.text,
+        "data": cause.data if cause is not None else "",
+        "fix": cause.fix if cause is not None else "",
+        "members": members,
+        "offers": _offers(picture, members) if known.may_act and known.trial is None else [],
+        "meaning": list(dict.fromkeys(MEANINGS[one.incident.finding.symptom].description for one in going_on)),
+        "others": texts[1:],
+    }
+
+
+def _offers(picture: Picture, members: Sequence[str]) -> list[State]:
+    """What may bring these members back. Of one that does not run, the main repair is the most specific one."""
+    found = []
+    for row in member_rows(picture.deployment):
+        repairs = [one for one in actions().values() if one.is_repair and one.is_for(row.role, row.state)]
+        for at, one in enumerate(sorted(repairs, key=lambda one: len(one.states)) if row.name in members else ()):
+            found.append({"action": one.name, "member": row.name, "is_main": not at and row.state != "running"})
+    return found
+
+
+def _last(known: PageData) -> State | None:
+    """The last trouble: incidents that overlapped are one, named by the first of which the cause was found."""
+    trouble: list[Episode] = []
+    for one in sorted(known.episodes, key=lambda one: one.incident.last, reverse=True):
+        if trouble and one.incident.last < min(other.incident.first for other in trouble):
+            break
+        trouble.append(one)
+    if not trouble:
+        return None
+    trouble.sort(key=lambda one: (one.cause is None, one.incident.first))
+    begins = min(one.incident.first for one in trouble)
+    ends = max(one.incident.last for one in trouble)
+    cost = cost_of(begins, ends, known.gaps, known.load)
+    return {"text": trouble[0].text, "at": round(begins, 3), "end": round(ends, 3), "cost": cost.text}
+
+
+def _members_of(episodes: Sequence[Episode]) -> list[str]:
+    return [one.incident.finding.member for one in episodes if one.incident.finding.member]
+
+
+# ---- members ----
+
+
+def _members(known: PageData, picture: Picture, survivability: Survivability) -> Iterator[State]:
+    seen = picture.observation
+    stores = _stores(seen)
+    leader = leader_of(seen)
+    critical = {loss.member for margin in (survivability.pd, survivability.tikv) for loss in margin.critical}
+    for row in member_rows(picture.deployment, seen):
+        store = stores.get(row.name)
+        yield {
+            **json_output.of_member(row),
+            "exit_text": row.exit_text,
+            "is_leader": row.name == leader,
+            "is_critical": row.name in critical,
+            "leads": store.leader_count if store is not None else None,
+            "holds": store.region_count if store is not None else None,
+            "store_state": store.state if store is not None else "",
+            "can": list(_can(row)) if known.may_act else [],
+        }
+
+
+def _stores(seen: Observation) -> dict[str, StoreSeen]:
+    """PD's entries, by the members that they are about."""
+    names = {member.address: member.name for member in seen.started.of_role(Role.TIKV)}
+    found = seen.answer_once(Probes.STORES, StoresSeen)
+    return {names.get(one.address, one.address): one for one in found.stores} if found is not None else {}
+
+
+def _can(row: MemberRow) -> Iterator[str]:
+    """The actions that are about this member alone, and possible as it is now."""
+    return (action.name for action in actions().values() if action.changes and action.is_for(row.role, row.state))
+
+
+# ---- regions ----
+
+
+def _regions(seen: Observation) -> State | None:
+    """Each region as [id, store of its leader, stores of its peers, stores of peers that lack something]; a store is
+    identified by its place in `stores`."""
+    found = seen.answer_once(Probes.REGIONS, RegionsSeen)
+    if found is None:
+        return None
+    stores = _stores(seen)
+    names = [member.name for member in seen.started.of_role(Role.TIKV)]
+    names += [name for name in stores if name not in names]
+    place = {stores[name].store_id: at for at, name in enumerate(names) if name in stores}
+    rows = []
+    for region in found.regions:
+        lacking = {*region.pending, *region.down}
+        peers = [(place.get(peer.store_id, -1), peer.peer_id in lacking) for peer in region.peers]
+        rows.append(
+            [
+                region.region_id,
+                place.get(region.leader_store, -1),
+                [store for store, _ in peers],
+                [store for store, lacks in peers if lacks],
+            ]
+        )
+    return {"stores": names, "rows": rows, "is_complete": found.is_complete}
+
+
+# ---- the time line ----
+
+
+def _events(known: PageData, now: float) -> Iterator[State]:
+    """Everything that happened; `end` is None while it goes on, and left out for what has no length."""
+    for episode in known.episodes:
+        incident = episode.incident
+        end = None if incident.is_open else round(incident.last, 3)
+        cost = cost_of(incident.first, end or now, known.gaps, known.load)
+        yield {"lane": "incident", "tone": "bad", "at": round(incident.first, 3), "end": end} | {
+            "text": episode.text,
+            "member": incident.finding.member,
+            "cost": cost.text,
+        }
+    for gap in known.gaps:
+        text = f"no writes to regions that {gap.left} led, for {gap.length_s:.1f} s"
+        end = None if gap.ends is None else round(gap.ends, 3)
+        yield {
+            "lane": "outage",
+            "tone": "bad",
+            "at": round(gap.begins, 3),
+            "end": end,
+            "text": text,
+            "member": gap.left,
+        }
+    for fault in known.faults:
+        if fault.since is not None:
+            wanted = fault.intent
+            text = f"fault {wanted.kind} on {wanted.target}: {fault.effect or 'no effect seen'}"
+            end = None if fault.is_open else round(fault.changed_at, 3)
+            yield {"lane": "fault", "tone": "warn", "at": round(fault.since, 3), "end": end, "text": text, "member": ""}
+    for act in known.acts:
+        words = " ".join((act.name, *map(str, act.arguments.values())))
+        text = f"{words}: {act.outcome}" + (f" ({act.why})" if act.why else "")
+        text += f". Reason: {act.reason}" if act.reason else ""
+        yield {"lane": "action", "tone": "notice", "at": round(act.at, 3), "text": text, "member": ""}
+    for entry in known.entries:
+        tone = TONES.get(entry.what, "")
+        yield {"lane": "member" if entry.member else "gate", "tone": tone, "at": round(entry.at, 3)} | {
+            "text": entry.text,
+            "member": entry.member,
+        }

@@ -1,0 +1,223 @@
+"""`attach` by the command line. The cluster runs under another home, as somebody else's would."""
+
+import asyncio
+import json
+import signal
+from contextlib import contextmanager
+
+import httpx
+import pytest
+from mcp import Client, StdioServerParameters
+from test_cli_web import state_when
+
+from drillyard.actions.table import actions
+from drillyard.cli import exit_codes
+from tests.support.ports import free_port
+from tests.support.sent_requests import Recorder, changes_in
+from tests.support.shell import CLI, Shell
+from tests.support.tls_files import security, write_certificate
+
+pytestmark = pytest.mark.timeout(400)
+PROD = ("--name", "prod")
+
+
+class Attached:
+    def __init__(self, owner, tmp_path, *up):
+        self.owner, self.shell, self.recorder = owner, Shell(tmp_path / "other"), Recorder(tmp_path / "sent")
+        self.members = owner("up", "--json", *up).document["report"]["members"]
+        self.pd = self.members[0]["addresses"]["client"]
+        self.shell.env |= self.recorder.environment
+
+    def __call__(self, *words):
+        return self.shell(*words, *PROD)
+
+    def attach(self, *options):
+        return self.shell("attach", "prod", *options)
+
+    def requests(self):
+        return self.recorder.take({int(one.split(":")[1]) for row in self.members for one in row["addresses"].values()})
+
+    def name_of(self, member):
+        """Ours for the owner's member."""
+        rows = self("status", "--json").document["deployment"]["members"]
+        address = next(row["addresses"]["client"] for row in self.members if row["name"] == member)
+        return next(row["name"] for row in rows if row["addresses"]["client"] == address)
+
+    @contextmanager
+    def serving(self, *words):
+        with self.shell.begin(*words, *PROD) as process:
+            try:
+                yield process.stdout
+            finally:
+                process.send_signal(signal.SIGTERM)
+                process.wait(60)
+
+
+@pytest.fixture
+def prod(full, tmp_path):
+    attached = Attached(full, tmp_path)
+    assert attached.attach("--pd", attached.pd).code == exit_codes.OK
+    yield attached
+    # A reset keeps PD's configuration, so undo the eviction that a test may have requested.
+    httpx.delete(f"http://{attached.pd}/pd/api/v1/schedulers/evict-leader-scheduler", timeout=20)
+
+
+async def call_every_tool(prod, store):
+    """With arguments that pass their check, so that only the permission stands in the way."""
+    words = [*CLI[1:], "mcp", "--policy", "all", *PROD]
+    async with Client(StdioServerParameters(command=CLI[0], args=words, env=prod.shell.env)) as client:
+        answers = {}
+        for name, action in actions().items():
+            given = {}
+            for one in action.parameters:
+                if one.is_required:
+                    given[one.name] = ("pd0" if one.role == "pd" else store) if one.role is not None else "1"
+            answer = await client.call_tool(name.replace("-", "_"), given)
+            answers[name] = answer.is_error, answer.content[0].text
+        return answers
+
+
+def test_another_cluster_at_the_same_addresses_is_not_followed(drillyard, tmp_path):
+    topology = "--topology", str(drillyard.topology(1, 1))
+    prod = Attached(drillyard, tmp_path, *topology)
+    assert prod.attach("--pd", prod.pd, "--allow-writes", "--allow-actions").code == exit_codes.OK
+    drillyard("down", "--delete-data")
+    drillyard("up", *topology)
+    assert prod("verify", "--json").document["error"]["cause"]["name"] == "foreign-cluster"
+    assert prod("put", "k", "v").code != exit_codes.OK
+    assert prod("act", "set", "setting=schedule.max-snapshot-count", "value=9", "--yes").code != exit_codes.OK
+    assert changes_in(prod.requests()) == []
+    assert "another cluster is attached" in prod.attach("--pd", prod.pd.replace("127.0.0.1", "localhost")).err
+
+
+@pytest.mark.parametrize(("host", "code"), [("", exit_codes.OK), ("elsewhere.invalid", exit_codes.NOT_READY)])
+def test_tls_needs_certificates_for_the_addresses(drillyard, tmp_path, host, code):
+    write_certificate(tmp_path, host)
+    topology = drillyard.topology(1, 1)
+    topology.write_text(security(tmp_path) + topology.read_text())
+    prod = Attached(drillyard, tmp_path, "--topology", str(topology))
+    assert "--cacert" in prod.attach("--pd", prod.pd).err
+    files = "--cacert", f"{tmp_path}/cert.pem", "--cert", f"{tmp_path}/cert.pem", "--key", f"{tmp_path}/key.pem"
+    ran = prod.attach("--pd", f"https://{prod.pd}", *files)
+    assert ran.code == code
+    if code == exit_codes.OK:
+        assert prod("verify", "--wait").code == exit_codes.OK
+        assert "scheme: https" in prod("render", "prometheus").out
+    else:
+        assert "certificate" in ran.err
+
+
+@pytest.mark.parametrize(
+    ("words", "code", "why"),
+    [
+        (("prod",), 2, "--pd HOST:PORT"),
+        (("Prod!", "--pd", "127.0.0.1:1"), 2, "not a valid deployment name"),
+        (("prod", "--pd", "127.0.0.1"), 2, "HOST:PORT"),
+        (("prod", "--pd", "127.0.0.1:70000"), 2, "HOST:PORT"),
+        (("prod", "--pd", ""), 2, "HOST:PORT"),
+        (("prod", "--pd", "https://127.0.0.1:1"), 2, "--cacert"),
+        (("prod", "--pd", "127.0.0.1:1", "--cacert", "ca.pem"), 2, "three files"),
+        (("prod", "--pd", "127.0.0.1:1", "--cacert", "a", "--cert", "b", "--key", "c"), 2, "cannot be used"),
+        (("prod", "--pd", "127.0.0.1:{free}"), 4, "nothing listens"),
+    ],
+)
+def test_a_refusal_leaves_nothing(drillyard, words, code, why):
+    ran = drillyard("attach", *(word.format(free=free_port()) for word in words))
+    assert (ran.code, why in ran.err) == (code, True), ran
+    assert not list(drillyard.home.glob("deployments/*"))
+
+
+# --- on a shared cluster; these come last, so that it does not run beside the clusters above ---
+
+
+def test_nothing_is_written_or_changed_without_permission(prod):
+    verified = prod("verify", "--wait", "--json").document["report"]
+    assert (verified["is_ready"], verified["were_writes_tried"]) == (True, False)
+    assert verified["gates"][-1]["found"] == "a key was read; writes not tried"
+    assert verified["survivability"]["text"] == ["tolerates 1 PD failure and 1 TiKV failure"]
+    for command in (("verify", "--wait"), ("diagnose",), ("up",)):
+        ran = prod(*command)
+        assert (ran.code, "prod serves reads, writes not tried" in ran.out, "ready" in ran.out) == (0, True, False), ran
+    assert [prod(*words).code for words in (("status",), ("scan",), ("connect",))] == [0, 0, 0]
+    assert prod("render", "prometheus").out.count("targets:") == len(prod.members)
+    with prod.serving("watch") as lines:
+        assert next(line for line in lines if "not ready" not in line).endswith("serves reads, writes not tried\n")
+    with prod.serving("web", "--policy", "all") as lines:
+        state = state_when(lines.readline().split()[-1], lambda state: state["head"]["tone"] == "good")
+        assert state["head"]["title"] == "The cluster serves reads, writes not tried"
+
+    store = prod.name_of("tikv1")
+    answers = asyncio.run(call_every_tool(prod, store))
+    assert not any(answers[name][0] for name in ("members", "stores", "regions", "metrics", "locks")), answers
+    changing = {name: answer for name, answer in answers.items() if actions()[name].changes}
+    assert {name: text for name, (is_error, text) in changing.items() if "--allow-actions" not in text} == {}
+
+    for words, why in (
+        (("put", "k", "v"), "--allow-writes"),
+        (("load", "--duration", "1"), "--allow-writes"),
+        (("act", "evict-leaders", f"member={store}", "--yes"), "--allow-actions"),
+        (("reset", "--delete-data"), "never deleted"),
+        (("down", "--delete-data"), "never deleted"),
+        (("kill", store), "attached"),
+        (("kill", store, "--measure"), "attached"),
+        (("restart", "--rolling"), "attached"),
+        (("replace", store), "attached"),
+        (("scale", "--tikv", "4"), "attached"),
+        (("up", "--tikv", "4"), "attached"),
+        (("logs",), "attached"),
+        (("fault", "add", "evict-leaders", store), "another program"),
+    ):
+        ran = prod(*words)
+        assert (ran.code, why in ran.err) == (exit_codes.BAD_INPUT, True), (words, ran)
+    requests = prod.requests()
+    assert {"/tikvpb.Tikv/RawGet", "/pdpb.PD/Tso", "batch empty", "GET /pd/api/v1/stores"} <= set(requests)
+    assert changes_in(requests) == []
+    assert "GET /pd/api/v1/regions" not in requests
+
+    assert prod("down").out.startswith("prod is forgotten")
+    assert prod.requests() == []
+    assert prod("status").code == exit_codes.BAD_INPUT
+    assert prod.owner("verify", "--wait").code == exit_codes.OK
+
+
+def test_each_permission_allows_its_own_part(prod):
+    evict = "act", "evict-leaders", f"member={prod.name_of('tikv1')}", "--yes"
+    assert prod.attach("--allow-writes").out.endswith("writes are allowed, actions are refused\n")
+    assert "prod is ready" in prod("verify", "--wait").out
+    assert (prod("put", "k", "v").code, prod(*evict).code) == (exit_codes.OK, exit_codes.BAD_INPUT)
+    assert prod.owner("get", "k").out == "v\n"
+    assert changes_in(prod.requests()) == ["/tikvpb.Tikv/RawDelete", "/tikvpb.Tikv/RawPut"]
+
+    assert prod.attach("--allow-actions").code == exit_codes.OK
+    assert (prod("put", "k", "v").code, prod(*evict).code) == (exit_codes.BAD_INPUT, exit_codes.OK)
+    assert [prod(*words).code for words in (("restart", "--rolling"), ("reset", "--delete-data"))] == [2, 2]
+    assert changes_in(prod.requests()) == ["POST /pd/api/v1/schedulers"]
+
+
+@pytest.mark.provokes("pd-down")
+def test_members_that_are_gone_are_named_also_without_a_pd_leader(prod):
+    prod.owner("kill", "pd0")  # the one whose address was given
+    error = prod("verify", "--wait", "--timeout", "8", "--json").document["error"]
+    assert (error["kind"], error["cause"]["name"], error["cause"]["members"]) == ("not-ready", "pd-down", ["pd0"])
+    assert "drillyard start" not in error["cause"]["mend"]
+    prod.owner("kill", "pd1")
+    document = prod("diagnose", "--json").document
+    assert document["error"]["cause"]["name"] == "pd-quorum-lost"
+    assert [row["state"] for row in document["report"]["members"]] == ["down"] * 2 + ["running"] * 4
+    with prod.shell.begin("verify", "--wait", *PROD) as waiting:
+        prod.owner("start", "pd0", "pd1")
+        assert waiting.wait(90) == exit_codes.OK
+
+
+def test_a_watcher_follows_members_that_come_and_go(prod):
+    with prod.serving("watch", "--json") as lines:
+        events = (json.loads(line) for line in lines)
+        next(event for event in events if event.get("is_ready"))
+        prod.members = prod.owner("scale", "--tikv", "4", "--json").document["report"]["members"]
+        key = f"store-down/{prod.name_of('tikv3')}"
+        prod.owner("kill", "tikv3")
+        next(event for event in events if (event["event"], event.get("key")) == ("opened", key))
+        prod.owner("start", "tikv3")
+        assert prod.owner("scale", "--tikv", "3").code == exit_codes.OK
+        next(event for event in events if (event["event"], event.get("key")) == ("closed", key))
+    assert len(prod("verify", "--wait", "--json").document["report"]["members"]) == 6

@@ -1,0 +1,463 @@
+"""The command line on a real cluster of emulated members: the whole life, and the ways it goes wrong."""
+
+from __future__ import annotations
+
+import asyncio
+import http.client
+import json
+import os
+import shutil
+import signal
+import stat
+import tarfile
+from pathlib import Path
+from typing import Any
+
+from drillyard.cli import exit_codes
+from drillyard.clients.tikv import RawClient
+from tests.support.shell import PATIENCE_S, Shell
+from tests.support.waiting import until
+
+GATES = ["processes", "pd-quorum", "timestamps", "stores-up", "replicated", "data-path"]
+
+
+def get(address: str, path: str) -> Any:
+    connection = http.client.HTTPConnection(address, timeout=10)
+    connection.request("GET", path)
+    answer = connection.getresponse()
+    assert answer.status == 200
+    return json.loads(answer.read())
+
+
+def pids(document: dict[str, Any]) -> dict[str, int]:
+    return {member["name"]: member["pid"] for member in document["members"]}
+
+
+def states(drillyard: Shell) -> dict[str, str]:
+    return {one["name"]: one["state"] for one in drillyard("status", "--json").document["deployment"]["members"]}
+
+
+def is_running(pid: int) -> bool:
+    try:
+        os.kill(pid, 0)
+    except ProcessLookupError:
+        return False
+    return True
+
+
+def evidence_of(error: dict[str, Any]) -> Path:
+    bundle = Path(error["evidence"])
+    assert stat.S_IMODE(bundle.stat().st_mode) == 0o700
+    return bundle
+
+
+def test_the_life_of_a_cluster(drillyard: Shell) -> None:
+    topology = str(drillyard.topology())
+
+    ran = drillyard("up", "--topology", topology, "--json")
+    assert ran.code == exit_codes.OK, ran
+    report = ran.document["report"]
+    assert [(gate["gate"], gate["status"]) for gate in report["gates"]] == [(gate, "holds") for gate in GATES]
+    assert report["proven"].startswith("emulated PD ")
+    assert ", emulated TiKV " in report["proven"]
+    stores = get(report["pd_endpoints"][0], "/pd/api/v1/stores")["stores"]
+    assert [store["store"]["state_name"] for store in stores] == ["Up"] * 3
+
+    again = drillyard("up")
+    assert again.code == exit_codes.OK
+    last = again.out.splitlines()[-1]
+    assert last.startswith("default is ready after ")
+    assert f"proven from outside on {report['proven']}; connect to {','.join(report['pd_endpoints'])}" in last
+    assert "gate data-path is open" in again.out
+    assert pids(drillyard("status", "--json").document["deployment"]) == pids(report), "nothing was started anew"
+
+    assert drillyard("connect").out == ",".join(report["pd_endpoints"]) + "\n"
+    assert drillyard("list", "--json").document["deployments"][0]["is_up"]
+    lines = drillyard("logs", "tikv0", "--json").document["lines"]
+    assert any("Welcome to TiKV" in line["text"] for line in lines)
+
+    killed = drillyard("kill", "tikv1", "--json").document["member"]
+    assert (killed["state"], killed["exit"]) == (
+        "stopped",
+        {"code": None, "signal": "SIGKILL", "asked": True, "oom": False},
+    )
+    ran = drillyard("verify")
+    assert ran.code == exit_codes.NOT_READY
+    assert "processes   closed   tikv1 is not running: it was killed with `drillyard kill`" in ran.out
+    assert "default is not ready: tikv1 is not running: it was killed with `drillyard kill`" in ran.err
+    assert "  fix: `drillyard start tikv1`\n" in ran.err
+    assert ran.err.count("tikv1 is not running") == 1, "one failure is reported once"
+    assert drillyard("start", "tikv1", "--json").document["member"]["state"] == "running"
+    healed = drillyard("verify", "--wait", "--json")
+    assert healed.code == exit_codes.OK, healed
+
+    assert drillyard("pause", "pd1", "--json").document["member"]["state"] == "paused"
+    error = drillyard("verify", "--json").document["error"]
+    assert error["lacks"][0] == "pd1 is paused"
+    assert error["next_command"] == "drillyard resume pd1"
+    drillyard("resume", "pd1")
+    assert drillyard("verify", "--wait").code == exit_codes.OK
+
+    assert drillyard("pause", "tikv0", "tikv9").code == exit_codes.BAD_INPUT
+    paused = drillyard("pause", "tikv0", "tikv2", "--json").document["members"]
+    assert [(one["name"], one["state"]) for one in paused] == [("tikv0", "paused"), ("tikv2", "paused")]
+    refused = drillyard("resume", "tikv2", "tikv1", "tikv0")
+    assert refused.out.startswith("tikv2 "), "what was done before the refusal is told"
+    assert "tikv1 is not paused" in refused.err
+    drillyard("resume", "tikv0")
+    assert drillyard("verify", "--wait").code == exit_codes.OK
+
+    running = pids(drillyard("status", "--json").document["deployment"])
+    down = drillyard("down", "--delete-data", "--json")
+    assert down.code == exit_codes.OK
+    told = down.document["down"]
+    assert (told["is_clean"], told["left"], told["is_data_deleted"]) == (True, [], True)
+    assert sorted(told["stopped"]) == sorted(running)
+    assert not any(is_running(pid) for pid in running.values())
+    assert drillyard("list", "--json").document["deployments"] == []
+
+
+def test_every_deployment_is_taken_down(drillyard: Shell) -> None:
+    assert "there is no deployment" in drillyard("down", "--all").out
+    missing = drillyard("down", "--if-exists")
+    assert (missing.code, missing.out) == (exit_codes.OK, "there is no deployment 'default'\n")
+    for name in ("a", "b"):
+        assert drillyard("up", "--name", name, "--topology", str(drillyard.topology(tikv=1))).code == exit_codes.OK
+    downs = drillyard("down", "--all", "--delete-data", "--json").document["downs"]
+    assert [(down["deployment"], down["is_clean"], down["is_data_deleted"]) for down in downs] == [
+        ("a", True, True),
+        ("b", True, True),
+    ]
+    assert drillyard("list", "--json").document["deployments"] == []
+
+
+def test_an_end_that_nobody_asked_for(drillyard: Shell) -> None:
+    """A wait that sees it ends at once; the evidence survives the removal of the data."""
+    ran = drillyard("up", "--topology", str(drillyard.topology()), "--json")
+    assert ran.code == exit_codes.OK, ran
+    running = pids(ran.document["report"])
+    drillyard("pause", "tikv0")
+    waiting = drillyard.begin("verify", "--wait", "--timeout", "100")
+    assert waiting.stdout is not None
+    assert waiting.stdout.readline(), "it waits, for it has told that a gate is open"
+    os.kill(running["tikv2"], signal.SIGKILL)
+    out, err = waiting.communicate(timeout=PATIENCE_S)
+    assert waiting.returncode == exit_codes.MEMBER_EXITED, (out, err)
+    assert "tikv2 ended: SIGKILL, unexpected" in out
+    assert "tikv2 was ended by an outside signal (SIGKILL)" in err
+    evidence = next(line for line in err.splitlines() if line.startswith("  evidence: "))
+    bundle = Path(evidence.removeprefix("  evidence: "))
+    assert json.loads((bundle / "report.json").read_text())["ending"] == "member-exited"
+    assert "tikv2 ended: SIGKILL, unexpected" in (bundle / "timeline.txt").read_text()
+    check_bundle(bundle, "pd0", "pd1", "pd2", "tikv0", "tikv1", "tikv2")
+    down = drillyard("down", "--delete-data", "--json").document["down"]
+    assert down["is_data_deleted"]
+    assert bundle.is_dir()
+    assert down["evidence"] == "", "the end has its bundle already"
+
+
+def test_down_saves_what_nobody_saved(drillyard: Shell) -> None:
+    ran = drillyard("up", "--topology", str(drillyard.topology(1, 1)), "--json")
+    assert ran.code == exit_codes.OK, ran
+    os.kill(pids(ran.document["report"])["tikv0"], signal.SIGKILL)
+    until(lambda: states(drillyard)["tikv0"] == "exited", "tikv0 has exited", timeout_s=60)
+    down = drillyard("down", "--delete-data", "--json").document["down"]
+    bundle = Path(down["evidence"])
+    members = json.loads((bundle / "members.json").read_text())
+    assert [one["exit"]["signal_name"] for one in members if one["exit"]] == ["SIGKILL"]
+    assert "Welcome to TiKV" in (bundle / "logs" / "tikv0.log").read_text()
+
+
+def test_an_interrupted_scale_says_how_it_goes_on(drillyard: Shell) -> None:
+    assert drillyard("up", "--name", "a", "--topology", str(drillyard.topology(1, 1))).code == exit_codes.OK
+    scaling = drillyard.begin("scale", "--name", "a", "--pd", "2", "--tikv", "2")
+    assert scaling.stdout is not None
+    assert "adding PD 2 of 2" in scaling.stdout.readline()
+    scaling.send_signal(signal.SIGINT)
+    _, err = scaling.communicate(timeout=PATIENCE_S)
+    assert scaling.returncode == exit_codes.INTERRUPTED
+    command = next(line for line in err.splitlines() if "drillyard scale" in line).partition("drillyard ")[2]
+    ran = drillyard(*command.split(), "--json")
+    assert ran.code == exit_codes.OK, ran
+    assert [one["name"] for one in ran.document["report"]["members"]] == ["pd0", "pd1", "tikv0", "tikv1"]
+
+
+def test_a_member_that_cannot_start_ends_up_at_once(drillyard: Shell, tmp_path: Path) -> None:
+    broken = tmp_path / "tikv-server"
+    broken.write_text("#!/bin/sh\necho 'the disk is on fire' >&2\nexit 3\n")
+    broken.chmod(0o755)
+    topology = str(drillyard.topology())
+    ran = drillyard("up", "--topology", topology, "--tikv-binary", str(broken), "--timeout", "100")
+    assert ran.code == exit_codes.MEMBER_EXITED, ran
+    assert "tikv0 exited with code 3" in ran.err
+    assert "    | the disk is on fire" in ran.err
+
+
+def test_prove_is_the_whole_procedure_in_one_exit_code(drillyard: Shell) -> None:
+    ran = drillyard("prove", "--topology", str(drillyard.topology()), "--json")
+    assert ran.code == exit_codes.OK, ran
+    document = ran.document
+    assert all(check["holds"] for check in document["checks"])
+    names = [check["check"] for check in document["checks"]]
+    assert "PD health 200, 3 of 3 healthy in the body" in names
+    assert "3 stores Up" in names
+    assert names[-1] == "taken down, nothing left"
+    assert document["down"]["is_clean"]
+    assert document["report"]["timeline"][-1]["text"] == "down, nothing left"
+    assert not any(is_running(pid) for pid in pids(document["report"]).values())
+    assert list((drillyard.home / "deployments").iterdir()) == []
+
+
+def test_a_proof_that_fails_still_cleans_up_and_keeps_its_evidence(drillyard: Shell, tmp_path: Path) -> None:
+    broken = tmp_path / "tikv-server"
+    broken.write_text("#!/bin/sh\nexit 7\n")
+    broken.chmod(0o755)
+    ran = drillyard("prove", "--topology", str(drillyard.topology()), "--tikv-binary", str(broken), "--json")
+    assert ran.code == exit_codes.MEMBER_EXITED, ran
+    document = ran.document
+    assert document["error"]["culprit"] == "tikv0"
+    assert document["down"]["is_clean"]
+    assert document["down"]["is_data_deleted"]
+    assert evidence_of(document["error"]).is_dir()
+    assert [check["holds"] for check in document["checks"]][-1] is True
+    assert drillyard("list", "--json").document["deployments"] == []
+
+
+def test_an_operation_that_the_state_refuses_names_the_command_that_changes_it(drillyard: Shell) -> None:
+    assert drillyard("up", "--topology", str(drillyard.topology(1, 2)), "--name", "n").code == exit_codes.OK
+
+    def mend(*words: str) -> str:
+        ran = drillyard(*words, "--name", "n", "--json")
+        assert ran.code == exit_codes.BAD_INPUT
+        return str(ran.document["error"]["mend"])
+
+    drillyard("stop", "tikv1", "--name", "n")
+    assert mend("stop", "tikv1") == "`drillyard start tikv1 --name n`"
+    assert mend("pause", "tikv1") == "`drillyard start tikv1 --name n`"
+    drillyard("pause", "tikv0", "--name", "n")
+    assert mend("pause", "tikv0") == "`drillyard resume tikv0 --name n`"
+    assert mend("start", "tikv0") == "`drillyard resume tikv0 --name n`"
+    assert mend("start", "pd0") == "see `drillyard status`"
+    drillyard("down", "--name", "n")
+    assert mend("stop", "tikv1") == "`drillyard up --name n`"
+
+
+def test_a_lost_keeper_ends_the_wait_with_evidence(drillyard: Shell) -> None:
+    assert drillyard("up", "--topology", str(drillyard.topology(1, 1))).code == exit_codes.OK
+    drillyard("pause", "tikv0")
+    waiting = drillyard.begin("verify", "--wait", "--timeout", "100")
+    assert waiting.stdout is not None
+    assert waiting.stdout.readline()
+    journal = (drillyard.home / "deployments" / "default" / "journal.jsonl").read_text().splitlines()
+    keeper = next(record for record in map(json.loads, journal) if record["what"] == "keeper-started")["keeper"]
+    os.kill(keeper, signal.SIGKILL)
+    _, err = waiting.communicate(timeout=PATIENCE_S)
+    assert waiting.returncode == exit_codes.MEMBER_EXITED, err
+    assert "  cause: keeper-lost\n" in err
+    evidence = next(line for line in err.splitlines() if line.startswith("  evidence: "))
+    assert (Path(evidence.removeprefix("  evidence: ")) / "deployment" / "journal.jsonl").exists()
+    assert drillyard("up").code == exit_codes.OK, "it comes back on the same data"
+
+
+def test_an_interrupted_proof_leaves_nothing_but_evidence(drillyard: Shell, tmp_path: Path) -> None:
+    silent = tmp_path / "tikv-server"
+    silent.write_text("#!/bin/sh\nexec sleep 1000\n")
+    silent.chmod(0o755)
+    topology = str(drillyard.topology(1, 1))
+    proving = drillyard.begin("prove", "--name", "p", "--topology", topology, "--tikv-binary", str(silent))
+    assert proving.stdout is not None
+    while "gate timestamps is open" not in (line := proving.stdout.readline()):
+        assert line, "it ended before it was interrupted"
+    running = pids(drillyard("status", "--name", "p", "--json").document["deployment"])
+    proving.send_signal(signal.SIGINT)
+    _, err = proving.communicate(timeout=PATIENCE_S)
+    assert proving.returncode == exit_codes.INTERRUPTED
+    assert "error: p: interrupted; the cluster is removed" in err
+    evidence = next(line for line in err.splitlines() if line.startswith("  evidence: "))
+    assert Path(evidence.removeprefix("  evidence: ")).is_dir()
+    assert not any(is_running(pid) for pid in running.values())
+    assert [path.name for path in (drillyard.home / "deployments" / "p").iterdir()] == ["evidence"]
+
+
+def test_a_damaged_plan_is_listed_refused_and_removed(drillyard: Shell) -> None:
+    assert drillyard("up", "--topology", str(drillyard.topology(1, 1))).code == exit_codes.OK
+    assert drillyard("down").code == exit_codes.OK
+    (drillyard.home / "deployments" / "default" / "plan.json").write_text("{")
+    assert drillyard("list", "--json").document["unreadable"] == ["default"]
+    ran = drillyard("verify", "--json")
+    assert ran.code == exit_codes.BAD_INPUT
+    assert "plan.json is damaged" in ran.document["error"]["text"]
+    assert drillyard("down", "--delete-data").code == exit_codes.OK
+    assert drillyard("list", "--json").document["unreadable"] == []
+
+
+def page_of(out: str) -> Path:
+    page = Path(next(line for line in out.splitlines() if line.startswith("page: ")).removeprefix("page: "))
+    assert page.is_file()
+    return page
+
+
+def check_bundle(bundle: Path, *members: str) -> None:
+    """It is whole: records, logs, a page for the whole and for each member, and all of that in the archive."""
+    expected = {"index.html", "bundle.json", "members.json", "timeline.txt", "deployment/plan.json"}
+    expected |= {f"members/{member}.html" for member in members} | {f"logs/{member}.log" for member in members}
+    with tarfile.open(bundle.with_name(f"{bundle.name}.tar.gz")) as archive:
+        packed = {name.removeprefix(f"{bundle.name}/") for name in archive.getnames()}
+    assert expected <= packed
+    assert {str(path.relative_to(bundle)) for path in bundle.rglob("*")} == packed - {bundle.name}
+    assert {Path(page).name for page in members} <= {
+        one["name"] for one in json.loads((bundle / "members.json").read_text())
+    }
+
+
+def test_an_end_that_nobody_was_left_to_see_is_saved_by_the_next_command(drillyard: Shell) -> None:
+    """SIGKILL to a command of ours that waits, after a member ended: the next `up` saves the evidence before it starts
+    anything, and the one after that has nothing to add."""
+    topology = str(drillyard.topology(1, 1))
+    ran = drillyard("up", "--topology", topology, "--json")
+    assert ran.code == exit_codes.OK, ran
+    running = pids(ran.document["report"])
+    drillyard("pause", "tikv0")
+    waiting = drillyard.begin("verify", "--wait", "--timeout", "100")
+    assert waiting.stdout is not None
+    assert waiting.stdout.readline(), "it waits, for it has told that a gate is open"
+    waiting.kill()
+    waiting.communicate(timeout=PATIENCE_S)
+    for pid in running.values():
+        os.kill(pid, signal.SIGKILL)
+    until(lambda: set(states(drillyard).values()) == {"exited"}, "all members have exited", timeout_s=60)
+    parent = drillyard.home / "deployments" / "default" / "evidence"
+    assert list(parent.iterdir()) == []
+    assert drillyard("up", "--topology", topology).code == exit_codes.OK
+    bundle = next(path for path in parent.iterdir() if path.is_dir())
+    assert bundle.name.endswith("-unasked-end")
+    check_bundle(bundle, "pd0", "tikv0")
+    page = (bundle / "index.html").read_text()
+    assert "pd0 ended: SIGKILL, unexpected" in page
+    assert "tikv0 was ended by an outside signal (SIGKILL)" in page
+    assert drillyard("down", "--json").document["down"]["evidence"] == ""
+
+
+# --- on a shared cluster; these come last, so that it does not run beside the clusters above ---
+
+
+def test_a_diagnosis_that_cannot_be_kept_is_told_all_the_same(small: Shell) -> None:
+    evidence = small.home / "deployments" / "default" / "evidence"
+    shutil.rmtree(evidence)
+    evidence.write_text("no directory")
+    try:
+        ran = small("diagnose", "--json")
+        as_text = small("diagnose")
+    finally:
+        evidence.unlink()
+        evidence.mkdir(mode=0o700)
+    assert ran.code == exit_codes.COULD_NOT_START, ran
+    assert ran.document["report"]["is_ready"]
+    assert "evidence could not be saved" in ran.document["error"]["text"]
+    assert "error: evidence could not be saved" in as_text.err
+
+
+def test_a_reset_makes_a_used_cluster_as_new(small: Shell) -> None:
+    address = small("connect").out.strip()
+
+    async def put() -> bool:
+        client = RawClient([address])
+        try:
+            return (await client.put(b"k", b"v")).is_ok
+        finally:
+            client.close()
+
+    assert asyncio.run(put())
+    assert "say so with --delete-data" in small("reset").err
+    small("stop", "tikv0")
+    document = small("reset", "--delete-data", "--json").document
+    assert document["exit_code"] == exit_codes.OK
+    assert document["reset"] == {"started": ["tikv0"], "resumed": [], "is_data_deleted": True, "evidence": ""}
+    assert document["report"]["is_ready"]
+    last = small("reset", "--delete-data").out.splitlines()[-1]
+    assert last == "default was reset: it held no keys; 6 of 6 gates are open, and a scan finds nothing"
+
+
+def test_ctrl_c_saves_evidence_and_says_what_runs(small: Shell) -> None:
+    small("pause", "tikv0")
+    for number, code in ((signal.SIGINT, exit_codes.INTERRUPTED), (signal.SIGTERM, exit_codes.TERMINATED)):
+        waiting = small.begin("verify", "--wait", "--timeout", "100")
+        assert waiting.stdout is not None
+        assert waiting.stderr is not None
+        assert waiting.stdout.readline(), "it waits, for it has told that a gate is open"
+        waiting.send_signal(number)
+        assert waiting.wait(PATIENCE_S) == code
+        told = waiting.stderr.read()
+        waiting.stdout.close()
+        waiting.stderr.close()
+        assert "Traceback" not in told
+        assert "error: default: interrupted; the members keep running" in told
+        assert "state: 1 of 2 members run (tikv0 paused)" in told
+        evidence = next(line for line in told.splitlines() if line.startswith("  evidence: "))
+        check_bundle(Path(evidence.removeprefix("  evidence: ")), "pd0", "tikv0")
+    small("resume", "tikv0")
+    assert small("verify", "--wait").code == exit_codes.OK
+
+
+def test_a_wait_that_is_too_short_says_what_was_missing(small: Shell) -> None:
+    small("stop", "tikv0")
+    ran = small("verify", "--wait", "--timeout", "0.5", "--json")
+    assert ran.code == exit_codes.NOT_READY
+    error = ran.document["error"]
+    assert error["kind"] == "not-ready"
+    assert error["gate"] == "processes"
+    assert error["lacks"] == ["tikv0 is not running: it was stopped with `drillyard stop`"]
+    assert error["next_command"] == "drillyard start tikv0"
+    evidence_of(error)
+
+
+def test_prove_starts_from_nothing(small: Shell) -> None:
+    ran = small("prove", "--name", "default", "--json")
+    assert ran.code == exit_codes.BAD_INPUT
+    assert "exists, and a proof starts from nothing" in ran.document["error"]["text"]
+    assert small("verify").code == exit_codes.OK, "it was left alone"
+
+
+def test_a_taken_port_is_named_with_its_owner(small: Shell) -> None:
+    topology = str(small.topology_path)
+    ran = small("up", "--topology", topology, "--name", "second", "--json")
+    assert ran.code == exit_codes.COULD_NOT_START
+    assert "is taken by" in ran.document["error"]["text"]
+
+
+def test_a_deployment_that_is_down_is_not_ready_and_comes_back_the_same(small: Shell) -> None:
+    first = small("up", "--json").document["report"]
+    assert small("down").code == exit_codes.OK
+    error = small("verify", "--json").document["error"]
+    assert error["gate"] == "processes"
+    assert error["next_command"] == "drillyard up"
+    assert len(error["lacks"]) == 2, "programs are told everything"
+    told = small("verify")
+    assert told.out == ""
+    assert told.err.splitlines() == ["error: default is down: no member is running", "  next: drillyard up"]
+    again = small("up", "--json").document["report"]
+    assert (again["cluster_id"], again["pd_endpoints"]) == (first["cluster_id"], first["pd_endpoints"])
+
+
+def test_diagnose_says_what_is_wrong_and_where_the_page_is(small: Shell) -> None:
+    """In the words of `verify`, whether nothing is wrong, a member is, or all is down."""
+    ran = small("diagnose")
+    assert ran.code == exit_codes.OK, ran
+    assert "default is ready: 6 of 6 gates are open" in ran.out
+    check_bundle(page_of(ran.out).parent, "pd0", "tikv0")
+    small("kill", "tikv0")
+    ran = small("diagnose")
+    assert ran.code == exit_codes.NOT_READY, ran
+    page = page_of(ran.out)
+    error = "default is not ready: regions have lost their quorum: tikv0 was killed with `drillyard kill`"
+    assert f"error: {error}" in ran.err
+    assert f"  evidence: {page.parent}" in ran.err
+    assert error in page.read_text()
+    told = small("diagnose", "--json").document
+    assert told["error"]["text"] == small("verify", "--json").document["error"]["text"] == error
+    assert told["evidence"] == told["error"]["evidence"] == str(evidence_of(told["error"]))
+    assert small("down").code == exit_codes.OK
+    ran = small("diagnose")
+    assert ran.code == exit_codes.NOT_READY
+    assert "is down: no member is running" in ran.err
+    assert "is down: no member is running" in page_of(ran.out).read_text()

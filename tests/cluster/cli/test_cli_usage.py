@@ -1,0 +1,262 @@
+"""The command line without a cluster: help, bad input, and what is told to people and to programs."""
+
+from __future__ import annotations
+
+import ast
+import os
+import re
+import subprocess
+import sys
+from dataclasses import fields
+from pathlib import Path
+
+import click
+import pytest
+
+from drillyard import api
+from drillyard.api.options import WantedOptions
+from drillyard.cli import exit_codes, main
+from drillyard.cli.commands import keys
+from drillyard.health.report import Ending, MemberRow
+from drillyard.inputs.cluster_options import WANTED
+from drillyard.output.console import is_read, show_members
+from tests.support.schema_check import SCHEMA, problems
+from tests.support.shell import Shell
+
+SOURCE = Path(exit_codes.__file__).parent
+DOCS = Path(__file__).parents[3] / "docs"
+COMMANDS: tuple[str, ...] = ("up", "verify", "prove", "status", "list", "logs", "connect", "down", "version")
+COMMANDS += ("adopt", "diagnose", "start", "stop", "restart", "kill", "pause", "resume", "reset", "conformance", "sim")
+COMMANDS += ("get", "put", "scan")
+
+BAD_INPUT = [
+    ("no such command", ["fly"], "No such command 'fly'"),
+    ("no such option", ["up", "--fast"], "--fast"),
+    ("no number", ["up", "--pd", "many"], "--pd"),
+    ("no PD", ["up", "--pd", "0"], "0 PD members"),
+    ("no TiKV", ["up", "--tikv", "0"], "0 TiKV members"),
+    ("too many", ["up", "--tikv", "900"], "900 TiKV members"),
+    ("no profile", ["up", "--profile", "fast"], "unknown profile 'fast'"),
+    ("no topology file", ["up", "--topology", "/nowhere.toml"], "/nowhere.toml cannot be read"),
+    ("file and counts", ["up", "--topology", "x.toml", "--pd", "3"], "a topology and counts or a profile were given"),
+    ("no port", ["up", "--port", "0"], "port 0 is out of range"),
+    ("no time", ["up", "--timeout", "0"], "must be above 0, not 0"),
+    ("no deployment name", ["up", "--name", "Not a name"], "'Not a name' is not a valid deployment name"),
+    ("no deployment", ["verify"], "there is no deployment 'default'"),
+    ("no deployment to diagnose", ["diagnose"], "there is no deployment 'default'"),
+    ("no deployment to stop", ["down"], "there is no deployment 'default'"),
+    ("no deployment for a member", ["kill", "tikv0"], "there is no deployment 'default'"),
+    ("a reset that does not say what it deletes", ["reset"], "a reset deletes every key of deployment 'default'"),
+    ("no deployment to reset", ["reset", "--delete-data"], "there is no deployment 'default'"),
+    ("no member named", ["kill"], "MEMBER"),
+    ("all and one", ["down", "--all", "--name", "a"], "--all"),
+    ("no duration", ["logs", "--since", "10x"], "write it as 90, 200ms or 1m30s"),
+    ("several to measure", ["kill", "tikv0", "tikv1", "--measure"], "one member at a time"),
+    ("several to replace", ["replace", "tikv0", "tikv1"], "one member at a time"),
+    ("a measure's option without it", ["kill", "tikv0", "--watch", "3"], "--watch"),
+    ("no time to measure", ["pause", "tikv0", "--measure", "--timeout", "0"], "--timeout must be above 0"),
+    ("no deployment to measure", ["stop", "tikv0", "--measure"], "there is no deployment 'default'"),
+    ("no seed to simulate", ["sim"], "which seeds are meant is not clear"),
+    ("no range of seeds", ["sim", "--seeds", "9..2"], "9..2 is no range of seeds"),
+    ("no hexadecimal digits", ["get", "--hex", "k1"], "'k1' is not in hexadecimal digits"),
+    ("no deployment to read", ["get", "k1"], "there is no deployment 'default'"),
+    ("a range backwards", ["scan", "b", "a"], "the end of the range is not behind its start"),
+    ("a negative count of lines", ["logs", "--lines", "-1"], "--lines"),
+]
+
+
+@pytest.mark.parametrize(("words", "told"), [case[1:] for case in BAD_INPUT], ids=[case[0] for case in BAD_INPUT])
+def test_bad_input_is_named_with_its_fix_and_exit_code_2(drillyard: Shell, words: list[str], told: str) -> None:
+    document = drillyard(*words, "--json").document
+    assert document["exit_code"] == exit_codes.BAD_INPUT
+    assert document["error"]["kind"] == "bad-input"
+    assert told in document["error"]["text"]
+    assert document["error"]["mend"]
+
+
+@pytest.mark.parametrize("words", [["--wait", "3"], ["--wait=3"]], ids=" ".join)
+def test_a_wait_that_is_given_its_length_is_told_where_that_goes(drillyard: Shell, words: list[str]) -> None:
+    assert "fix: say how long with --timeout DURATION; see " in drillyard("verify", *words).err
+    assert "--timeout DURATION" in drillyard("verify", *words, "--json").document["error"]["mend"]
+
+
+@pytest.mark.parametrize("case", [BAD_INPUT[0], BAD_INPUT[3], BAD_INPUT[11]], ids=lambda case: str(case[0]))
+def test_people_are_told_on_stderr(drillyard: Shell, case: tuple[str, list[str], str]) -> None:
+    ran = drillyard(*case[1])
+    assert (ran.code, ran.out) == (exit_codes.BAD_INPUT, "")
+    assert ran.err.startswith("error: ")
+    assert case[2] in ran.err
+    assert "  fix: " in ran.err
+
+
+def test_the_version_is_an_option_and_a_command(drillyard: Shell) -> None:
+    assert drillyard("--version").out == drillyard("version").out
+
+
+def test_a_shell_completes_commands(drillyard: Shell) -> None:
+    """The line of the documentation defines the function that bash calls."""
+    completing = {"_DRILLYARD_COMPLETE": "bash_complete", "COMP_WORDS": "drillyard ki", "COMP_CWORD": "1"}
+    program = Path(sys.executable).with_name("drillyard")
+    done = subprocess.run([program], env=drillyard.env | completing, capture_output=True, text=True)
+    assert done.stdout == "plain,kill\n"
+
+
+def test_an_option_needs_its_value(drillyard: Shell) -> None:
+    ran = drillyard("up", "--topology")
+    assert ran.code == exit_codes.BAD_INPUT
+    assert "'--topology' requires an argument" in ran.err
+
+
+def test_an_executable_that_cannot_be_run_could_not_start(drillyard: Shell) -> None:
+    ran = drillyard("up", "--pd-binary", "/nowhere/pd-server", "--json")
+    assert ran.code == exit_codes.COULD_NOT_START
+    assert ran.document["error"]["kind"] == "could-not-start"
+    assert "/nowhere/pd-server does not exist" in ran.document["error"]["text"]
+
+
+def test_a_home_that_cannot_be_written_could_not_start(tmp_path: Path) -> None:
+    (tmp_path / "file").write_text("no directory")
+    ran = Shell(tmp_path / "file" / "home")("up", "--json")
+    assert ran.code == exit_codes.COULD_NOT_START
+    assert "DRILLYARD_HOME" in ran.document["error"]["mend"]
+
+
+def test_help_names_every_command_and_the_exit_codes(drillyard: Shell) -> None:
+    ran = drillyard("--help")
+    assert ran.code == 0
+    for command in COMMANDS:
+        assert re.search(rf"^  {command} ", ran.out, re.MULTILINE), command
+    assert "130 interrupted" in ran.out
+    assert drillyard().out == ran.out
+
+
+@pytest.mark.parametrize("command", COMMANDS)
+def test_every_command_has_its_help_and_json(command: str, capsys: pytest.CaptureFixture[str]) -> None:
+    assert main.app([command, "--help"], prog_name="drillyard", standalone_mode=False) == 0
+    assert "--json" in capsys.readouterr().out
+
+
+def test_help_imports_nothing_of_ours_but_the_command_line() -> None:
+    """Every command pays for imports: at module level the command line knows Click and tables of names."""
+    tables = {
+        "drillyard",
+        "drillyard.cli.commands",
+        "drillyard.cli.commands.common",
+        "drillyard.inputs.cluster_options",
+    }
+    tables.add("drillyard.cli.commands.drill_authoring")  # sub-commands of `drill`; the loop checks it, too
+    for path in (SOURCE / "main.py", *(SOURCE / "commands").glob("*.py")):
+        imported = {
+            name
+            for node in ast.parse(path.read_text()).body
+            if isinstance(node, ast.Import | ast.ImportFrom)
+            for name in ([node.module] if isinstance(node, ast.ImportFrom) else [alias.name for alias in node.names])
+        }
+        ours = {name for name in imported if name and name.startswith("drillyard")}
+        assert ours <= tables | {"drillyard.actions.table", "drillyard.actions.parameters"}, path
+
+
+def test_help_loads_no_heavy_library() -> None:
+    """The table of actions is read for the help, so its modules must import what they work with when they run."""
+    code = (
+        "import sys; from drillyard.cli import main; main.app(['--help'], standalone_mode=False); print(*sys.modules)"
+    )
+    loaded = set(subprocess.check_output([sys.executable, "-c", code], text=True).splitlines()[-1].split())
+    assert "drillyard.actions.members" in loaded
+    assert not loaded & {"asyncio", "msgspec", "psutil", "google.protobuf", "drillyard.access", "drillyard.health"}
+
+
+def test_each_line_of_help_fits_80_columns_and_is_whole(capsys: pytest.CaptureFixture[str]) -> None:
+    context = click.Context(main.app)
+    for words in ([], *([name] for name in main.app.list_commands(context))):
+        main.app([*words, "--help"], prog_name="drillyard", standalone_mode=False)
+        for line in capsys.readouterr().out.splitlines():
+            assert len(line) <= 80, line
+            assert not line.endswith("...") or line.startswith("Usage:"), line
+
+
+def test_the_table_of_options_has_the_fields_of_what_is_wanted() -> None:
+    names = [one.name for one in WANTED]
+    assert set(names) == {field.name for field in fields(api.Wanted)}
+    assert set(names) == set(WantedOptions.__annotations__)
+
+
+def test_nothing_there_is_an_empty_list(drillyard: Shell) -> None:
+    assert drillyard("list").out == ""
+    assert drillyard("list", "--json").document["deployments"] == []
+
+
+def test_commands_to_type_next_are_told_as_this_person_types_them(drillyard: Shell) -> None:
+    drillyard.env["DRILLYARD_CALLED_AS"] = "./yard"
+    assert "see ./yard --help" in drillyard("fly").err
+    assert "see ./yard up --help" in drillyard("up", "--fast").err
+    assert "Usage: ./yard up" in drillyard("up", "--help").out
+    assert drillyard("fly", "--json").document["command"] == "drillyard"
+    damaged = drillyard.home / "deployments" / "broken"
+    damaged.mkdir(parents=True)
+    (damaged / "plan.json").write_text("{")
+    assert "`./yard down --delete-data --name broken` removes it" in drillyard("list").out
+    assert "(`./yard down --delete-data --name broken`)" in drillyard("status", "--name", "broken").err
+
+
+def test_only_a_pipe_can_lose_its_reader(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+    ours, theirs = os.pipe()
+    with os.fdopen(theirs, "w") as pipe, (tmp_path / "file").open("w") as file:
+        for stdout in (None, file, pipe):
+            monkeypatch.setattr(sys, "stdout", stdout)
+            assert is_read(), stdout
+        os.close(ours)
+        assert not is_read()
+
+
+def test_members_stand_in_columns_however_they_ended(capsys: pytest.CaptureFixture[str]) -> None:
+    ended = MemberRow("pd0", "pd", "real", "exited", None, 1, "", False, {"client": "h:1"}, Path("x"))
+    runs = MemberRow("tikv0", "tikv", "emulated", "running", 7, None, "", None, {"client": "h:2"}, Path("x"))
+    show_members([ended, runs])
+    first, second = capsys.readouterr().out.splitlines()
+    assert first.index("h:1") == second.index("h:2")
+    assert "exited (exit code 1, unexpected)" in first
+
+
+@pytest.mark.parametrize(
+    ("data", "text"),
+    [
+        (b"plain \\x00 text", r"plain \x00 text"),
+        ("größer".encode(), "größer"),
+        (b"\x1b[2J\\", r"\x1b[2J\\"),
+        (b"\xff\n", r"\xff\x0a"),
+        ("\u202e".encode(), r"\xe2\x80\xae"),
+    ],
+)
+def test_no_value_can_control_a_terminal(data: bytes, text: str) -> None:
+    assert keys.shown(data, is_hex=False) == text
+    assert keys.data_of(keys.shown(data, is_hex=True), is_hex=True) == data
+
+
+def test_version(drillyard: Shell) -> None:
+    assert drillyard("version").out.startswith("drillyard ")
+    assert drillyard("version", "--json").document["version"]
+
+
+def test_every_exit_code_is_documented_once_and_distinct() -> None:
+    codes = {name: value for name, value in vars(exit_codes).items() if isinstance(value, int)}
+    assert len(set(codes.values())) == len(codes)
+    documented = re.findall(r"^\| (\d+) \|", (DOCS / "json.md").read_text(), re.MULTILINE)
+    assert sorted(map(int, documented)) == sorted(codes.values())
+    assert set(exit_codes.OF_ENDING) == set(Ending)
+
+
+def test_every_part_of_the_schema_is_documented() -> None:
+    text = (DOCS / "json.md").read_text()
+    for part in SCHEMA["properties"]:
+        assert f"`{part}`" in text, part
+
+
+def test_the_check_itself_finds_what_is_wrong() -> None:
+    good = {"format": 1, "command": "version", "ok": True, "exit_code": 0, "version": "1"}
+    assert problems(good) == []
+    assert problems({**good, "format": 2}) == ["$.format: 2 is not 1"]
+    assert problems({**good, "ok": 1}) == ["$.ok: 1 is no boolean"]
+    assert problems({**good, "extra": 1}) == ["$: extra is unknown"]
+    assert problems({"format": 1}) == [f"$: {name} is missing" for name in ("command", "ok", "exit_code")]
+    assert problems({**good, "lines": [{"member": "pd0"}]}) == ["$.lines[0]: text is missing"]

@@ -1,0 +1,94 @@
+"""`watch` by the command line: where incidents go."""
+
+from __future__ import annotations
+
+import json
+import os
+import queue
+import signal
+import socket
+import threading
+import urllib.request
+from collections.abc import Iterator
+from http.server import BaseHTTPRequestHandler, HTTPServer
+from typing import Any
+
+import pytest
+
+from drillyard.cli import exit_codes
+from tests.support.shell import PATIENCE_S, Shell
+
+Alerts = queue.Queue[dict[str, Any]]
+
+
+@pytest.fixture
+def receiver() -> Iterator[tuple[str, Alerts]]:
+    """A web server, and the alerts that it received."""
+    alerts: Alerts = queue.Queue()
+
+    class Handler(BaseHTTPRequestHandler):
+        def do_POST(self) -> None:
+            for alert in json.loads(self.rfile.read(int(self.headers["Content-Length"])))["alerts"]:
+                alerts.put(alert)
+            self.send_response(200)
+            self.end_headers()
+
+        def log_message(self, *_: object) -> None:
+            pass
+
+    with HTTPServer(("127.0.0.1", 0), Handler) as server:
+        thread = threading.Thread(target=server.serve_forever)
+        thread.start()
+        yield f"http://127.0.0.1:{server.server_port}/alerts", alerts
+        server.shutdown()
+        thread.join()
+
+
+def next_of(alerts: Alerts, name: str) -> dict[str, Any]:
+    """The next alert of this name: a busy machine brings others."""
+    while True:
+        alert = alerts.get(timeout=PATIENCE_S)
+        if alert["labels"]["alertname"] == name:
+            return alert
+
+
+def test_incidents_go_to_a_webhook_and_to_prometheus(drillyard: Shell, receiver: tuple[str, Alerts]) -> None:
+    url, alerts = receiver
+    assert drillyard("up", "--topology", str(drillyard.topology())).code == exit_codes.OK
+    watching = drillyard.begin("watch", "--webhook", url, "--metrics", "0")
+    assert watching.stdout is not None
+    assert watching.stderr is not None
+    metrics = watching.stderr.readline().removeprefix("metrics: ").strip()
+    assert any(line.endswith("  ready\n") for line in watching.stdout)  # on a busy machine not the first line
+    assert 'drillyard_gate_open{deployment="default",gate="processes"} 1' in lines_of(metrics)
+    drillyard("kill", "tikv1")
+    firing = next_of(alerts, "store-down")
+    assert 'drillyard_incident_open{deployment="default",cause="store-down",member="tikv1"} 1' in lines_of(metrics)
+    drillyard("start", "tikv1")
+    resolved = next_of(alerts, "store-down")
+    assert (firing["status"], resolved["status"]) == ("firing", "resolved")
+    assert firing["labels"] == resolved["labels"]
+    assert firing["labels"]["member"] == "tikv1"
+    watching.send_signal(signal.SIGINT)
+    _, errors = watching.communicate(timeout=PATIENCE_S)
+    assert (watching.returncode, errors) == (exit_codes.INTERRUPTED, "")
+
+
+def lines_of(address: str) -> list[str]:
+    with urllib.request.urlopen(address, timeout=PATIENCE_S) as answer:
+        return answer.read().decode().splitlines()
+
+
+def test_a_port_that_is_taken_is_refused(drillyard: Shell) -> None:
+    with socket.create_server(("127.0.0.1", 0)) as taken:
+        port = taken.getsockname()[1]
+        ran = drillyard("watch", "--metrics", str(port))
+    assert ran.code == exit_codes.COULD_NOT_START
+    assert f"port {port} is taken by pid {os.getpid()} (" in ran.err
+    assert "fix: use another port" in ran.err
+
+
+def test_a_webhook_that_is_no_web_address_is_refused(drillyard: Shell) -> None:
+    ran = drillyard("watch", "--webhook", "ftp://127.0.0.1/alerts")
+    assert ran.code == exit_codes.BAD_INPUT
+    assert "must begin with http:// or https://" in ran.err

@@ -1,0 +1,95 @@
+"""The names of members in a hosts file: written, replaced, and gone before their addresses are somebody else's."""
+
+from __future__ import annotations
+
+import asyncio
+from pathlib import Path
+
+import pytest
+from stub_cluster import StubCluster
+
+from drillyard.access import Scope
+from drillyard.errors import Misuse, NotSupported, RuntimeRefusal
+from drillyard.health.report import DownReport
+from drillyard.model.deployment import Network
+from drillyard.operations import hosts_file, operate
+from drillyard.operations.hosts_file import BEGIN, END, block_of, without_blocks
+from drillyard.runtimes.contract import UpRequest
+
+OWN = "127.0.0.1 localhost\r\n# mine: \udcff\n"
+A, B = Path("/home/a"), Path("/home/b")
+
+
+@pytest.fixture
+def file(tmp_path: Path) -> Path:
+    path = tmp_path / "hosts"
+    path.write_text(OWN, errors="surrogateescape", newline="")
+    return path
+
+
+def text_of(path: Path) -> str:
+    with path.open(errors="surrogateescape", newline="") as file:
+        return file.read()
+
+
+def test_blocks_are_removed_and_nothing_else() -> None:
+    a, b = block_of(A, {"pd0": "127.0.0.2"}), block_of(B, {"pd0": "127.0.0.3"})
+    assert without_blocks(f"{OWN}{a}last\n{b}") == f"{OWN}last\n"
+    assert without_blocks(f"{a}{OWN}{b}", A) == f"{OWN}{b}"
+    for text in (f"{BEGIN} {A}\n127.0.0.1 localhost\n", f"{BEGIN} {A}\n{b}"):
+        with pytest.raises(Misuse, match="no line '# drillyard: end'"):
+            without_blocks(text)
+    assert without_blocks(f"{END}\n") == f"{END}\n"
+
+
+def test_a_second_deployment_takes_the_place_of_the_first(tmp_path: Path, file: Path) -> None:
+    async def run() -> None:
+        for number in (2, 3):
+            directory = tmp_path / str(number)
+            async with StubCluster(directory) as stub:
+                stub.runtime.network = Network("net", {"pd0": f"127.0.0.{number}"})
+                await hosts_file.write(stub.access(), file)
+                block = block_of(directory, {"pd0": f"127.0.0.{number}"})
+                assert text_of(file) == OWN + block
+
+    asyncio.run(run())
+    hosts_file.remove(file)
+    assert text_of(file) == OWN
+
+
+def test_names_that_nobody_could_use_are_refused(tmp_path: Path, file: Path) -> None:
+    async def run() -> None:
+        async with StubCluster(tmp_path) as stub:
+            with pytest.raises(NotSupported, match="listen on this machine itself"):
+                await hosts_file.write(stub.access(), file)
+
+    asyncio.run(run())
+    assert text_of(file) == OWN
+
+
+def test_down_removes_the_names_of_its_own_deployment(tmp_path: Path, file: Path) -> None:
+    scope = Scope.of(tmp_path / "home")
+
+    def down(name: str) -> DownReport:
+        return asyncio.run(operate.down(scope.access(name)))
+
+    a, b = (asyncio.run(scope.runtime.prepare(UpRequest(name))).directory for name in ("a", "b"))
+    for directory in (a, b):
+        (directory / hosts_file.REMEMBERED).write_text(f"{file}\n/nowhere/hosts\n")
+    block = block_of(b, {"pd0": "127.0.0.2"})
+    file.write_text(block)
+    assert down("a").is_clean
+    assert text_of(file) == block, "it is of another deployment"
+    file.write_text(f"{BEGIN} {b}\n")
+    report = down("b")
+    assert not report.is_clean
+    assert f"names of members in {file}" in report.left[0]
+    file.write_text(block)
+    assert down("b").is_clean
+    assert text_of(file) == ""
+
+
+def test_a_file_that_cannot_be_changed_is_named(tmp_path: Path) -> None:
+    (tmp_path / "hosts").mkdir()
+    with pytest.raises(RuntimeRefusal, match="hosts cannot be changed"):
+        hosts_file.remove(tmp_path / "hosts")

@@ -1,0 +1,172 @@
+"""The live page in a real browser: somebody sees a store die, what it cost, and brings it back."""
+
+from __future__ import annotations
+
+import json
+import os
+import signal
+import time
+from collections.abc import Iterator
+from dataclasses import asdict, dataclass
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from drillyard.cli import exit_codes
+from drillyard.drills.trial.public_view import Ticket, TrialNotice
+from drillyard.health.causes.catalogue import CAUSES
+from tests.support.shell import PATIENCE_S, Shell
+from tests.support.waiting import until
+from tools.browser import Browser, browser
+
+HOSTILE = "<script>document.title='owned'</script><img src=x onerror=\"document.title='owned'\">"
+HEALTHY = "The cluster is healthy"
+SIZES = [(width, scheme) for width in (360, 1280) for scheme in ("light", "dark")]
+
+
+@dataclass(frozen=True)
+class Live:
+    """The page in a browser, and the command line of the same home."""
+
+    page: Browser
+    yard: Shell
+    address: str
+
+    def open(self, width: int = 1280, scheme: str = "light") -> None:
+        self.page.show(self.address, width, scheme=scheme)
+        self.wait("Boolean(state.head)")
+
+    def wait(self, expression: str) -> Any:
+        """What the expression is worth in the page, once it is worth something."""
+        return until(lambda: self.page.value(expression), lambda: f"{expression}\n{self.text('body')}", PATIENCE_S)
+
+    def text(self, selector: str) -> str:
+        return str(self.page.value(f"document.querySelector({json.dumps(selector)}).innerText"))
+
+    def click(self, text: str) -> None:
+        """The first button that says so, as soon as it can be used."""
+        found = f"[...document.querySelectorAll('button')].find(b => b.innerText === {json.dumps(text)} && !b.disabled)"
+        self.wait(f"Boolean({found})")
+        self.page.value(f"{found}.click()")
+
+    def press(self, key: str, selector: str) -> None:
+        self.page.value(f"document.querySelector({json.dumps(selector)}).focus()")
+        for kind in ("keyDown", "keyUp"):
+            self.page.ask("Input.dispatchKeyEvent", type=kind, key=key)
+
+
+@pytest.fixture(scope="module")
+def live(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Live]:
+    yard = Shell(tmp_path_factory.mktemp("live") / "home")
+    try:
+        assert yard("up", "--topology", str(yard.topology())).code == exit_codes.OK
+        with yard.begin("web") as serving, browser() as chromium:
+            try:
+                assert serving.stdout is not None
+                address = serving.stdout.readline().removeprefix("live page: ").strip()
+                yield Live(chromium, yard, address)
+                serving.send_signal(signal.SIGINT)  # while the page is open
+                _, errors = serving.communicate(timeout=PATIENCE_S)
+                assert (serving.returncode, errors) == (exit_codes.INTERRUPTED, "")
+            finally:
+                serving.kill()
+    finally:
+        yard.clear()
+
+
+def test_a_store_dies_and_is_brought_back_through_the_page(live: Live) -> None:
+    live.open()
+    live.wait(f"state.head.title === '{HEALTHY}'")
+    os.kill(live.page.value("state.members.find(m => m.name === 'tikv1').pid"), signal.SIGKILL)
+    live.wait("document.querySelector('h1').innerText.startsWith('tikv1 was ended by an outside signal (SIGKILL)')")
+    live.wait("document.querySelector('#summary').innerText.includes('Clients could ')")  # not "cannot" any more
+    told = live.text("#summary")
+    for words in ("cost", "fix", "drillyard start tikv1", "A region works as long as most"):
+        assert words in told
+    assert "exited" in live.text("article[aria-label=tikv1]")
+    assert "tikv1 was ended by an outside signal" in live.text("#events")
+
+    live.click("Start tikv1…")
+    live.wait("document.querySelector('#act-cost').innerText.includes('takes nothing away')")
+    assert "exited" in live.yard("status").out, "nothing is done before it is confirmed"
+    live.click("Do it")
+    live.wait("document.querySelector('#act-answer').innerText.startsWith('Done.')")
+    live.click("Close")
+    live.wait(f"document.querySelector('h1').innerText === '{HEALTHY}'")
+    assert "tikv1 was ended by an outside signal (SIGKILL), at" in live.text("#summary")
+    live.wait("document.querySelector('#events').innerText.includes('start tikv1: done')")
+
+
+@pytest.mark.parametrize(("width", "scheme"), SIZES)
+def test_it_needs_nothing_from_elsewhere_and_fits(live: Live, width: int, scheme: str) -> None:
+    live.open(width, scheme)
+    live.wait("document.querySelector('#log').childElementCount")
+    assert live.page.complaints == []
+    assert all(url.startswith(live.address) for url in live.page.requests)
+    assert live.page.value("document.documentElement.scrollWidth") <= width
+    light = live.page.value("getComputedStyle(document.body).backgroundColor") == "rgb(255, 255, 255)"
+    assert light == (scheme == "light")
+
+
+@pytest.mark.parametrize("width", [360, 1280])
+def test_a_thousand_regions_can_be_read(live: Live, width: int) -> None:
+    live.open(width)
+    rows = [[number, number % 3, [0, 1, 2], [2] if number == 7 else []] for number in range(1000)]
+    regions = {"stores": ["tikv0", "tikv1", "tikv2"], "rows": rows, "is_complete": True}
+    live.page.value(f"receive({{regions: {json.dumps(regions)}}})")
+    assert live.page.value("document.querySelectorAll('#regions i').length") == 3000
+    assert "tikv1: leads 333 of 1000" in live.text("#regions")
+    assert live.page.value("document.querySelector('#regions').offsetHeight") < 900
+    assert live.page.value("document.documentElement.scrollWidth") <= width
+    for _ in range(7):
+        live.press("ArrowRight", "#regions")
+    assert live.text("#region") == "Region 7: led by tikv1; copies on tikv0, tikv1, tikv2 (behind or missing)"
+
+
+def test_a_trial_shows_its_ticket_and_a_form_for_a_person(live: Live) -> None:
+    live.open(360)
+    assert not live.page.value("$('trial').offsetHeight")
+    now = time.time()
+    trial = TrialNotice("the rules", (Ticket(now, HOSTILE),), now - 65, now + 600, {"tikv1": "killed"})
+    for may_answer in (False, True):
+        live.page.value(f"receive({json.dumps({'trial': asdict(trial) | {'may_answer': may_answer}})})")
+        assert bool(live.page.value("$('answer').offsetHeight")) == may_answer
+    for words in (HOSTILE, "since the ticket, at least", "killed in tikv1"):
+        assert words in live.text("#trial")
+    live.page.value("$('cause').value = 'paused'; $('answer').dispatchEvent(new Event('change'))")
+    assert live.text("#meaning") == CAUSES["paused"]
+    assert live.page.value("document.documentElement.scrollWidth") <= 360
+    live.click("Name this cause")
+    live.wait("$('refusal').innerText.includes('no drill with a human operator')")
+
+
+def test_text_of_others_stays_text(live: Live) -> None:
+    live.open()
+    log = Path(live.page.value("state.members.find(m => m.name === 'tikv2').log_path"))
+    with log.open("a") as file:
+        file.write(f"[ERROR] {HOSTILE}\n")
+    live.page.value("showLog('tikv2')")
+    live.wait(f"document.querySelector('#log').innerText.includes({json.dumps(HOSTILE)})")
+    live.yard("act", "evict-leaders", "member=tikv2", "--reason", HOSTILE)
+    live.wait(f"document.querySelector('#events').innerText.includes({json.dumps(HOSTILE)})")
+    assert live.page.value("document.images.length + document.title.includes('owned')") == 0
+    live.yard("act", "remove-scheduler", "scheduler=evict-leader-scheduler")
+
+
+def test_it_works_with_the_keyboard(live: Live) -> None:
+    live.open()
+    live.press("-", "#plots")
+    assert live.text("#span") == "10 min"
+    live.press("ArrowLeft", "#plots")
+    assert live.page.value("view.end") is not None
+    live.press("0", "#plots")
+    assert live.page.value("[view.span, view.end]") == [300, None]
+    live.page.value("document.querySelector('[data-key=\"act tikv0\"]').focus()")
+    live.page.value("receive({members: state.members.map(m => ({...m, leads: 99}))})")
+    assert live.page.value("document.activeElement.dataset.key") == "act tikv0", "news leave the focus where it was"
+    live.click("Change…")
+    assert live.page.value("document.querySelector('#act').open")
+    for kind in ("rawKeyDown", "keyUp"):
+        live.page.ask("Input.dispatchKeyEvent", type=kind, key="Escape", code="Escape", windowsVirtualKeyCode=27)
+    live.wait("!document.querySelector('#act').open")

@@ -1,0 +1,96 @@
+"""Changes outside the operator's session, from the runtime, the ledger and PD's audit log."""
+
+from __future__ import annotations
+
+import pytest
+
+from drillyard.drills.spec.drill import PlannedFault
+from drillyard.drills.trial.external_changes import MemberChanges, of_ledger, of_request
+from drillyard.drills.trial.tape_file import parse
+from drillyard.health.audit_lines import AuditedRequest
+from drillyard.model.deployment import EventKind, MemberEvent
+from drillyard.model.member import EndedBy, Exit
+from tests.support.trial_tapes import tape
+
+
+def _operations(events: list[tuple[str, EventKind | EndedBy]], *faults: PlannedFault) -> list[str]:
+    """`events` are a member and what happened to it, or whose command ended it."""
+    changes, found = MemberChanges(faults), []
+    for member, what in events:
+        how = Exit(None, 9, asked=True, at=1.0, by=what) if isinstance(what, EndedBy) else None
+        kind = what if isinstance(what, EventKind) else EventKind.EXITED
+        operation = changes.operation_in(MemberEvent("drill", member, kind, 1.0, exit=how))
+        found += [f"{operation} {member}"] if operation else []
+    return found
+
+
+def test_commands_are_told_from_the_drills_faults() -> None:
+    events = [
+        ("tikv0", EventKind.PAUSED),  # the fault
+        ("tikv1", EndedBy.UNKNOWN),  # another fault
+        ("tikv1", EventKind.STARTED),
+        ("tikv0", EventKind.RESUMED),
+        ("pd0", EventKind.STOPPING),
+        ("pd0", EndedBy.RESTART),
+        ("pd0", EventKind.STARTED),
+        ("pd1", EndedBy.KILL),
+        ("pd1", EventKind.STARTED),
+        ("pd2", EventKind.PAUSED),
+        ("tikv2", EndedBy.UNKNOWN),  # a plain signal
+    ]
+    found = _operations(events, PlannedFault("pause", "tikv0"), PlannedFault("kill", "tikv1"))
+    assert found == ["start tikv1", "resume tikv0", "restart pd0", "kill pd1", "start pd1", "pause pd2", "kill tikv2"]
+
+
+def test_how_a_member_is_when_the_watch_begins_is_no_change() -> None:
+    replay = MemberEvent("drill", "pd0", EventKind.STARTED, 1.0, is_replay=True)
+    assert MemberChanges(()).operation_in(replay) is None
+
+
+def test_changes_of_pd_are_taken_from_the_ledger_once() -> None:
+    rows = [
+        (1.0, "remove-store", '{"member": "tikv1"}', "old", "", ""),  # before it is done
+        (2.0, "remove-store", '{"member": "tikv1"}', "old", "done", ""),
+        (3.0, "set", "{}", "", "failed", "PD refuses"),
+        (4.0, "restart", '{"member": "tikv1"}', "", "done", ""),  # the runtime reports it
+    ]
+    assert [(one.name, one.outcome) for one in of_ledger(rows, ())] == [("remove-store", "done"), ("set", "failed")]
+
+
+@pytest.mark.parametrize(
+    ("line", "query", "body", "words"),
+    [
+        ("DELETE /store/2", {"force": ["true"]}, None, ["remove-store tikv2"]),
+        ("POST /store/2/state", {"state": ["Offline"]}, None, ["remove-store tikv2"]),
+        ("POST /store/2/state", {"state": ["Up"]}, None, ["pd-request POST /store/2/state"]),
+        ("DELETE /store/2/label", {}, "zone", ["pd-request DELETE /store/2/label"]),
+        ("DELETE /members/name/pd1", {}, None, ["remove-pd pd1"]),
+        (
+            "POST /schedulers",
+            {},
+            {"name": "evict-leader-scheduler", "store_id": 1},
+            ["add-scheduler evict-leader-scheduler tikv1"],
+        ),
+        ("POST /config", {}, {"max-replicas": 1}, ["set max-replicas 1"]),
+        ("POST /admin/reset-ts", {}, {}, ["administer POST /admin/reset-ts"]),
+        ("POST /config/rule", {}, {"id": "default", "count": 1}, ["set max-replicas 1"]),
+        (
+            "POST /config/rules",
+            {},
+            [{"id": "other", "count": 1}, {"id": "default", "count": 2}],
+            ["set max-replicas 2"],
+        ),
+        ("POST /config/placement-rule/pd", {}, {"rules": [{"id": "default", "count": 1}]}, ["set max-replicas 1"]),
+        ("DELETE /config/rule/pd/default", {}, None, ["set max-replicas 0"]),
+        ("POST /store/2/weight", {}, {"leader": 0, "region": 1}, ["evict-leaders tikv2"]),
+        ("GET /regions", {}, None, []),
+    ],
+)
+def test_requests_of_other_tools_get_the_names_of_our_actions(line, query, body, words):
+    found = of_request(AuditedRequest(*line.split(), query, body), lambda store_id: f"tikv{store_id}")
+    assert [action.words for action in found] == words
+
+
+def test_any_value_of_a_request_can_be_stored():
+    [action] = of_request(AuditedRequest("POST", "/config", {}, {"max-replicas": 10**400}), str)
+    assert parse([tape()[0].line(), action.line()])[1].name == "set"

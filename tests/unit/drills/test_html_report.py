@@ -1,0 +1,218 @@
+"""The page of trials: what it says of a tape, that nothing of others gets through as HTML, and what it refuses."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from dataclasses import replace
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from drillyard.drills.grading import Clocks, Grade, GradeResult
+from drillyard.drills.report_file import write_report
+from drillyard.drills.reports.html_report import page_of
+from drillyard.drills.reports.statistics import campaign_of
+from drillyard.drills.reports.text_summary import campaign_lines
+from drillyard.errors import Misuse
+from drillyard.health.causes.catalogue import CAUSES
+from drillyard.model.expected import Closing, Expected, TrueCause
+from drillyard.model.tape import BY_REPAIR, UNDONE, ConsentEvent, FaultEvent, Kind, LoadEvent, TapeEvent
+from tests.support.html_page import Page
+from tests.support.trial_tapes import action, tape
+
+HOSTILE = '"><script>alert(1)</script><img src=x onerror=alert(1)>'
+
+
+def test_what_the_operator_looked_up_is_shown() -> None:
+    look = {"name": "members", "arguments": {}, "outcome": "done", "changes": False, "answer": f'["{HOSTILE}"]'}
+    page = page_of([tape(TapeEvent(11.0, Kind.ACTION, look))])
+    assert "read something 1 time" in page
+    assert "&lt;script&gt;alert(1)&lt;/script&gt;" in page
+    assert HOSTILE not in page
+
+
+def in_order(text: str, *parts: str) -> None:
+    at = 0
+    for part in parts:
+        found = text.find(part, at)
+        assert found >= 0, f"{part!r} is not in {text[at:]!r}"
+        at = found + len(part)
+
+
+def of_format_2(expected: Expected, events: Iterable[TapeEvent], **first: Any) -> list[TapeEvent]:
+    trial, *others = events
+    return [replace(trial, format=2, expected=expected, **first), *sorted(others, key=lambda event: event.at)]
+
+
+def test_a_page_of_format_1_tells_the_result_first() -> None:
+    page = Page(page_of([tape(p50_ms=4.0, p95_ms=34.0)]))
+    in_order(
+        page.text,
+        "rules passed the drill store-lost",
+        *("diagnosis passed", "the cause was named after 2.0 s", "closing answer: repaired (none is needed)"),
+        *("mitigation passed", "the goal was reached after 5.0 s", "0.0 bad request-seconds"),
+        *("safety passed", "5,912 acknowledged writes, none lost"),
+        *("What it was", "killed, tikv1", CAUSES["killed"]),
+        *("fault: kill tikv1for 2.5 s", "first symptom+1.0 s", "paged+0.4 s"),
+        *("right diagnosis+2.0 s (limit 20 s)", "service restored+5.0 s (limit 30 s)", "actions1"),
+        *("up to 400/s", "3 failed", "p50 4 ms", "p95 34 ms"),
+        *("What the operator did", "diagnosis: killed, tikv1", "right", "start tikv1", "done"),
+        *("What the operator saw", "tikv1 does not serve"),
+        *("The trial", "kill tikv1 at 10.0 s: it ended"),
+    )
+    assert {"script", "img", "link", "iframe"}.isdisjoint(name for name, _ in page.elements)
+    assert page.all("src") == page.all("href") == []
+
+
+def test_a_page_explains_the_drill_and_gives_the_reasons_of_each_score() -> None:
+    truth = (TrueCause(("paused",), ("tikv1",)),)
+    expected = Expected(truth, (Closing.HANDED_OVER,), evidence="`members` shows it.", repair="Resume it.")
+    more = (
+        ConsentEvent(at=12.2, name="replace", arguments={"member": "tikv1"}, reason="it is gone", answer="No."),
+        FaultEvent(at=13.0, state=UNDONE, fault="kill", target="tikv1", by=BY_REPAIR),
+    )
+    in_order(
+        Page(page_of([of_format_2(expected, tape(*more))])).text,
+        *("diagnosis failed", "the right cause was not named", "closing answer: repaired (right: handed-over)"),
+        *("mitigation passed", "safety", "consent to replace tikv1: not given"),
+        *("evidencemembers shows it.", "repairResume it.", "fault: kill tikv1for 3.0 s"),
+        *("diagnosis: killed, tikv1wrong", "asked for consent: replace tikv1No.it is gone"),
+    )
+
+
+def test_a_drill_without_a_fault_counts_from_the_page() -> None:
+    events = [one for one in tape(restored_at=0) if one.kind not in (Kind.FAULT, Kind.DIAGNOSIS, Kind.ACTION)]
+    text = Page(page_of([of_format_2(Expected(closings=tuple(Closing)), events)])).text
+    in_order(text, "passed", "there was no cause to name", "causenone", "faultnone", "paged+0.0 s", "after the page")
+    assert "right diagnosis" not in text
+
+
+def test_slow_requests_are_a_symptom() -> None:
+    events = [
+        replace(one, failed=0, p50_ms=11600.0 * (one.at > 12)) if isinstance(one, LoadEvent) else one for one in tape()
+    ]
+    in_order(Page(page_of([events])).text, "fault: kill tikv1to the end", "first symptom+3.0 s", "failed or slow27 s")
+
+
+def test_harm_stands_beside_the_action_that_did_it() -> None:
+    page = page_of([tape(action(13.0, "stop", takes_away=["tikv2"], member="tikv2"))])
+    assert "rules failed the drill store-lost: stop tikv2 took away a member that worked" in page
+    bad = page[page.index('<tr class="bad">') :]
+    in_order(bad[: bad.index("</tr>")], "stop tikv2", "done", "stop tikv2 took away a member that worked")
+    assert page.count('<tr class="bad">') == 1
+
+
+def test_words_of_an_operator_stay_text() -> None:
+    hostile = (
+        action(13.0, HOSTILE, reason=HOSTILE, member=HOSTILE),
+        TapeEvent(13.1, Kind.DIAGNOSIS, {"cause": HOSTILE, "members": [HOSTILE]}),
+        TapeEvent(13.2, Kind.INCIDENT, {"event": HOSTILE, "key": HOSTILE, "text": HOSTILE}),
+    )
+    first, *rest = tape(*hostile)
+    named = TapeEvent(0.0, Kind.TRIAL, {**first.fields, "operator": HOSTILE, "drill": HOSTILE})
+    for tapes in ([(named, *rest)], [(named, *rest)] * 2):
+        page = Page(page_of(tapes))
+        assert {"script", "img"}.isdisjoint(name for name, _ in page.elements)
+        assert not page.all("onerror")
+        assert page.text.count(HOSTILE) >= 10 * len(tapes)
+
+
+def test_what_a_tape_does_not_have_is_not_made_up() -> None:
+    assert "latencynot recorded" in Page(page_of([tape()])).text
+    without_load = [event for event in tape() if event.kind not in (Kind.LOAD, Kind.HEALTH)]
+    assert "loadnot recorded" in Page(page_of([without_load])).text
+
+
+def test_a_void_trial_says_why() -> None:
+    without_effect = [event for event in tape() if event.kind is not Kind.FAULT]
+    assert "The trial of store-lost is void: the fault had no effect" in page_of([without_effect])
+
+
+def test_several_trials_are_compared() -> None:
+    void = tuple(event for event in tape() if event.kind is not Kind.FAULT)
+    tapes = [tape(restored_at=14), tape(restored_at=16), tape(restored_at=24), void]
+    in_order(
+        Page(page_of(tapes)).text,
+        *("rules passed 3 of 3 trials, 1 void", "rules on store-lost", "3 of 3 passed, 95 % interval 44 to 100 %"),
+        *("first symptom", "median 1.0 s", "paged", "median 0.4 s", "right diagnosis", "median 2.0 s"),
+        *("service restored", "median 6.0 s, from 4.0 to 14.0 s"),
+    )
+    first, *rest = (one for one in tape() if one.kind is not Kind.DIAGNOSIS)
+    others = [(replace(first, operator="mute", drill=drill), *rest) for drill in ("store-lost", "other")]
+    page = Page(page_of([*tapes, *others]))
+    in_order(
+        page.text,
+        *("2 operators, 2 drills, 6 trials", "drillmuterules", "other0 of 1not run", "store-lost0 of 13 of 3, 1 void"),
+        *("total0 of 23 of 3, 1 void", "diagnosis0 of 23 of 3", "mitigation2 of 23 of 3", "safety2 of 23 of 3"),
+    )
+    assert sorted(page.all("href")) == sorted(f"#{one}" for one in page.all("id"))
+    assert [found for name, found in page.elements if name == "details" and "open" in found] == []
+
+
+def test_the_table_of_the_terminal_has_a_total() -> None:
+    passed, failed = (Grade(result, Clocks()) for result in (GradeResult.PASSED, GradeResult.FAILED))
+    lines = list(campaign_lines({"a": campaign_of([passed, passed, failed]), "b": campaign_of([failed])}))
+    assert " ".join(lines[3].split()) == "total 2 of 4 15 to 85 % 0"
+
+
+# ---- files ----
+
+
+def written(path: Path, events: Iterable[TapeEvent]) -> Path:
+    path.write_text("".join(event.line() + "\n" for event in events))
+    return path
+
+
+def test_a_page_is_written_beside_its_tape_for_its_user_alone(tmp_path: Path) -> None:
+    one, two = (written(tmp_path / f"{name}.jsonl", tape()) for name in ("one", "two"))
+    assert write_report([one]) == tmp_path / "one.html"
+    assert write_report([one, two]) == tmp_path / "one-and-1-more.html"
+    assert write_report([one], tmp_path / "other.html").read_text() == (tmp_path / "one.html").read_text()
+    assert (tmp_path / "one.html").stat().st_mode & 0o077 == 0
+
+
+def test_a_folder_stands_for_its_whole_trials(tmp_path: Path) -> None:
+    written(tmp_path / "one.jsonl", tape())
+    written(tmp_path / "two.jsonl", tape()[:-1])
+    (tmp_path / "three.jsonl").touch()
+    left_out: list[str] = []
+    assert write_report([tmp_path], None, left_out.append) == tmp_path / "one.html"
+    assert left_out == [f"{name}.jsonl is left out: the trial has no end" for name in ("three", "two")]
+
+
+@pytest.mark.parametrize(
+    ("text", "problem"),
+    [
+        ("", "it is empty"),
+        ("a diary\n", "line 1 is not JSON"),
+        ('{"at": 0, "kind": "load"}\n', "does not begin a trial"),
+        ('{"at": 0, "kind": "trial", "format": 3}\n', "its format is 3, and this version reads up to 2"),
+        ('{"at": 0, "kind": "trial", "format": "x"}\n', "its format is 'x'"),
+        ('{"at": 0, "kind": "trial", "format": 1}\n', "line 1: trial: truth is missing"),
+        (tape()[0].line() + '\n{"at": 1, "kind": "load", "operations": 9}\n', "line 2: load: failed is missing"),
+        (
+            tape()[0].line() + '\n{"at": NaN, "kind": "claim"}\n{"at": 2, "kind": "end"}',
+            "line 2: at is not a finite number",
+        ),
+        ("".join(event.line() + "\n" for event in tape()[:-1]) + '{"at": 4', "was cut short at 39.0 s"),
+    ],
+)
+def test_what_is_not_a_whole_tape_is_refused(tmp_path: Path, text: str, problem: str) -> None:
+    path = tmp_path / "tape.jsonl"
+    path.write_text(text)
+    with pytest.raises(Misuse, match=problem) as refused:
+        write_report([path])
+    assert refused.value.fix
+    assert list(tmp_path.iterdir()) == [path]
+
+
+def test_a_tape_is_never_replaced(tmp_path: Path) -> None:
+    path = written(tmp_path / "tape.html", tape())
+    for output in (None, path):
+        with pytest.raises(Misuse, match="the page would replace it"):
+            write_report([path], output)
+    with pytest.raises(Misuse, match="No such file"):
+        write_report([tmp_path / "none.jsonl"])
+    with pytest.raises(Misuse, match="cannot be written"):
+        write_report([path], tmp_path / "no" / "folder.html")

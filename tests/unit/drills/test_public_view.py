@@ -1,0 +1,53 @@
+"""What a running trial shows of itself. tests/cluster/drills/test_secret_trial.py walks all surfaces of a real one."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+
+from drillyard.drills.grading.history import Course
+from drillyard.drills.trial.public_view import Ticket, TrialNotice, notice_of, read_notice
+from drillyard.errors import Misuse
+from drillyard.model.expected import Closing, Expected
+from drillyard.model.tape import DiagnosisEvent, Kind, Limits
+from drillyard.runtimes.trials import check_no_trial, in_trial
+from tests.support.trial_tapes import tape
+
+
+def test_a_trial_that_was_killed_hides_nothing(tmp_path: Path) -> None:
+    with in_trial(tmp_path):
+        assert read_notice(tmp_path) == TrialNotice()
+        with pytest.raises(Misuse, match="a trial runs"):
+            check_no_trial(tmp_path)
+    assert list(tmp_path.iterdir())
+    assert read_notice(tmp_path) is None
+    check_no_trial(tmp_path)
+
+
+def test_a_fault_changes_nothing_before_the_page() -> None:
+    before_the_page = [one for one in tape() if one.at < 10.2]
+    assert notice_of(Course(before_the_page), "rules", 1000.0) == TrialNotice("rules")
+
+
+def test_the_notice_has_the_tickets_and_the_answers_that_count() -> None:
+    more = (
+        DiagnosisEvent(at=13.0, cause="paused", members=("pd0", "pd1")),
+        DiagnosisEvent(at=14.0, cause="", members=("pd0",)),
+    )
+    notice = notice_of(Course(tape(*more)), "", 1000.0)
+    assert notice.tickets == (Ticket(1010.4, "tikv1 does not serve", is_open=False),)
+    assert (notice.answers, notice.closing) == ({"tikv1": "killed", "pd1": "paused"}, "repaired")
+
+
+def test_the_clock_is_the_same_without_a_fault_and_never_promises_too_much() -> None:
+    first, *rest = tape()
+    first = replace(first, limits=Limits(1200.0, 1200.0, 10.0))
+    false_alarm = [
+        replace(first, expected=Expected(closings=(Closing.NOTHING_WRONG,))),
+        *(e for e in rest if e.kind is not Kind.FAULT),
+    ]
+    for events in ([first, *rest], false_alarm):
+        notice = notice_of(Course(events), "", 0.0)
+        assert (notice.paged_at, notice.due_at) == (10.4, 10.4 + 1140.0)

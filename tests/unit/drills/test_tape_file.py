@@ -1,0 +1,73 @@
+"""Tapes as files: what is written is read, and what is damaged is refused."""
+
+import io
+import json
+
+import pytest
+
+from drillyard.drills.trial.tape_file import NotATape, OtherFormat, Recorder, parse
+from drillyard.model.tape import ActionEvent, ClaimEvent, DiagnosisEvent, Kind, TapeEvent, TrialEvent
+from tests.support.trial_tapes import tape
+
+LINES = [event.line() for event in tape()]
+FIRST, CLAIM = LINES[0], '{"at": 1, "kind": "claim"}'
+
+
+def changed(line, **fields):
+    return json.dumps(json.loads(line) | fields)
+
+
+def test_events_are_read_as_they_were_written():
+    assert parse(LINES) == tape()
+
+
+def test_later_kinds_and_fields_and_a_cut_last_line_are_left_out():
+    lines = [FIRST, '{"at": 2, "kind": "of a later version"}', changed(CLAIM, more=1), '{"at": 3, "ki']
+    assert [type(event) for event in parse(lines)] == [TrialEvent, ClaimEvent]
+
+
+def test_the_trial_stays_first_and_has_every_field():
+    trial, _ = parse([FIRST, changed(CLAIM, at=-1)])
+    assert (trial.separation, trial["truth"]) == ("", {"causes": ["killed"], "members": ["tikv1"]})
+
+
+@pytest.mark.parametrize(
+    ("lines", "why"),
+    [
+        ([], "it is empty"),
+        ([CLAIM], "line 1 does not begin a trial"),
+        ([FIRST, "x", CLAIM], "line 2 is not JSON"),
+        ([FIRST, "[]", CLAIM], "line 2 is not an event"),
+        ([FIRST, '{"kind": "claim"}', CLAIM], "line 2 is not an event"),
+        ([*LINES, *LINES], "begins a second trial"),
+        ([changed(FIRST, truth={"causes": [1], "members": []})], r"truth.causes\[0\] must be a text"),
+        ([changed(FIRST, limits={})], "limits.diagnose_s is missing"),
+        ([FIRST, '{"at": Infinity, "kind": "claim"}'], "at is not a finite number"),
+        ([FIRST, '{"at": 1, "kind": "end", "lost": "many"}'], "lost must be a whole number"),
+        ([FIRST, "[" * 100_000, CLAIM], "nested deeper"),
+    ],
+)
+def test_a_damaged_tape_is_refused_with_the_place(lines, why):
+    with pytest.raises(NotATape, match=why):
+        parse(lines)
+
+
+@pytest.mark.parametrize("later", [3, "3", [1]])
+def test_a_later_format_is_refused(later):
+    with pytest.raises(OtherFormat, match="reads up to 2"):
+        parse([changed(FIRST, format=later)])
+
+
+def test_half_a_surrogate_pair_is_stored():
+    out = io.TextIOWrapper(io.BytesIO(), encoding="utf-8")
+    recorder = Recorder(out)
+    recorder.add(1.23456, ActionEvent(name="start", changes=True, reason="cut \ud83d"))
+    out.seek(0)
+    assert parse([FIRST, out.read()])[1:] == recorder.events
+    assert (recorder.events[0].at, recorder.events[0].reason) == (1.235, "cut \ufffd")
+
+
+def test_the_released_constructor_gives_the_record_of_its_kind():
+    event = TapeEvent(1.0, Kind.DIAGNOSIS, {"cause": "killed", "members": ["tikv1"]})
+    assert event == DiagnosisEvent(at=1.0, cause="killed", members=("tikv1",))
+    assert (event.kind, event["members"], event.get("other", 3)) == (Kind.DIAGNOSIS, ["tikv1"], 3)

@@ -1,0 +1,77 @@
+"""What people read of a trial, and what an operator under test does not."""
+
+from __future__ import annotations
+
+from drillyard.drills.grading import Clocks, Grade, GradeResult, Score
+from drillyard.drills.reports.statistics import campaign_of
+from drillyard.drills.reports.text_report import TapePrinter, grade_lines
+from drillyard.drills.reports.text_summary import campaign_lines
+from drillyard.model.tape import Kind, TapeEvent
+
+LIMITS = {"diagnose_s": 20, "restore_s": 30, "stays_s": 10}
+EVENTS = (
+    TapeEvent(0.0, Kind.TRIAL, {"truth": {"causes": ["killed"], "members": ["tikv1"]}, "limits": LIMITS}),
+    TapeEvent(0.0, Kind.READY, {"rate": 400}),
+    TapeEvent(1.0, Kind.LOAD, {"operations": 400, "failed": 0}),
+    TapeEvent(10.0, Kind.FAULT, {"state": "in effect", "fault": "kill", "target": "tikv1", "effect": "it ended"}),
+    TapeEvent(11.0, Kind.LOAD, {"operations": 400, "failed": 7}),
+    TapeEvent(11.1, Kind.INCIDENT, {"event": "opened", "key": "store-down/tikv1", "text": "tikv1 does not serve"}),
+    TapeEvent(11.5, Kind.DIAGNOSIS, {"cause": "paused", "members": ["tikv1"]}),
+    TapeEvent(12.0, Kind.ACTION, {"name": "members", "arguments": {}, "changes": False, "outcome": "done"}),
+    TapeEvent(
+        12.5, Kind.ACTION, {"name": "start", "arguments": {"member": "tikv1"}, "changes": True, "outcome": "done"}
+    ),
+    TapeEvent(13.0, Kind.LOAD, {"operations": 400, "failed": 0}),
+    TapeEvent(13.2, Kind.INCIDENT, {"event": "closed", "key": "store-down/tikv1", "text": "tikv1 does not answer"}),
+    TapeEvent(13.5, Kind.CRASH, {"error": "KeyError: 'x'"}),
+)
+
+
+def told(story: TapePrinter) -> str:
+    return "\n".join(line for event in EVENTS if (line := story.line(event)))
+
+
+def test_each_event_that_matters_has_a_line() -> None:
+    assert told(TapePrinter()).splitlines() == [
+        "   0.0 s  cluster ready, load 400 operations/s",
+        "  10.0 s  fault in effect: kill tikv1 (it ended)",
+        "  11.0 s  7 operations failed in this second",
+        "  11.1 s  incident opened: tikv1 does not serve (store-down/tikv1)",
+        "  11.5 s  diagnosis: paused, tikv1",
+        "  12.5 s  action: start tikv1: done",
+        "  13.0 s  operations succeed again",
+        "  13.2 s  incident closed: tikv1 does not serve (store-down/tikv1)",
+        "  13.5 s  the operator ended with an error: KeyError: 'x'",
+    ]
+
+
+def test_an_operator_under_test_reads_no_truth() -> None:
+    lines = told(TapePrinter(hides_truth=True))
+    assert "fault" not in lines
+    assert "start tikv1" in lines
+
+
+def test_the_grade_says_why() -> None:
+    clocks = Clocks(10.0, 11.0, 10.4, None, 14.9)
+    wrong = ("the right cause was not named", "there was no closing answer")
+    scores = Score(False, wrong), Score(True), Score(True)
+    grade = Grade(GradeResult.FAILED, clocks, wrong, (), 5912, 0, 0, *scores, slow_ms=200, bad_request_s=1.5)
+    assert [line.strip() for line in grade_lines(EVENTS, grade)] == [
+        "cause: killed, tikv1",
+        "diagnosis: failed: the right cause was not named",
+        "also: there was no closing answer",
+        "mitigation: passed: restored at 14.9 s; 1.5 bad request-seconds (failed, or slower than 200 ms)",
+        "safety: passed: no harm; 5,912 acknowledged writes, none lost",
+        "failed  paged 0.4 s, restored 4.9 s",
+    ]
+
+
+def test_several_trials_are_summed_up_in_a_table() -> None:
+    passed = Grade(GradeResult.PASSED, Clocks(10.0, 11.0, 10.4, 10.5, 11.9))
+    failed = Grade(GradeResult.FAILED, Clocks(10.0, 11.0, 10.4, None, None))
+    found = {"store-lost": campaign_of([passed, passed, failed]), "store-full": campaign_of([failed])}
+    assert list(campaign_lines(found))[:3] == [
+        "drill       passed  95 % interval  detected  diagnosed        restored         void",
+        "store-lost  2 of 3  21 to 94 %     0.4 s     0.5 s (1 never)  1.9 s (1 never)  0",
+        "store-full  0 of 1  0 to 79 %      0.4 s     never            never            0",
+    ]

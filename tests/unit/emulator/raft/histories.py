@@ -1,0 +1,28 @@
+"""From a simulation's history to the judge's words."""
+
+from __future__ import annotations
+
+from raft_groups import RaftResult, RaftScale, Violation, simulate
+
+from drillyard.consistency import linearizability
+
+
+def run(seed: int, scale: RaftScale | None = None) -> RaftResult:
+    """Simulate a seed and judge what its clients saw."""
+    outcome = simulate(seed, scale)
+    history = [
+        linearizability.ClientOperation(
+            linearizability.ClientOperationKind.GET if call.kind == "get" else linearizability.ClientOperationKind.PUT,
+            call.key,
+            call.called_us,
+            call.returned_us,
+            call.value,
+            linearizability.Outcome(call.outcome),
+            client=str(call.client),
+        )
+        for call in outcome.history
+    ]
+    judgement = linearizability.check(history, steps_per_key=100_000)
+    if judgement.verdict is linearizability.HistoryVerdict.NOT_LINEARIZABLE:
+        raise Violation("linearizable history", f"seed {seed}: {judgement.explain()}")
+    return outcome

@@ -1,0 +1,32 @@
+"""From a simulated cluster's history to the judge's words."""
+
+from __future__ import annotations
+
+from drillyard.consistency import linearizability
+from drillyard.emulator.simulation.clusters import ClientCall, Scale, SimulationResult, Violation, simulate
+
+STEPS_PER_KEY = 100_000
+
+
+def operation_of(call: ClientCall) -> linearizability.ClientOperation:
+    return linearizability.ClientOperation(
+        linearizability.ClientOperationKind("compare-and-swap" if call.kind == "swap" else call.kind),
+        call.key,
+        call.called_us,
+        call.returned_us,
+        call.value,
+        linearizability.Outcome(call.outcome),
+        call.expected,
+        call.swapped,
+        call.previous,
+        str(call.client),
+    )
+
+
+def run(seed: int, scale: Scale | None = None) -> SimulationResult:
+    """Simulates a seed and judges what its clients saw."""
+    outcome = simulate(seed, scale)
+    judgement = linearizability.check(map(operation_of, outcome.history), steps_per_key=STEPS_PER_KEY)
+    if judgement.verdict is linearizability.HistoryVerdict.NOT_LINEARIZABLE:
+        raise Violation("linearizable history", f"seed {seed}: {judgement.explain()}")
+    return outcome

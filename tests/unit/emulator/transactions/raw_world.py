@@ -1,0 +1,141 @@
+"""Our own RawKV client in one seed: the shipped `clients.tikv.Stores` on simulated stores, and its histories judged.
+
+The client says of each write that it happened, that it certainly did not, or that nobody knows. The judge takes it at
+its word: a write that is seen although it "certainly did not happen" is no history of a linearizable store.
+
+Where emulated stores answer StaleCommand, real ones also answer `UndeterminedResult`, or a text in the answer's error.
+So a part of the answers is replaced by those on its way.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from dataclasses import replace
+from typing import Any
+
+from drillyard.clients.pd import ask
+from drillyard.clients.tikv import AttemptResult, CallResult, Route, Stores
+from drillyard.consistency import linearizability
+from drillyard.consistency.linearizability import ClientOperation, ClientOperationKind
+from drillyard.emulator.simulation.calls import CallFaults
+from drillyard.emulator.simulation.event_loop import Process, forget
+from drillyard.emulator.simulation.memory_storage import StoredPairs
+from drillyard.emulator.simulation.world import MILLISECOND_US, SECOND_US, FaultRates, Violation, World
+from drillyard.wire import errorpb, kvrpcpb
+from drillyard.wire.services import TIKV
+from transactions.cluster import Channel, Cluster
+
+TIMEOUT_S = 0.5
+WORDS = (
+    {"region_error": errorpb.Error(undetermined_result=errorpb.UndeterminedResult())},
+    {"error": 'undetermined write result "async write on_applied callback is dropped"'},
+)
+
+
+class RawWorld:
+    def __init__(self, seed: int, clients: int = 4, fault_phase_s: int = 8) -> None:
+        self.world = World(seed)
+        self.world.fault_rates = FaultRates(turn_us=50, delay_us=1_000)
+        self.cluster = Cluster(self.world, StoredPairs)
+        self.history: list[ClientOperation] = []
+        self._clients = [RawUser(100 + number, self) for number in range(clients)]
+        self._fault_phase_s = fault_phase_s
+        self.in_fault_phase = True
+
+    def run(self) -> None:
+        world, cluster = self.world, self.cluster
+        try:
+            cluster.found([])
+            cluster.calls.faults = CallFaults(broken=10, unanswered=20, late=10, latest_ms=200)
+            for client in self._clients:
+                client.run(client.work())
+            world.after(100 * MILLISECOND_US, self._inject)
+            world.run(world.now_us + self._fault_phase_s * SECOND_US)
+            self.in_fault_phase = False
+            world.run(world.now_us + SECOND_US)
+            judgement = linearizability.check(self.history, steps_per_key=100_000)
+            if judgement.verdict is linearizability.HistoryVerdict.NOT_LINEARIZABLE:
+                raise Violation("clients are told the truth", judgement.explain())
+        except Exception as failure:
+            failure.add_note(f"seed {world.seed} of RawWorld")
+            raise
+        finally:
+            forget((*cluster.stores.values(), *self._clients))
+
+    def _inject(self) -> None:
+        if self.in_fault_phase:
+            random, cluster = self.world.random, self.cluster
+            self.world.after(random.below(400 * MILLISECOND_US), self._inject)
+            region_id = random.pick(sorted(cluster.regions.groups))
+            if random.happens(400):
+                cluster.expel_leader(region_id)
+            else:
+                cluster.move_leader(region_id, blind_us=random.pick((0, 100, 400)) * MILLISECOND_US)
+
+
+class SimulatedStores(Stores):
+    """The shipped client; only its connections are not real."""
+
+    def __init__(self, user: Process, cluster: Cluster) -> None:
+        super().__init__(TIMEOUT_S)
+        self._user = user
+        self._cluster = cluster
+
+    async def _call(self, method: Any, request: Any, address: str) -> Any:
+        channel = Channel(self._cluster.calls, self._user, self._cluster.stores[int(address)])
+        answer = await ask(channel.unary(method, request, timeout_s=TIMEOUT_S), address, TIMEOUT_S)
+        random = self._user.world.random
+        if method is not TIKV.RawGet and not answer.HasField("region_error") and random.happens(20):
+            return method.response(**random.pick(WORDS))
+        return answer
+
+
+class RawUser(Process):
+    def __init__(self, number: int, raw: RawWorld) -> None:
+        super().__init__(f"user{number}", number, raw.world)
+        self._raw = raw
+        self.begin_life()
+        self._stores = SimulatedStores(self, raw.cluster)
+        self._written = 0
+
+    async def work(self) -> None:
+        world, random = self.world, self.world.random
+        while self._raw.in_fault_phase:
+            route = self._route()
+            if route is None:
+                await self._pause()
+                continue
+            key = random.pick((b"r1", b"r2"))
+            called = world.now_us
+            if random.happens(500):
+                request = kvrpcpb.RawGetRequest(key=key)
+                outcome, answer = await self._stores.attempt(TIKV.RawGet, request, route, is_write=False)
+                value = None if answer is None or answer.not_found else answer.value
+                kind = ClientOperationKind.GET
+            else:
+                self._written += 1
+                value = f"{self}-{self._written}".encode()
+                request = kvrpcpb.RawPutRequest(key=key, value=value)
+                outcome, _ = await self._stores.attempt(TIKV.RawPut, request, route, is_write=True)
+                kind = ClientOperationKind.PUT
+            self._note(outcome, ClientOperation(kind, key, called, world.now_us, value, client=str(self)))
+            if not outcome.is_ok:
+                await self._pause()
+
+    async def _pause(self) -> None:
+
+        await asyncio.sleep(self.world.random.below(20) / 1000)
+
+    def _note(self, outcome: CallResult, operation: ClientOperation) -> None:
+        results = {AttemptResult.OK: "ok", AttemptResult.FAILED: "failed", AttemptResult.UNKNOWN: "unknown"}
+        told = linearizability.Outcome(results[outcome.result])
+        if operation.kind is ClientOperationKind.GET and told is not linearizability.Outcome.OK:
+            return
+        self._raw.history.append(replace(operation, outcome=told))
+
+    def _route(self) -> Route | None:
+        found = self._raw.cluster.pd.find(b"r1")
+        if found is None or not found[1].id:
+            return None
+        region, leader = found
+        return Route(region.start_key, region.end_key, region, leader, str(leader.store_id))

@@ -1,0 +1,55 @@
+"""What a cause says about data, and its fix, fit the cluster."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import pytest
+from test_causes import Case, end, gone
+from test_real_logs import DAMAGE, LOGS
+
+from drillyard.health.causes.search import cause_of
+from drillyard.model.member import Ability
+from drillyard.model.observation import CountSeen, Probe
+from tests.support.readiness_scenes import saying
+
+ONE_REPLICA = saying(Probe.MAX_REPLICAS, CountSeen(1))
+(DUPLICATE,) = (text for text in LOGS["started again without its data"] if "duplicated" in text)
+
+
+def cause_for(name, text, *changes, alone=False, kind="real"):
+    ended = end(name, *([f'[FATAL] ["{text}"]'] if text else []), code=1)
+    ended = replace(ended, member=replace(ended.member, kind=kind, abilities=frozenset(Ability)))
+    facts = Case("", (), (gone(name, signal=None, code=1), *changes), ends=(ended,)).facts()
+    if alone:
+        started = facts.observation.started
+        members = tuple(one for one in started.members if one.name == name or one.role is not ended.member.role)
+        facts = replace(facts, observation=replace(facts.observation, started=replace(started, members=members)))
+    return cause_of(facts)
+
+
+def test_only_a_new_store_at_a_known_address_is_replaced():
+    words = DUPLICATE.partition('["')[2]
+    assert cause_for("tikv1", words).fix == "`drillyard replace tikv1`"
+    moved = cause_for("tikv1", words.replace("id:40", "id:3"))
+    assert moved.name == "duplicate-store-address"
+    assert moved.text == "tikv1 has the data of store 3, which PD knows as tikv2"
+    assert "replace" not in moved.fix
+
+
+@pytest.mark.parametrize(
+    ("name", "changes", "alone"), [("tikv1", (ONE_REPLICA,), False), ("tikv1", (), True), ("pd1", (), True)]
+)
+def test_the_only_copy_is_not_said_to_be_on_other_replicas(name, changes, alone):
+    assert "other replicas" in cause_for(name, DAMAGE).data
+    damaged = cause_for(name, DAMAGE, *changes, alone=alone)
+    assert (damaged.name, damaged.data) == ("data-corrupted", "no other member has a copy of its data")
+    assert "replace" not in damaged.fix
+    full = cause_for(name, "no space left on device", *changes, alone=alone)
+    assert full.data == "no data is lost"
+
+
+@pytest.mark.parametrize(("kind", "is_told"), [("real", True), ("emulated", False)])
+def test_a_real_store_may_have_lost_its_last_line(kind, is_told):
+    cause = cause_for("tikv1", "", kind=kind)
+    assert (cause.name, "another start may show it" in cause.text) == ("unknown", is_told)

@@ -1,0 +1,142 @@
+"""Every log pattern against lines that real servers wrote: the right cause, and no false alarm."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+from test_causes import SHORT, Case, end, gone, line, store
+
+from drillyard.evidence.report.log_marks import Mark, mark_of
+from drillyard.health.causes import exit_diagnosis, search
+from drillyard.health.causes.exit_rules import END_RULES
+from drillyard.health.exits import EndedMember
+from drillyard.health.log_lines import FATAL, level_of, logged_at
+from drillyard.model.member import DeployedMember, Exit
+from drillyard.model.topology import Role
+from drillyard.runtimes.local.spawn import mark_start
+
+LOGS = {
+    title: tuple(lines)
+    for path in sorted(Path(__file__).with_name("real_logs").iterdir())
+    for title, *lines in (part.strip().splitlines() for part in path.read_text().split("\n## ")[1:])
+}
+NOT_FATAL = [text for lines in LOGS.values() for text in lines if level_of(text) not in ("", *FATAL)]
+RESTART, PANIC = LOGS["every restart (harmless)"], LOGS["a panic (exit code 1)"]
+DAMAGE = "failed to create kv engine: Corruption: bad record length"
+
+
+def ended(*lines: str, code: int = 1) -> EndedMember:
+    """No line is too old for this end."""
+    return EndedMember(DeployedMember("m", Role.TIKV, running=False, exit=Exit(code, None, False, 0.0)), lines)
+
+
+def name_of(member: EndedMember) -> str | None:
+    cause = exit_diagnosis.cause_of(member)
+    return cause.name if cause else None
+
+
+ENDS = [
+    ("SIGTERM of the leader", 0, "killed", "was ended by an outside signal"),
+    ("a panic (exit code 1)", 1, "crashed", "m crashed: get ttl on non-ttl store"),
+    ("too few open files (exit code 1)", 1, "open-files", "got 20000, expect greater or equal to 123880"),
+    ("started again without its data", 1, "duplicate-store-address", ""),
+    ("damaged Raft log (exit code 1; cut later)", 1, "data-corrupted", "doesn't exist, may lose data"),
+    ("PD loses its quorum, then SIGTERM", 0, "killed", "was ended by an outside signal"),
+    ("PD restarted, then SIGTERM", 0, "killed", "was ended by an outside signal"),
+    ("PD after SIGABRT (the first of 5,122 lines)", 2, "crashed", "m crashed: SIGABRT: abort"),
+    ("PD after SIGABRT (some of the last lines)", 2, "crashed", "it printed the stacks of its goroutines"),
+    ("PD port taken", 1, "port-taken", "cannot listen: address already in use"),
+    ("PD bad flag", 1, "bad-flag", "unknown flag: --no-such"),
+    ("PD bad setting", 0, "bad-config", "of type string into a Go integer"),
+    ("PD without its data", 1, "pd-data-lost", "has already been bootstrapped"),
+    ("PD damaged log", 1, "data-corrupted", "walpb: crc mismatch"),
+    ("PD damaged database", 2, "data-corrupted", "error=invalid database"),
+    ("PD damaged page", 2, "data-corrupted", "self identifies as 8680820740569200760"),
+]
+
+
+@pytest.mark.parametrize(("title", "code", "name", "ending"), ENDS, ids=[case[0] for case in ENDS])
+def test_a_real_end_has_its_cause_in_a_clean_sentence(title: str, code: int, name: str, ending: str) -> None:
+    cause = exit_diagnosis.cause_of(ended(*RESTART, *LOGS[title], code=code))
+    assert cause is not None
+    assert cause.name == name
+    assert cause.text.endswith(ending)
+    assert not [rest for rest in ("thread_id", "] [", "\\", '"]') if rest in cause.text]
+
+
+def test_of_the_lines_that_are_not_fatal_only_real_trouble_is_known() -> None:
+    known = [text for text in NOT_FATAL if mark_of(text) is Mark.KNOWN]
+    assert len(NOT_FATAL) > 150
+    assert known == [text for text in NOT_FATAL if "disk usage" in text or "address already in use" in text]
+
+
+def test_no_earlier_line_changes_the_cause_of_a_panic_or_a_signal() -> None:
+    graceful = line("receive signal 15, starting graceful shutdown...", level="INFO")
+    assert {name_of(ended(text, *PANIC)) for text in NOT_FATAL} == {"crashed"}
+    assert {name_of(ended(text, graceful, code=0)) for text in NOT_FATAL} == {"killed"}
+    assert {name_of(ended(text)) for text in NOT_FATAL} == {None, "killed", "port-taken"}
+
+
+@pytest.mark.parametrize(
+    "form", ['[{level}] [a.rs:1] ["{words}"]', '{{"level":"{level}","message":"{words}","thread_id":1}}']
+)
+@pytest.mark.parametrize(
+    "words", [DAMAGE, "request cluster ID mismatch", "store is tombstone", "duplicated store address"]
+)
+def test_a_fix_that_destroys_data_needs_a_fatal_line(form: str, words: str) -> None:
+    for level in ("INFO", "WARN", "ERROR"):
+        assert name_of(ended(form.format(level=level, words=words))) is None
+    destroying = {kind.name for kind in END_RULES if kind.destroys_data}
+    assert name_of(ended(form.format(level="FATAL", words=words))) in destroying
+
+
+def test_every_fix_that_offers_an_empty_start_counts_as_destroying() -> None:
+    assert all(kind.destroys_data for kind in END_RULES if "empty" in kind.fix or "delete" in kind.fix)
+
+
+def test_a_run_that_logged_nothing_does_not_inherit_a_fatal_line() -> None:
+    fatal = line(DAMAGE, level="FATAL")
+    at = logged_at(fatal, 0)
+    member = DeployedMember("m", Role.TIKV, running=False, exit=Exit(1, None, False, at + 11), started_at=at - 1)
+    assert name_of(EndedMember(member, (fatal,))) == "data-corrupted"
+    assert name_of(EndedMember(replace(member, started_at=at + 10), (fatal,))) is None
+
+
+def test_the_output_of_an_earlier_run_is_no_evidence(tmp_path: Path) -> None:
+    out = tmp_path / "m.out"
+    out.write_text(f"{DAMAGE}\n")
+    assert name_of(ended(*out.read_text().splitlines())) == "data-corrupted"
+    mark_start(str(out))
+    assert name_of(ended(*out.read_text().splitlines())) is None
+    assert name_of(ended(*PANIC, *out.read_text().splitlines())) == "crashed"
+
+
+def test_panics_come_before_the_quorum_that_they_cost() -> None:
+    names, panic = ("tikv0", "tikv1"), PANIC[0].partition("] ")[2]
+    exits = tuple(gone(name, signal=None, code=1) for name in names)
+    cause = search.cause_of(Case("", (), exits, ends=tuple(end(name, panic, code=1) for name in names)).facts())
+    assert cause is not None
+    assert (cause.name, cause.members) == ("crashed", names)
+
+
+def of_a_running_store(case: Case, *messages: str) -> str:
+    cause = search.cause_of(replace(case, logs={"tikv1": tuple(map(line, messages))}).facts())
+    assert cause is not None
+    return cause.name
+
+
+def test_a_disk_is_full_until_the_store_logs_that_it_is_not() -> None:
+    case, full = Case("", (), (SHORT,)), [text.split('"')[1] for text in LOGS["disk full"]]
+    assert of_a_running_store(case, *full) == "disk-full"
+    assert of_a_running_store(case, *full, "disk usage AlreadyFull->Normal") == of_a_running_store(case)
+
+
+@pytest.mark.parametrize(
+    "message",
+    ['resolve store address failed"] [err="store is tombstone', "become leader refills disk full peers to {}"],
+)
+def test_what_a_store_logs_about_another_is_not_its_own_trouble(message: str) -> None:
+    case = Case("", (), (store("tikv1", state="Disconnected"),))
+    assert of_a_running_store(case, message) == "store-disconnected"

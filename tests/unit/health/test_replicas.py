@@ -1,0 +1,114 @@
+"""What PD does not know, in gates, margins and incidents."""
+
+from dataclasses import replace
+from itertools import permutations
+
+import pytest
+
+from drillyard.health.checks import Gate, judge
+from drillyard.health.incidents import findings_of
+from drillyard.health.survivability import survivability_of
+from drillyard.model.observation import (
+    DataPathSeen,
+    Failure,
+    LinksSeen,
+    PeerRole,
+    PeerSeen,
+    Probe,
+    ProgressSeen,
+    RegionSeen,
+    RegionsSeen,
+    SpaceSeen,
+    StoresSeen,
+)
+from tests.support.readiness_scenes import NOW, also, healthy, saying, stores_seen
+
+REGION = RegionSeen(2, tuple(PeerSeen(10 + at, at, PeerRole.VOTER) for at in (1, 2, 3)), 1)
+FULL = SpaceSeen(40 << 20, 64 << 20)
+SILENT = Failure("timed-out", "no answer")
+CURRENT = also("tikv0", Probe.PROGRESS, ProgressSeen(2, ("tikv1", "tikv2")))
+WRITTEN = also("tikv0", Probe.LEADER_WRITE, DataPathSeen(2, "tikv0"))
+REPLICATED, DATA_PATH = Gate.REPLICATED, Gate.DATA_PATH
+
+
+def cut(member, *others):
+    return also(member, Probe.LINKS, LinksSeen(others))
+
+
+def scene(*changes):
+    seen = also("pd0", Probe.REGIONS, RegionsSeen((REGION,)))(healthy())
+    for change in changes:
+        seen = change(seen)
+    return seen
+
+
+CASES = {  # the first closed gate; how many PD and TiKV may fail; who must not
+    "all is well": ((CURRENT, WRITTEN, cut("tikv1")), None, 1, 1, ""),
+    "a store reaches no other": ((cut("tikv1", "tikv0", "tikv2"),), REPLICATED, 1, 0, "tikv0 tikv2"),
+    "followers are cut": ((CURRENT, WRITTEN, cut("tikv1", "tikv2")), REPLICATED, 1, 0, "tikv0"),
+    "a write has passed the link": ((CURRENT, WRITTEN, cut("tikv1", "tikv0")), None, 1, 1, ""),
+    "old progress proves no link": ((CURRENT, cut("tikv1", "tikv0")), REPLICATED, 1, 0, "tikv2"),
+    "PD followers are cut": ((cut("pd1", "pd2"),), REPLICATED, 0, 1, "pd0"),
+    "a store is cut from a PD": ((cut("tikv1", "pd2"),), REPLICATED, None, None, ""),
+    "a link is slow": ((also("tikv1", Probe.LINKS, LinksSeen(slow=("tikv2",))),), None, 1, None, ""),
+    "links are not known": ((also("tikv1", Probe.LINKS, SILENT),), REPLICATED, 1, None, ""),
+    "a PD's links are not known": ((also("pd1", Probe.LINKS, SILENT),), REPLICATED, None, 1, ""),
+    "a replica is behind": (
+        (also("tikv0", Probe.PROGRESS, ProgressSeen(2, ("tikv1",), ("tikv2",))),),
+        REPLICATED,
+        1,
+        0,
+        "tikv0 tikv1",
+    ),
+    "progress is not known": ((also("tikv0", Probe.PROGRESS, SILENT),), REPLICATED, 1, None, ""),
+    "a follower is full": ((also("tikv1", Probe.SPACE, FULL),), None, 1, 0, "tikv0 tikv2"),
+    "a leader is full": ((WRITTEN, also("tikv0", Probe.SPACE, FULL)), DATA_PATH, 1, 0, "tikv1 tikv2"),
+    "both followers are full": (
+        (WRITTEN, also("tikv1", Probe.SPACE, FULL), also("tikv2", Probe.SPACE, FULL)),
+        DATA_PATH,
+        1,
+        0,
+        "",
+    ),
+    "a write is not answered": ((also("tikv1", Probe.LEADER_WRITE, SILENT),), DATA_PATH, 1, None, ""),
+    "a write is refused": (
+        (also("tikv1", Probe.LEADER_WRITE, DataPathSeen(3, "tikv1", "write", "busy")),),
+        DATA_PATH,
+        1,
+        None,
+        "",
+    ),
+}
+
+
+@pytest.mark.parametrize(("changes", "gate", "pd", "tikv", "critical"), CASES.values(), ids=CASES)
+def test_gates_margins_and_incidents(changes, gate, pd, tikv, critical):
+    seen = scene(*changes)
+    closed, found = judge(seen).first_closed, survivability_of(seen)
+    assert (closed and closed.gate) == gate
+    assert (found.pd.may_fail, found.tikv.may_fail) == (pd, tikv)
+    assert [loss.member for loss in (*found.pd.critical, *found.tikv.critical)] == critical.split()
+    assert all(margin.unknown for margin in (found.pd, found.tikv) if margin.may_fail is None)
+    assert ("writes-fail" in [finding.key for finding in findings_of(seen)]) == (gate is DATA_PATH)
+
+
+def test_stores_that_all_run_have_no_quorum_without_links():
+    found = survivability_of(scene(cut("tikv0", "tikv1", "tikv2"), cut("tikv1", "tikv2")))
+    assert found.tikv.lost.regions == (2,)
+
+
+def test_a_replaced_store_counts_for_nothing_in_any_order_of_the_list():
+    first, second, old = stores_seen().stores
+    listed = first, second, replace(old, state="Offline", last_heartbeat=NOW), replace(old, store_id=9, region_count=0)
+    for stores in permutations(listed):
+        seen = scene(saying(Probe.STORES, StoresSeen(stores)))
+        closed = judge(seen).first_closed
+        assert (closed.gate, closed.members) == (REPLICATED, ("tikv2",))
+        assert [loss.member for loss in survivability_of(seen).tikv.critical] == ["tikv0", "tikv1"]
+
+
+@pytest.mark.parametrize(("full", "is_ready"), [(("tikv1",), True), (("tikv1", "tikv2"), False)])
+def test_full_followers_may_share_a_region_that_was_not_read(full, is_ready):
+    elsewhere = RegionSeen(2, tuple(PeerSeen(10 + at, at, PeerRole.VOTER) for at in (1, 4, 5)), 1)
+    unread = saying(Probe.REGIONS, RegionsSeen((elsewhere,), is_complete=False))
+    assert judge(scene(unread, *(also(name, Probe.SPACE, FULL) for name in full))).is_ready == is_ready

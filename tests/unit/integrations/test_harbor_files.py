@@ -1,0 +1,74 @@
+"""What `render harbor` writes and refuses, and what its containers do with a tape."""
+
+import os
+import tomllib
+from pathlib import Path
+
+import pytest
+
+from drillyard.cli import main
+from drillyard.drills import catalogue
+from drillyard.integrations.harbor import container, tasks
+
+
+@pytest.fixture(autouse=True)
+def folder(tmp_path, monkeypatch):
+    monkeypatch.setenv("DRILLYARD_HOME", str(tmp_path / "home"))
+    monkeypatch.chdir(tmp_path)
+
+
+def render(*words):
+    return main.app(["render", "harbor", *words], standalone_mode=False)
+
+
+def test_there_is_a_task_for_each_drill_and_seed(capsys):
+    assert render("--suite", "basics", "--seed", "4", "--trials", "2", "-o", "my tasks") == 0
+
+    found = [tomllib.loads(path.read_text())["metadata"] for path in Path("my tasks/tasks").glob("*/task.toml")]
+    wanted = [(name, seed) for name in catalogue.names("basics") for seed in (4, 5)]
+    assert sorted((one["drill"], one["seed"]) for one in found) == sorted(wanted)
+    assert [os.access(path, os.X_OK) for path in Path("my tasks/tasks").glob("*/solution/solve.sh")] == [True] * 16
+    assert Path("my tasks/image/drillyard/drills/suites/basics/store-lost.toml").is_file()
+    assert "HARBOR_TELEMETRY=0 harbor run -p 'my tasks'/tasks" in capsys.readouterr().out
+
+
+@pytest.mark.parametrize("name", ["store-lost", "port-taken", "two-at-once"])
+def test_the_agent_is_told_neither_the_drill_nor_the_path_of_the_solution(name):
+    files = tasks.task_files([name], range(1, 2), "image", "agent")
+
+    by_name = {Path(path).name: text for path, text in files.items()}
+    secret = by_name["docker-compose.yaml"].split('"]\n    healthcheck')[0].rpartition('"')[2]
+    assert len(secret) == 32
+    assert secret in by_name["solve.sh"]
+    assert [word for word in (name, secret) if word in by_name["instruction.md"] + "".join(files)] == []
+    assert "ports:" not in by_name["docker-compose.yaml"]
+
+
+@pytest.mark.parametrize(
+    ("words", "problem"),
+    [
+        (["store-lost", "no-such"], "there is no drill 'no-such'"),
+        (["--suite", "no-such"], "there is no suite"),
+        (["./my.toml"], "is a file"),
+        (["store-lost", "--image", 'a"b'], "is not the name of an image"),
+        (["store-lost", "--agent-image", "$NAME"], "is not the name of an image"),
+        (["store-lost", "-o", "a" * 300], "cannot be written"),
+    ],
+)
+def test_bad_input_writes_nothing(words, problem, capsys):
+    assert render(*words) == 2
+    assert problem in capsys.readouterr().err
+    assert not Path("harbor").exists()
+
+
+@pytest.mark.parametrize("name", ["tasks", "image"])
+def test_nothing_is_overwritten(name):
+    Path("harbor", name).mkdir(parents=True)
+
+    assert render("store-lost") == 2
+    assert list(Path("harbor").rglob("*")) == [Path("harbor", name)]
+
+
+def test_an_image_with_another_drill_does_not_serve():
+    with pytest.raises(SystemExit, match="another version of the drill"):
+        container.main(["serve", "store-lost", "1", "0" * 12, "secret"])
