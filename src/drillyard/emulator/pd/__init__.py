@@ -1,1 +1,4 @@
-"""The emulated PD: its pure brain (`cluster`, `placement`, `timestamps`) and the server around it."""
+"""The emulated PD server: networking, storage and the gRPC, HTTP and etcd APIs.
+
+The scheduling logic and the replicated cluster state are in `drillyard.emulator.placement`.
+"""

@@ -1,4 +1,4 @@
-"""PD's audit log: a line for each request that may change something, written before the request is carried out."""
+"""PD's audit log, which records each mutating HTTP request before the request is handled."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from drillyard.emulator.pd.routes.answers import V1, HttpRoute
 from drillyard.system import environment
 
 _SCHEDULER_CONFIG = "HandleSchedulerConfig"
-_LABELS = {  # the names that PD 8.1 has for its routes
+_LABELS = {  # PD 8.1's service label for each audited route
     "POST /operators": "CreateOperator",
     "DELETE /operators": "DeleteOperators",
     "DELETE /operators/*": "DeleteOperatorByRegion",
@@ -75,12 +75,12 @@ _PARAMETER = re.compile(r"\{\w+\}")
 
 
 def label_of(route: HttpRoute) -> str:
-    """Empty for a route that is not logged."""
+    """Return the route's audit service label, or "" if the route is not audited."""
     return _LABELS.get(f"{route.method} {_PARAMETER.sub('*', route.pattern.removeprefix(V1))}", "")
 
 
 def origin_of(request: HttpRequest) -> tuple[str, str]:
-    """The client's host and port, also when another member has passed the request on."""
+    """Return the original client's host and port, even if another member forwarded the request."""
     host, port = (request.headers.get(f"x-forwarded-{part}", "").partition(",")[0].strip() for part in ("for", "port"))
     return (host, port) if host else request.client
 

@@ -1,6 +1,7 @@
-"""One PD member's part in its group: `replication` on a real disk, a network and a clock, with futures for its callers.
+"""Runs a PD member's Raft node.
 
-It serves no client and decides nothing about the cluster.
+This module connects the I/O-free `Replication` state machine to the disk, the network and the clock, and gives
+callers futures to await. It does not serve clients or make scheduling decisions.
 """
 
 from __future__ import annotations
@@ -47,7 +48,7 @@ GROUP = 0
 SNAPSHOT_EVERY = 1000
 LOG_KEPT = 200
 CHUNK_BYTES = 1 << 19
-MAX_COMMAND_BYTES = MAX_MESSAGE - (2 << 20)  # an entry that fits into no message would hold up all later ones
+MAX_COMMAND_BYTES = MAX_MESSAGE - (2 << 20)  # an entry too large to send would block all later entries
 BOOT_CAMPAIGN_EVERY_S = 0.03
 RESIGN_S = 1.0
 RESEND_LARGE_S = 3.0
@@ -57,11 +58,11 @@ CLAIMS = frozenset(
 
 
 class MemberConfig(Struct, frozen=True):
-    """Which member this is, and how it keeps time."""
+    """A PD member's Raft configuration: its ID, the initial members and the timing options."""
 
     member_id: int
     first_members: tuple[int, ...]
-    is_first: bool  # the one that campaigns at once when it starts
+    is_first: bool  # if true, the member starts an election immediately on startup
     tick_s: float
     options: RaftOptions
 
@@ -85,22 +86,23 @@ class Consensus:
         self._pump_wanted = False
         self._tasks: set[asyncio.Task[None]] = set()
         self._last_contact_at: dict[int, float] = {}
-        self._asked_at: dict[int, float] = {}  # when the heartbeat went out that a member has not answered yet
-        self._large_appends: dict[int, tuple[tuple[int, int], float]] = {}  # the last to each member, and its time
+        self._asked_at: dict[int, float] = {}  # member ID -> send time of the unacknowledged heartbeat
+        # member ID -> (term, index) and send time of the last large append
+        self._large_appends: dict[int, tuple[tuple[int, int], float]] = {}
         self._closed = False
         self._hand_over_ended = asyncio.Event()
         self._has_had_leader = asyncio.Event()
-        self.on_change: Callable[[], None] = lambda: None  # role, leader or term
+        self.on_change: Callable[[], None] = lambda: None  # called when the role, leader or term changes
         self.on_apply: Callable[[], None] = lambda: None
-        self.on_outcome: Callable[[CommandOutcome], None] = lambda outcome: (
-            None
-        )  # of a command with a ticket, applied here
-        self.on_install: Callable[[], None] = lambda: None  # entries were passed over that nobody sees the outcome of
+        # Called when a command with a ticket is applied locally.
+        self.on_outcome: Callable[[CommandOutcome], None] = lambda outcome: None
+        # called after installing a snapshot, which skips `on_outcome` for the entries it covers
+        self.on_install: Callable[[], None] = lambda: None
         self.on_round_trip: Callable[[int, float], None] = lambda member_id, seconds: None
         self.on_broken: Callable[[Exception], None] = _raise
         self.on_tick: Callable[[float], None] = lambda late_s: None
 
-    # ---- what the rest of PD asks ----
+    # ---- state and proposals ----
 
     @property
     def cluster(self) -> ClusterState:
@@ -116,16 +118,19 @@ class Consensus:
 
     @property
     def leader(self) -> int:
-        """The member that leads as far as this one knows; 0 if it knows none."""
+        """The current leader's ID, or 0 if this member knows of no leader."""
         return self._raft.leader
 
     @property
     def voters(self) -> frozenset[int]:
-        """The members as of the last entry applied here."""
+        """The IDs of the voting members, as of the last locally applied entry."""
         return electors(self._raft.configuration)
 
     def active(self) -> frozenset[int]:
-        """The members that this one, if it leads, has had answers from lately, itself included."""
+        """Return this member and the voters it has heard from within the election timeout.
+
+        The result is only meaningful on the leader.
+        """
         since = asyncio.get_running_loop().time() - self._config.tick_s * self._config.options.election_ticks
         recent = {member_id for member_id, at in self._last_contact_at.items() if at >= since}
         return frozenset(recent & self.voters | {self._config.member_id})
@@ -139,11 +144,14 @@ class Consensus:
         return self._raft.commit
 
     def submit(self, command: drillpb.PdCommand) -> asyncio.Future[CommandOutcome]:
-        """Brings a command into the log; the future has its outcome, RaftNotLeader, ProposalDropped or Undetermined."""
+        """Propose a command and return a future for its outcome.
+
+        The future may fail with `RaftNotLeader`, `ProposalDropped` or `Undetermined`.
+        """
         return self._submit(command, None)
 
     def change_members(self, change: MemberChange, command: drillpb.PdCommand) -> asyncio.Future[CommandOutcome]:
-        """Changes who belongs to the group, together with what the state says of them; else as `submit`."""
+        """Like `submit`, but also propose a Raft membership change in the same log entry."""
         return self._submit(command, ConfigurationChange((change,)))
 
     def _submit(self, command: drillpb.PdCommand, change: ConfigurationChange | None) -> asyncio.Future[CommandOutcome]:
@@ -151,14 +159,17 @@ class Consensus:
         data = command.SerializeToString()
         try:
             if len(data) > MAX_COMMAND_BYTES:
-                raise ProposalDropped(f"request is too large: {len(data)} bytes, at most {MAX_COMMAND_BYTES} are taken")
+                raise ProposalDropped(f"request is too large: {len(data)} bytes, the limit is {MAX_COMMAND_BYTES}")
             self._replication.propose(data, change, partial(_settle, answer))
         except ProposalDropped as error:
             _settle(answer, error)
         return answer
 
     async def confirm(self) -> None:
-        """Returns once this member is sure that it led at some moment after the call, or raises RaftNotLeader."""
+        """Wait until a quorum confirms that this member was the leader at some point after the call.
+
+        Raises `RaftNotLeader` if leadership cannot be confirmed.
+        """
         if not self.leads:
             raise RaftNotLeader(self.leader)
         answer: asyncio.Future[None] = asyncio.get_running_loop().create_future()
@@ -167,7 +178,7 @@ class Consensus:
         self._gathering.append(answer)
         await answer
 
-    # ---- life ----
+    # ---- lifecycle ----
 
     def start(self, transport: Transport) -> None:
         self._transport = transport
@@ -177,9 +188,10 @@ class Consensus:
         self.wake()
 
     async def resign(self) -> None:
-        """Before a wanted stop: hands leadership to the member that has most of the log, if one takes it soon.
+        """Try to transfer leadership to the most up-to-date follower before a graceful shutdown.
 
-        One that ends too is not waited for: when the whole group is stopped, all of them do.
+        Gives up after `RESIGN_S` seconds. Unreachable followers are skipped, so stopping all members at once is not
+        delayed.
         """
         matches = [(progress.match, member_id) for member_id, progress in self._raft.progress().items()]
         loop = asyncio.get_running_loop()
@@ -190,7 +202,11 @@ class Consensus:
                     await self.hand_over(member_id, end - loop.time())
 
     async def hand_over(self, member_id: int, within_s: float) -> bool:
-        """Makes another member lead; False if it did not begin to lead in time, or is gone. Raises ProposalDropped."""
+        """Transfer leadership to another member and return True on success.
+
+        Returns False if the transfer times out or the target is unreachable. Raises `ProposalDropped` if Raft rejects
+        the transfer.
+        """
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(within_s):
                 await self._end_of_sync()
@@ -201,12 +217,12 @@ class Consensus:
         return not self.leads
 
     async def _end_of_sync(self) -> None:
-        """etcd's loop takes no request while it waits for its disk. Only a slow sync is worth waiting for."""
+        """Wait for a slow fsync to finish, because etcd handles no requests while it is blocked on the disk."""
         while self._storage.syncing_s > SLOW_SYNC_S:  # noqa: ASYNC110
             await asyncio.sleep(self._config.tick_s)
 
     def retire(self) -> None:
-        """This member is no part of the group any more: it neither speaks nor listens. What it knows can be read."""
+        """Stop sending and receiving Raft messages. The member's state remains readable."""
         if not self._closed:
             self._closed = True
             for task in self._tasks:
@@ -218,12 +234,12 @@ class Consensus:
         self.retire()
 
     def deliver(self, envelope: bytes, state: bytes = b"") -> None:
-        """A message of another member, for this one, and the state that came with it."""
+        """Handle a Raft message from another member. `state` is the snapshot data, if any."""
         if self._closed:
             return
         message = raft_codec.unpack_message(envelope)
         if message.kind in CLAIMS and message.sender in self.cluster.removed_members and message.sender != self.leader:
-            return  # members that were forced out may go on as a group of their own
+            return  # forcibly removed members may still be running as a separate Raft group
         now = asyncio.get_running_loop().time()
         self._last_contact_at[message.sender] = now
         if message.kind is MessageKind.HEARTBEAT_REPLY and message.sender in self._asked_at:
@@ -234,7 +250,7 @@ class Consensus:
             self.on_broken(error)
 
     async def deliver_snapshot(self, envelope: bytes, chunks: AsyncIterator[bytes]) -> None:
-        """The state of another member, with the message that brings it."""
+        """Receive all chunks of a snapshot, then handle its Raft message."""
         self.deliver(envelope, b"".join([chunk async for chunk in chunks]))
 
     def report_unreachable(self, member_id: int) -> None:
@@ -246,13 +262,16 @@ class Consensus:
             self._raft.report_unreachable(member_id)
             self.wake()
 
-    # ---- time ----
+    # ---- timers ----
 
     async def _tick(self) -> None:
-        """A process that was stopped does not catch up, or it would call elections at once.
+        """Advance the Raft clock once per heartbeat interval.
 
-        The ticks between two heartbeats come together: nothing is due in between, and a follower that misses its
-        leader is early as often as it is late.
+        Ticks missed while the process was paused are not replayed, because they would trigger an election
+        immediately.
+
+        The ticks of each interval are delivered in one batch. Nothing is due between heartbeats, and batching makes
+        an election timeout fire early as often as late.
         """
         loop = asyncio.get_running_loop()
         ticks = self._config.options.heartbeat_ticks
@@ -266,19 +285,23 @@ class Consensus:
             self.wake()
 
     async def _campaign(self) -> None:
-        """At its start the first member asks for votes until someone leads, because the others may not listen yet. In a
-        group that has a log it ends after the election timeout: then the others do the same."""
+        """Campaign repeatedly at startup until a leader is elected, since the other members may not be listening yet.
+
+        A member that already has a log stops after one election timeout, when the other members start to campaign
+        too.
+        """
         loop = asyncio.get_running_loop()
         end = loop.time() + self._config.tick_s * self._config.options.election_ticks
         while not self._has_had_leader.is_set() and (self._raft.last_index == 0 or loop.time() < end):
-            if self.leader == 0 and self._raft.role is not RaftRole.CANDIDATE:  # whose votes are on their way
+            # a candidate still has votes in flight
+            if self.leader == 0 and self._raft.role is not RaftRole.CANDIDATE:
                 self._raft.campaign()
                 self.wake()
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(BOOT_CAMPAIGN_EVERY_S):
                     await self._has_had_leader.wait()
 
-    # ---- the cycle of Readys ----
+    # ---- Raft Ready loop ----
 
     def wake(self) -> None:
         if not self._pump_wanted and not self._closed:
@@ -289,7 +312,7 @@ class Consensus:
         self._pump_wanted = False
         self._replication.pump()
 
-    # ---- what the replication asks for ----
+    # ---- I/O callbacks for `Replication` ----
 
     def put_log(self, ready: Ready) -> None:
         self._raft_log.stage(self._batch, ready)
@@ -315,7 +338,7 @@ class Consensus:
         self.on_apply()
 
     def installed(self, meta: SnapshotMeta) -> None:
-        self._log.info("installed a snapshot of another member", index=meta.index, term=meta.term)
+        self._log.info("installed a snapshot from another member", index=meta.index, term=meta.term)
         self.on_install()
 
     def role_changed(self) -> None:
@@ -336,7 +359,11 @@ class Consensus:
             self._transport.send(message.to, raft_codec.pack_message(message))
 
     def _repeats_large_append(self, message: Message) -> bool:
-        """Raft repeats a probe at each heartbeat. Copies of a large one would delay heartbeats until an election."""
+        """True if the message repeats a large append that was sent recently.
+
+        Raft resends a probe on every heartbeat. Resending a large probe that often would delay heartbeats enough to
+        trigger an election.
+        """
         if len(message.entries[0].data) <= self._config.options.max_append_bytes:
             return False
         now, position = asyncio.get_running_loop().time(), (message.term, message.index)
@@ -349,7 +376,7 @@ class Consensus:
     def send_snapshot(self, message: Message, state: bytes) -> None:
         self._spawn(self._send_snapshot(message, state))
 
-    # ---- confirmations ----
+    # ---- leadership confirmation ----
 
     def _ask_confirmation(self) -> None:
         answers, self._gathering = self._gathering, []
@@ -365,7 +392,7 @@ class Consensus:
             else:
                 _settle(answer, RaftNotLeader(self.leader))
 
-    # ---- messages ----
+    # ---- sending snapshots ----
 
     async def _send_snapshot(self, message: Message, data: bytes) -> None:
         assert self._transport is not None
@@ -378,10 +405,10 @@ class Consensus:
             await self._transport.send_snapshot(message.to, raft_codec.pack_message(message), chunks())
             self._replication.report_snapshot(message.to, True)
         except Exception as error:
-            self._log.warn("sending a snapshot failed", to=message.to, error=str(error))
+            self._log.warn("failed to send a snapshot", to=message.to, error=str(error))
             self._replication.report_snapshot(message.to, False)
 
-    # ---- snapshots ----
+    # ---- restoring state from disk ----
 
     def _restore(self) -> tuple[SnapshotMeta, ClusterState, Restored]:
         loaded = self._raft_log.load()
@@ -399,9 +426,9 @@ class Consensus:
         return meta, cluster, restored
 
     def _remember_introductions(self, entries: tuple[LogEntry, ...]) -> None:
-        """Members that the log names, though nobody may know yet that those entries are agreed on.
+        """Collect the member records published in the log, including those in uncommitted entries.
 
-        That a member was introduced with some data directory is true either way.
+        Even an uncommitted record shows which data directory the member started with.
         """
         for entry in entries:
             command = drillpb.PdCommand.FromString(entry.data)
@@ -423,6 +450,6 @@ def _settle(answer: asyncio.Future[Any], outcome: object) -> None:
         return
     if isinstance(outcome, Exception):
         answer.set_exception(outcome)
-        answer.exception()  # seen, even if nobody waits any more
+        answer.exception()  # mark the exception as retrieved, in case the future is never awaited
     else:
         answer.set_result(outcome)

@@ -1,7 +1,7 @@
-"""This member's etcd database as operators see it: its size, its quota, and the alarm when it is full.
+"""Tracks the size and quota of a member's etcd database, and raises the NOSPACE alarm when it is full.
 
-Rules: the size is kept on this member's disk. The alarm is replicated, and stays until a client clears it. A leader
-whose database has no room for PD's own next write raises it, also right after it was cleared.
+Each member persists its own database size. The alarm is replicated and stays active until a client clears it. The
+leader raises the alarm whenever its database has no room for PD's next write, even if the alarm was just cleared.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ class Database:
         self._storage = storage
         self._log = log
         self._file = _load(storage)
-        self._alarms = frozenset(consensus.cluster.etcd.alarms)  # as last logged
+        self._alarms = frozenset(consensus.cluster.etcd.alarms)  # the alarm state that was last logged
         self._raising: asyncio.Future[CommandOutcome] | None = None
 
     @property
@@ -49,7 +49,10 @@ class Database:
         return self.size_bytes + WRITE_BYTES + data_bytes < self.quota_bytes
 
     def check(self) -> None:
-        """Due after every batch of applied entries, before anything is swept."""
+        """Update the database size and raise the NOSPACE alarm if the leader's database is full.
+
+        Call this after every batch of applied entries, before compacted versions are freed.
+        """
         consensus = self._consensus
         self._keep(self._file.before_sweep(self._store))
         self._log_alarms(frozenset(consensus.cluster.etcd.alarms))
@@ -59,7 +62,7 @@ class Database:
             self._raising = consensus.submit(drillpb.PdCommand(etcd=drillpb.EtcdCommand(raise_alarm=consensus.leader)))
 
     async def defragment(self) -> None:
-        """Gives the free pages back. It needs no other member."""
+        """Release the database's free pages. This is a local operation and needs no quorum."""
         self._log.info("starting defragment")
         self._log.info("defragmenting", **self._sizes())
         while self._store.has_leftovers:
@@ -81,7 +84,7 @@ class Database:
             self._storage.write(batch)
 
     def _log_alarms(self, alarms: frozenset[int]) -> None:
-        """As etcd: the first that is raised, and the last that is cleared."""
+        """Log when the first alarm is raised and when the last alarm is cleared, as etcd does."""
         if bool(alarms) != bool(self._alarms):
             origin = {"from": f"{min(alarms or self._alarms):x}"}
             self._log.warn("alarm raised" if alarms else "alarm disarmed", alarm="NOSPACE", **origin)
@@ -93,4 +96,4 @@ def _load(storage: Storage) -> DatabaseFile:
     try:
         return DatabaseFile() if record is None else msgspec.msgpack.decode(record, type=DatabaseFile)
     except msgspec.DecodeError as error:
-        raise MalformedRecord("the record of the database's size cannot be read") from error
+        raise MalformedRecord("cannot decode the database size record") from error

@@ -1,7 +1,7 @@
-"""Asking another PD member over HTTP: to pass a request on to the leader, and to see whether a member answers.
+"""A minimal HTTP client for forwarding requests to the PD leader and pinging other members.
 
-Rules: one connection for one request, and a deadline on all of it, so that a member that is stopped or gone holds
-nobody up. Failures are one exception. It knows no paths.
+Each request has its own connection and an overall timeout, so a paused or dead member cannot block other requests.
+All failures raise `Unanswered`.
 """
 
 from __future__ import annotations
@@ -18,11 +18,11 @@ _HOP = {"connection", "content-length", "date", "keep-alive", "transfer-encoding
 
 
 class Unanswered(Exception):
-    """The other member could not be asked, or did not answer in time."""
+    """The other member was unreachable or did not respond in time."""
 
 
 async def ask(address: tuple[str, int], request: HttpRequest, within_s: float) -> HttpResponse:
-    """The answer of the member at an address to this request."""
+    """Send a request to the member at `address` and return the response."""
     try:
         async with asyncio.timeout(within_s):
             context = tls.client_context(f"{address[0]}:{address[1]}", tls.HTTP)
@@ -41,8 +41,8 @@ async def _exchange(reader: asyncio.StreamReader, writer: asyncio.StreamWriter, 
     headers += [("Connection", "close"), ("Content-Length", str(len(request.body)))]
     head = h11.Request(method=request.method, target=request.target, headers=headers)
     parts = (head, h11.Data(data=request.body), h11.EndOfMessage())
-    if writer.is_closing():  # uvloop answers a write after that with no OSError
-        raise ConnectionResetError("the connection ended at once")
+    if writer.is_closing():  # uvloop would not raise OSError for a write to a closed connection
+        raise ConnectionResetError("the connection was closed before the request was sent")
     writer.write(b"".join(connection.send(part) or b"" for part in parts))
     await writer.drain()
     response: h11.Response | None = None
@@ -56,11 +56,11 @@ async def _exchange(reader: asyncio.StreamReader, writer: asyncio.StreamWriter, 
         elif isinstance(event, h11.Data):
             body += event.data
             if len(body) > MAX_ANSWER:
-                raise h11.RemoteProtocolError("the answer is too long")
+                raise h11.RemoteProtocolError("the response is too large")
         elif isinstance(event, h11.EndOfMessage) and response is not None:
             return _answer_of(response, bytes(body))
         elif isinstance(event, h11.ConnectionClosed):
-            raise h11.RemoteProtocolError("the connection ended before the answer")
+            raise h11.RemoteProtocolError("the connection was closed before the response was complete")
 
 
 def _answer_of(response: h11.Response, body: bytes) -> HttpResponse:

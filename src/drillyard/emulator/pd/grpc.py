@@ -1,9 +1,9 @@
-"""PD's gRPC interface, for stores and clients: real methods, real shapes of answers and errors.
+"""PD's core gRPC API for stores and clients, with the same methods, responses and errors as real PD.
 
-Rules: GetMembers and GetClusterInfo are answered by every member, all else only by one that leads and serves; the
-others say UNAVAILABLE "not leader", and the client searches for the leader. Another cluster's id is refused before
-anything else is checked. What the real PD says inside the answer's header (a gRPC status of OK) is said there, what
-it says as a status is said as a status.
+Every member serves GetMembers and GetClusterInfo. All other methods need the leader: a follower returns UNAVAILABLE
+"not leader", and the client then looks for the leader. The cluster ID is validated before the rest of the request.
+Real PD reports some errors in the response header (with gRPC status OK) and others as a gRPC status, and each handler
+follows suit.
 """
 
 from __future__ import annotations
@@ -39,14 +39,14 @@ from drillyard.wire.services import PD
 
 KEEP_ALIVE_S = 60.0
 MAX_SPLIT = 1024
-NO_FOLLOWER = "not leader and follower handling not allowed"  # where the real one could let followers answer
+NO_FOLLOWER = "not leader and follower handling not allowed"  # for methods that real PD can serve from followers
 NO_TIMESTAMP = "[PD:tso:ErrGenerateTimestamp]generate timestamp failed, "
 HeartbeatStream = ServerStream[pdpb.RegionHeartbeatRequest, pdpb.RegionHeartbeatResponse]
 TsoStream = ServerStream[pdpb.TsoRequest, pdpb.TsoResponse]
 
 
 class PdService(PdServiceBase):
-    """The handlers. Each is a translation: the decisions are in the leadership and in the replicated state."""
+    """Handlers for PD's core gRPC methods. They delegate decisions to `PdLeadership` and the replicated state."""
 
     def handlers(self) -> Handlers:
         return {
@@ -78,7 +78,7 @@ class PdService(PdServiceBase):
             **health.handlers(),
         }
 
-    # ---- every member answers ----
+    # ---- methods served by every member ----
 
     async def get_members(self, request: pdpb.GetMembersRequest) -> pdpb.GetMembersResponse:
         response = pdpb.GetMembersResponse(header=self._header())
@@ -117,7 +117,7 @@ class PdService(PdServiceBase):
             await stream.send(pdpb.TsoResponse(header=self._header(), count=request.count, timestamp=timestamp))
 
     async def get_min_ts(self, request: pdpb.GetMinTSRequest) -> pdpb.GetMinTSResponse:
-        """No timestamp before this one will be granted. There is one source of them here: itself is the lowest."""
+        """Return a lower bound for all future timestamps. With a single allocator, this is simply a new timestamp."""
         stamp = await self._settle(self._leadership(request).timestamp(1))
         timestamp = pdpb.Timestamp(physical=stamp.physical, logical=stamp.logical)
         return pdpb.GetMinTSResponse(header=self._header(), timestamp=timestamp)
@@ -126,7 +126,7 @@ class PdService(PdServiceBase):
         ids = await self._settle(self._leadership(request).ids(1))
         return pdpb.AllocIDResponse(header=self._header(), id=ids[0])
 
-    # ---- the start of a cluster ----
+    # ---- bootstrap ----
 
     async def is_bootstrapped(self, request: pdpb.IsBootstrappedRequest) -> pdpb.IsBootstrappedResponse:
         self._leadership(request)
@@ -200,8 +200,10 @@ class PdService(PdServiceBase):
     # ---- regions ----
 
     async def region_heartbeat(self, stream: HeartbeatStream) -> None:
-        """Takes heartbeats and sends steps; whichever ends first ends the stream, and so does the loss of
-        leadership."""
+        """Receive a store's region heartbeats and send scheduling steps back.
+
+        The stream closes when either direction finishes or this member loses leadership.
+        """
         leadership = self._member.leadership
         if leadership is None:
             raise RpcError(Status.UNAVAILABLE, NOT_LEADER)
@@ -223,7 +225,7 @@ class PdService(PdServiceBase):
         if parts[2] in done:
             raise RpcError(Status.UNAVAILABLE, NOT_LEADER)
         for part in done:
-            part.result()  # raises what ended it
+            part.result()  # re-raise the task's exception, if any
 
     async def _receive_heartbeats(
         self, stream: HeartbeatStream, leadership: PdLeadership, store_stream: StoreStream
@@ -252,7 +254,8 @@ class PdService(PdServiceBase):
     async def _talk(self, stream: HeartbeatStream, leadership: PdLeadership, store_stream: StoreStream) -> None:
         while True:
             try:
-                # Not `wait_for`: before Python 3.12 it may answer a cancellation with what came at the same moment.
+                # Avoid `wait_for`: before Python 3.12 it can swallow a cancellation if a result arrives at the same
+                # time.
                 async with asyncio.timeout(KEEP_ALIVE_S):
                     response = await store_stream.queue.get()
             except TimeoutError:
@@ -292,7 +295,7 @@ class PdService(PdServiceBase):
         response = pdpb.ScanRegionsResponse(header=self._header())
         for meta in self._cluster.regions.scan(request.start_key, request.end_key, request.limit):
             described = self._described(leadership, meta)
-            described.leader.SetInParent()  # present even while nobody knows it
+            described.leader.SetInParent()  # set the field even if the leader is unknown
             response.region_metas.append(meta)
             response.leaders.append(described.leader)
             response.regions.append(described)
@@ -313,13 +316,15 @@ class PdService(PdServiceBase):
         return response
 
     def _no_split(self, request: pdpb.AskBatchSplitRequest, leadership: PdLeadership) -> Refusal | None:
-        """Why no ids are given for a split."""
+        """Return the reason for rejecting a split request, or None if the split may proceed."""
         if not request.HasField("region"):
             return Refusal(pdpb.REGION_NOT_FOUND, "missing region for split")
         if leadership.coordinator.is_recovering:
             return Refusal(pdpb.UNKNOWN, "[PD:cluster:ErrSchedulingIsHalted]scheduling is halted")
         if request.split_count > MAX_SPLIT:
-            return Refusal(pdpb.UNKNOWN, f"a region is split into at most {MAX_SPLIT} more, not {request.split_count}")
+            return Refusal(
+                pdpb.UNKNOWN, f"a split can create at most {MAX_SPLIT} new regions, not {request.split_count}"
+            )
         known = self._cluster.regions.find(request.region.start_key)
         if known is not None and is_older(request.region.region_epoch, known.region_epoch):
             given = request.region.region_epoch if request.region.HasField("region_epoch") else None
@@ -329,7 +334,7 @@ class PdService(PdServiceBase):
         return Refusal(pdpb.UNKNOWN, stale) if stale else None
 
     async def report_batch_split(self, request: pdpb.ReportBatchSplitRequest) -> pdpb.ReportBatchSplitResponse:
-        """Only a notice: the heartbeats of the new regions bring their metas."""
+        """Acknowledge a split without changing any state. The new regions report their metadata in heartbeats."""
         self._leadership(request)
         refusal = self._not_bootstrapped()
         if refusal is None and not _are_neighbours(request.regions):
@@ -353,7 +358,7 @@ class PdService(PdServiceBase):
         )
 
     async def scatter_region(self, request: pdpb.ScatterRegionRequest) -> pdpb.ScatterRegionResponse:
-        """One region by its id, or several, which are tried again as often as the client says."""
+        """Scatter a single region, or a list of regions with up to `retry_limit` retries."""
         leadership = self._leadership(request)
         if (refusal := self._not_bootstrapped()) is not None:
             return pdpb.ScatterRegionResponse(header=self._header(refusal))
@@ -362,7 +367,8 @@ class PdService(PdServiceBase):
         operator_api = OperatorApi.at(leadership.placement, leadership.clock.now_ns())
         region = operator_api.cluster_view.region(request.region_id)
         if region is None:
-            unknown = Refusal(pdpb.REGION_NOT_FOUND, "region %d not found")  # as the real one says it, number and all
+            # real PD also leaves the %d unformatted
+            unknown = Refusal(pdpb.REGION_NOT_FOUND, "region %d not found")
             return pdpb.ScatterRegionResponse(header=self._header(unknown))
         try:
             operator_api.scatter(region, request.group)
@@ -386,14 +392,14 @@ class PdService(PdServiceBase):
         return pdpb.ScatterRegionResponse(header=self._header(), finished_percentage=summary(done, len(left)))
 
     async def split_regions(self, request: pdpb.SplitRegionsRequest) -> pdpb.SplitRegionsResponse:
-        """Splits at keys, and waits until the regions are there, or for a minute."""
+        """Split regions at the given keys, waiting up to a minute per attempt for the new regions to appear."""
         leadership = self._leadership(request)
         if (refusal := self._not_bootstrapped()) is not None:
             return pdpb.SplitRegionsResponse(header=self._header(refusal))
         percentage, region_ids = await region_actions.split(leadership, request.split_keys, request.retry_limit)
         return pdpb.SplitRegionsResponse(header=self._header(), finished_percentage=percentage, regions_id=region_ids)
 
-    # ---- the whole cluster ----
+    # ---- cluster configuration and GC safe points ----
 
     async def get_cluster_config(self, request: pdpb.GetClusterConfigRequest) -> pdpb.GetClusterConfigResponse:
         leadership = self._leadership(request)
@@ -402,7 +408,7 @@ class PdService(PdServiceBase):
         config = metapb.Cluster(id=self._member.cluster_id, max_peer_count=leadership.settings.replicas())
         put = self._cluster.etcd.store.get(etcd_keys.cluster(self._member.cluster_id))
         if put is not None:
-            with contextlib.suppress(DecodeError):  # clients can write anything
+            with contextlib.suppress(DecodeError):  # an etcd client may have overwritten the value
                 config.MergeFromString(put.value)
         return pdpb.GetClusterConfigResponse(header=self._header(), cluster=config)
 
@@ -451,7 +457,7 @@ class PdService(PdServiceBase):
 
 
 def _are_neighbours(regions: Sequence[metapb.Region]) -> bool:
-    """Whether they can be what became of one region: several, each beginning where the one before it ends."""
+    """True if there are at least two regions and their key ranges are contiguous, as they are after a split."""
     return len(regions) > 1 and all(
         left.end_key == right.start_key and (not right.end_key or left.start_key < right.end_key)
         for left, right in pairwise(regions)

@@ -1,11 +1,11 @@
-"""PD's HTTP interface: real paths, shapes and formatting, on the port that also speaks gRPC.
+"""PD's HTTP API, served on the gRPC client port with the same paths and response formats as real PD.
 
-Rules: everything under /pd is the leader's to answer. A member that does not lead passes the request on, once; when it
-knows no leader it says 503, when the leader does not answer 500, in plain text as the real one. A request with the
-header PD-Allow-follower-handle is answered where it arrives, unless it changes something. Before bootstrap, what needs
-a cluster answers 500. Paths that are not served answer 404 like any that do not exist.
+The leader handles everything under /pd. Followers forward requests to the leader, for at most one hop. Like real PD,
+a follower returns a plain-text 503 if it knows of no leader and 500 if the leader does not respond. Read-only
+requests with the PD-Allow-follower-handle header are handled locally.
 
-The answers themselves are given in `routes`.
+Routes that need a bootstrapped cluster return 500 before bootstrap, and paths that are not emulated return 404. The
+handlers are in the `routes` package.
 """
 
 from __future__ import annotations
@@ -61,10 +61,10 @@ CORS = (
 
 
 class PdRouter(Router):
-    """Adds the headers that PD puts on everything, and answers what a browser asks before it asks."""
+    """A router that adds PD's CORS headers to every response and handles preflight requests."""
 
     def max_body(self, target: bytes) -> int:
-        """etcd's requests may be as large as over gRPC, in base64."""
+        """Return the body size limit for a path. etcd gateway paths get the gRPC limit plus base64 overhead."""
         return MAX_MESSAGE * 4 // 3 if target.startswith((b"/v3/", b"/v3beta/")) else super().max_body(target)
 
     async def answer(self, request: HttpRequest) -> HttpResponse:
@@ -73,7 +73,7 @@ class PdRouter(Router):
         return replace(response, headers=(*CORS, *own))
 
     async def _answer(self, request: HttpRequest) -> HttpResponse:
-        """Sends the client on from a path with empty, `.` or `..` parts, such as //pd/api/v1/health."""
+        """Dispatch the request, or redirect it if its path has empty, `.` or `..` segments (//pd/api/v1/health)."""
         path, mark, query = request.target.partition("?")
         clean = _clean(path)
         if clean == path or not path.startswith("/"):
@@ -84,14 +84,14 @@ class PdRouter(Router):
 
 
 async def _ask_etcd(etcd: Callable[[], Handlers], request: HttpRequest) -> HttpResponse:
-    """The gateway is imported when somebody uses it, as the handlers are."""
+    """Pass a request to etcd's JSON gateway, which is imported on first use."""
     from drillyard.emulator.pd.services.etcd_gateway import answer
 
     return await answer(etcd(), "/".join(request.params.values()), request)
 
 
 def _clean(path: str) -> str:
-    """The path without empty, `.` and `..` parts, as Go has it."""
+    """Remove empty, `.` and `..` segments from a path, as Go's HTTP router does."""
     kept: list[str] = []
     for part in path.split("/"):
         if part == "..":
@@ -125,7 +125,7 @@ class PdHttp:
         )
 
     def router(self, hosts: tuple[str, ...], etcd: Callable[[], Handlers] = dict) -> Router:
-        """`etcd` gives the handlers of etcd's methods, which are also served as JSON."""
+        """Build the HTTP router. `etcd` returns the gRPC handlers that etcd's JSON gateway calls."""
         router = PdRouter(hosts)
         for depth in range(1, 4):
             path = "/".join(f"{{part{place}}}" for place in range(depth))
@@ -145,10 +145,10 @@ class PdHttp:
         assert route.cluster_handler is not None
         return self._bootstrapped(route.cluster_handler)
 
-    # ---- who answers ----
+    # ---- forwarding to the leader ----
 
     def _led(self, handler: Handler, audit_label: str) -> Callable[[HttpRequest], Awaitable[HttpResponse]]:
-        """Answers here if this member leads or was asked to; passes the request on to the leader otherwise."""
+        """Wrap a handler so that followers forward requests to the leader, unless the client allows a follower read."""
 
         async def answer(request: HttpRequest) -> HttpResponse:
             member = self._member
@@ -179,7 +179,7 @@ class PdHttp:
         losing = asyncio.ensure_future(self._until_led_by_another(leader.id))
         try:
             await asyncio.wait({asking, losing}, return_when=asyncio.FIRST_COMPLETED)
-            if not asking.done():  # perhaps the leader changed because this request asked for it
+            if not asking.done():  # this request may itself have caused the leader change
                 await asyncio.wait({asking}, timeout=LATE_ANSWER_S)
             if asking.done():
                 return asking.result()
@@ -203,7 +203,7 @@ class PdHttp:
 
         return answer
 
-    # ---- this member ----
+    # ---- endpoints served locally ----
 
     async def _get_metrics(self, request: HttpRequest) -> HttpResponse:
         return HttpResponse(200, self._metrics.render(), CONTENT_TYPE)
@@ -214,7 +214,7 @@ class PdHttp:
         return HttpResponse(200, body.encode(), "application/json")
 
     async def _get_quorum(self, request: HttpRequest) -> HttpResponse:
-        """Whether this member knows a leader and no alarm: the question that etcd answers here."""
+        """Serve etcd's /health endpoint. A member is healthy if it has a leader and no alarm is active."""
         is_healthy = self._member.consensus.leader != 0 and not self._member.consensus.cluster.etcd.alarms
         body = b'{"health":"true"}' if is_healthy else b'{"health":"false"}'
         return HttpResponse(200 if is_healthy else 503, body, "text/plain; charset=utf-8")

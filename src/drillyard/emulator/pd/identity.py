@@ -1,12 +1,17 @@
-"""The identity of a PD member: founder of a group, newcomer to a running one, or what its data directory says it is.
+"""Determines a PD member's identity at startup.
 
-Rules: a founder's id is made from its peer address and the token of the cluster, as the real one's, so it is known
-before anybody has talked to anybody. A newcomer's id is drawn, so that one which was removed never comes back under its
-old id. Both are written into the data directory before anybody else is notified. From then on the directory counts:
-flags of a founder that contradict it stop the member by name, and `--join` of a member that is in already means
-nothing. Nor does `--initial-cluster` after `--force-new-cluster`.
+A member either founds a new cluster, joins a running cluster, or restarts from its data directory.
 
-To come in, a newcomer asks any member who leads, and the leader to be taken in. It may ask again after a crash.
+As in real PD, a founding member's ID is derived from its peer URL and the cluster token, so all founders know each
+other's IDs in advance. A joining member gets a random ID, so a removed member never returns under its old ID. The ID
+is persisted before any other member is contacted.
+
+On a restart, the data directory takes precedence over the flags. A founder whose flags contradict it exits with an
+error. `--join` is ignored once the member has joined, and `--initial-cluster` is ignored once `--force-new-cluster`
+has been used.
+
+To join, a member looks up the leader through any existing member and sends the leader a join request. The request can
+safely be repeated after a crash.
 """
 
 from __future__ import annotations
@@ -32,7 +37,7 @@ from drillyard.wire.rpc import Channel, RpcError
 from drillyard.wire.services import MEMBERS, PD
 
 IDENTITY_KEY = b"pd/identity"
-JOIN_S = 10.0  # as long as the real one tries to reach somebody
+JOIN_S = 10.0  # same timeout as real PD
 CALL_S = 2.0
 RETRY_S = 0.1
 
@@ -40,29 +45,29 @@ RETRY_S = 0.1
 def check_url(flag: str, url: str) -> None:
     scheme, separator, address = url.partition("://")
     if not separator or scheme not in ("http", "https") or "," in url:
-        flags.refuse(f"{flag} {url!r} is not usable", "give one URL like http://127.0.0.1:2379")
+        flags.refuse(f"{flag} {url!r} is invalid", "use a single URL such as http://127.0.0.1:2379")
     try:
         flags.address(address.rstrip("/"))
     except ValueError as error:
-        flags.refuse(f"{flag} {url!r} is not usable", str(error))
+        flags.refuse(f"{flag} {url!r} is invalid", str(error))
 
 
 def initial_members(text: str) -> dict[str, str]:
-    """Name to peer URL, in the order given."""
+    """Parse `--initial-cluster` into an ordered mapping from member name to peer URL."""
     members: dict[str, str] = {}
     for part in text.split(","):
         name, equals, url = part.strip().partition("=")
         if not equals or not name:
-            flags.refuse(f"--initial-cluster {text!r} is not usable", "write it like pd0=http://127.0.0.1:2380,pd1=...")
+            flags.refuse(f"--initial-cluster {text!r} is invalid", "use the format pd0=http://127.0.0.1:2380,pd1=...")
         check_url("--initial-cluster", url)
         if name in members or url in members.values():
-            flags.refuse(f"--initial-cluster names {part.strip()} twice", "give each member once, at its own URL")
+            flags.refuse(f"--initial-cluster lists {part.strip()} twice", "give each member a unique name and URL")
         members[name] = url
     return members
 
 
 def member_id_of(peer_url: str, token: str) -> int:
-    """The id that the real server would have: eight bytes of a hash of address and token."""
+    """Derive a member ID as real PD does, from the first 8 bytes of the SHA-1 of the peer URL and token."""
     digest = hashlib.sha1(f"{peer_url}{token}".encode(), usedforsecurity=False).digest()
     return int.from_bytes(digest[:8], "big")
 
@@ -73,7 +78,7 @@ def group_id_of(member_ids: Sequence[int]) -> int:
 
 
 async def identity_of(options: PdOptions, storage: Storage, log: Logger) -> PdMemberIdentity:
-    """The identity of this member; a new member joins the group first."""
+    """Load or create this member's identity. A new member started with `--join` joins the cluster first."""
     kept = _kept(storage)
     if kept is not None and not kept.has_asked:
         if options.force_new_cluster and not kept.was_forced:
@@ -94,7 +99,7 @@ def _kept(storage: Storage) -> drillpb.PdIdentity | None:
     try:
         return drillpb.PdIdentity.FromString(record)
     except DecodeError as error:
-        raise MalformedRecord("the record of who this member is cannot be read") from error
+        raise MalformedRecord("cannot decode the member identity record") from error
 
 
 def _keep(storage: Storage, record: drillpb.PdIdentity) -> drillpb.PdIdentity:
@@ -105,7 +110,7 @@ def _keep(storage: Storage, record: drillpb.PdIdentity) -> drillpb.PdIdentity:
     return record
 
 
-# ---- founders ----
+# ---- founding members ----
 
 
 def _founders(options: PdOptions) -> dict[int, drillpb.PdMember]:
@@ -133,27 +138,27 @@ def _found(options: PdOptions, storage: Storage) -> drillpb.PdIdentity:
 
 
 def _founder(options: PdOptions, kept: drillpb.PdIdentity) -> PdMemberIdentity:
-    """A founder that was given the flags of its first start."""
+    """Return a founding member's identity, after checking that its flags match the persisted record."""
     founders, own_id = _founders(options), _own_id(options)
     if (kept.member_id, kept.group_id) != (own_id, group_id_of(tuple(founders))):
         members = ", ".join(sorted(kept.first_members))
         raise NamedStop(
-            f"{options.data_dir} is of member {kept.name} ({kept.member_id}) of the cluster of {members}, and "
-            f"the flags say {options.name} ({own_id}) of {', '.join(each.name for each in founders.values())}",
-            "give the same --name, --initial-cluster and peer URLs as at its first start, or an empty --data-dir",
+            f"{options.data_dir} belongs to member {kept.name} ({kept.member_id}) in cluster [{members}], but the "
+            f"flags specify {options.name} ({own_id}) in [{', '.join(each.name for each in founders.values())}]",
+            "use the member's original --name, --initial-cluster and peer URLs, or an empty --data-dir",
         )
     return PdMemberIdentity(_own(options, kept), kept.group_id, founders)
 
 
-# ---- newcomers ----
+# ---- joining members ----
 
 
 def _known(options: PdOptions, kept: drillpb.PdIdentity) -> PdMemberIdentity:
-    """A member that is in already, whatever its flags say: the directory says all, but for its addresses now."""
+    """Build an existing member's identity from its persisted record. Only the URLs come from the flags."""
     if kept.name != options.name:
         raise NamedStop(
-            f"{options.data_dir} is of member {kept.name}, and --name is {options.name}",
-            "give the same --name as at its first start, or an empty --data-dir",
+            f"{options.data_dir} belongs to member {kept.name}, but --name is {options.name}",
+            "use the member's original --name, or an empty --data-dir",
         )
     first = sorted(kept.first_members.items())
     founders = {member_id: drillpb.PdMember(id=member_id, name=name) for name, member_id in first}
@@ -172,17 +177,21 @@ def _draft(options: PdOptions, storage: Storage) -> drillpb.PdIdentity:
 async def _joined(options: PdOptions, storage: Storage, log: Logger, draft: drillpb.PdIdentity) -> PdMemberIdentity:
     endpoints = options.join.split(",")
     if options.advertise_client_urls in endpoints:
-        raise NamedStop("join self is forbidden", "name a member of the running cluster in --join")
+        raise NamedStop("join self is forbidden", "point --join at another member of the running cluster")
     if draft.name != options.name:
         raise NamedStop(
-            f"{options.data_dir} was to join as {draft.name}, and --name is {options.name}",
-            "give the same --name as at its first start, or an empty --data-dir",
+            f"{options.data_dir} holds an unfinished attempt to join as {draft.name}, but --name is {options.name}",
+            "use the member's original --name, or an empty --data-dir",
         )
     request = drillpb.JoinRequest(member=_own(options, draft))
     log.info("joining a cluster", endpoints=options.join, member_id=draft.member_id)
     answer = await _ask_to_join(endpoints, request)
     if answer.refusal:
-        fix = "give it its data directory back, or another --name" if answer.refusal == SAME_NAME else _FIX_JOIN
+        fix = (
+            "restore the member's data directory, or use a different --name"
+            if answer.refusal == SAME_NAME
+            else _FIX_JOIN
+        )
         raise NamedStop(answer.refusal, fix)
     record = drillpb.PdIdentity(
         member_id=draft.member_id,
@@ -195,13 +204,13 @@ async def _joined(options: PdOptions, storage: Storage, log: Logger, draft: dril
     return _known(options, _keep(storage, record))
 
 
-_FIX_JOIN = "see with members and health that all its members answer, and start this one again"
+_FIX_JOIN = "check that PD's /members and /health APIs show every member as healthy, then restart this member"
 
 
 async def _ask_to_join(endpoints: Sequence[str], request: drillpb.JoinRequest) -> drillpb.JoinResponse:
-    """The answer of whoever leads; an end by name if nobody is found in time."""
+    """Find the leader and send it the join request. Raises `NamedStop` if no leader responds in time."""
     loop = asyncio.get_running_loop()
-    deadline, trouble = loop.time() + JOIN_S, "nobody answers"
+    deadline, trouble = loop.time() + JOIN_S, "no member reported a leader"
     while loop.time() < deadline:
         leaders = [await _leader_at(endpoint) for endpoint in endpoints]
         for url in dict.fromkeys(url for url in leaders if url):
@@ -212,12 +221,12 @@ async def _ask_to_join(endpoints: Sequence[str], request: drillpb.JoinRequest) -
         await asyncio.sleep(RETRY_S)
     raise NamedStop(
         f"cannot join the cluster at {','.join(endpoints)}: context deadline exceeded ({trouble})",
-        "name client URLs of members that run and have a leader",
+        "set --join to the client URLs of running members that have a leader",
     )
 
 
 async def _leader_at(endpoint: str) -> str:
-    """The client URL of the leader, as the member at an endpoint knows it; nothing if it does not say."""
+    """Query an endpoint for the leader's client URL. Return "" if the query fails or there is no leader."""
     channel = Channel(*split_url(endpoint))
     try:
         answer = await channel.unary(PD.GetMembers, pdpb.GetMembersRequest(), timeout_s=CALL_S)
@@ -237,7 +246,7 @@ async def _call(url: str, request: drillpb.JoinRequest) -> drillpb.JoinResponse:
 
 
 def _own(options: PdOptions, record: drillpb.PdIdentity) -> drillpb.PdMember:
-    """The record of this member."""
+    """Build the record that this member publishes to the cluster."""
     return drillpb.PdMember(
         id=record.member_id,
         name=options.name,

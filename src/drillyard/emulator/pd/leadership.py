@@ -1,11 +1,11 @@
-"""One leadership of one PD member, from the entry that began it to its loss: what only the leader may do.
+"""The state and duties of the PD leader during one term.
 
-Rules: ids come from windows, and timestamps from a bound, that the group agreed on before; a timestamp is granted only
-after a round of messages has shown that this member still led when it was asked. When leadership is lost all of this is
-thrown away, and the end of its stream shows this to every store.
+IDs are allocated from ranges reserved through Raft, and timestamps stay below an upper bound committed through Raft.
+A timestamp is issued only after a quorum has confirmed that this member was still the leader when the request
+arrived. When leadership is lost, this state is discarded and every store's heartbeat stream is closed.
 
-It drives the `Coordinator`, which decides; here are the clock, the log, the streams and the way into consensus. It
-speaks no protocol: `grpc` and `http` do.
+The `Coordinator` makes the decisions. This module connects it to the clock, the logger, the heartbeat streams and
+Raft. The wire protocols are in `grpc` and `http`.
 """
 
 from __future__ import annotations
@@ -46,23 +46,23 @@ from drillyard.wire import drillpb, metapb, pdpb
 TSO_RESERVE_MS = 1000
 JET_LAG_MS = 150
 TICK_S = 0.2
-UPDATES_A_TICK = 4  # PD looks at its clock every 50 ms
-STORE_STREAM_RESPONSES = 1024  # that wait for one store to read them, as in the real PD
+UPDATES_A_TICK = 4  # real PD checks its clock every 50 ms
+STORE_STREAM_RESPONSES = 1024  # maximum queued responses per store, as in real PD
 
 
 class WallClock(Struct, frozen=True):
-    """The wall clock, for what people and clients read. Nothing safe depends on it."""
+    """The wall clock, used for times that users and clients see. No safety guarantee depends on it."""
 
     now_ns: Callable[[], int]
     offset_ns: Callable[[], int] = int
 
     def now_ms(self) -> int:
-        """For timestamps: only they go by a clock that was shifted."""
+        """Return the time including any injected clock offset. Only timestamp allocation sees the offset."""
         return (self.now_ns() + self.offset_ns()) // 10**6
 
 
 class MemberContext(Struct, frozen=True):
-    """The clock, settings and log of a member."""
+    """A member's settings, clock, logger and event counters."""
 
     settings: CurrentSettings
     clock: WallClock
@@ -71,17 +71,17 @@ class MemberContext(Struct, frozen=True):
 
 
 class StoreStream:
-    """The messages to one store over its heartbeat stream.
+    """The queue of outgoing messages on a store's heartbeat stream.
 
-    A store that stands still reads nothing: what does not fit is dropped. PD says a step again when the region's next
-    heartbeat shows that it has not been taken.
+    Messages are dropped if the queue is full, for example because the store is paused. PD resends a scheduling step
+    if the region's next heartbeat shows that the step was not executed.
     """
 
     def __init__(self) -> None:
         self.queue: asyncio.Queue[pdpb.RegionHeartbeatResponse] = asyncio.Queue(STORE_STREAM_RESPONSES)
 
     def put(self, response: pdpb.RegionHeartbeatResponse) -> bool:
-        """Whether there was room."""
+        """Enqueue a response. Return False if the queue is full."""
         if self.queue.full():
             return False
         self.queue.put_nowait(response)
@@ -95,10 +95,11 @@ class PdLeadership:
         self.settings = context.settings
         self.coordinator = Coordinator(consensus.cluster, context.settings, start.ids)
         self.events = self.coordinator.events = context.events
-        self.events.timestamps["save"] += 1  # the first entry of the leadership agreed on a bound
+        self.events.timestamps["save"] += 1  # the leader's first log entry saved a timestamp bound
         self.ended = asyncio.Event()
         self.upkeep = Upkeep(consensus, context.settings.options, self.clock.now_ns)
-        self.on_no_space: Callable[[], None] = lambda: None  # the bound cannot be saved: the leadership has to end
+        # called to step down when NOSPACE prevents saving the timestamp bound
+        self.on_no_space: Callable[[], None] = lambda: None
         self._log = context.log
         self._log_ids(start.ids[1])
         self._oracle = Oracle(start.first_ms, start.bound_ms)
@@ -130,14 +131,17 @@ class PdLeadership:
         self._ticking.cancel()
 
     def _see_that_it_goes_on(self) -> None:
-        """A member that leads again has another leadership: what this one was asked for before is not its to give."""
+        """Raise `RaftNotLeader` if this leadership term has ended, even if the member has since been re-elected."""
         if self.ended.is_set():
             raise RaftNotLeader(self.consensus.leader)
 
-    # ---- the coordinator's wishes ----
+    # ---- coordinator output ----
 
     def carry_out(self) -> None:
-        """Does what the coordinator wants done; due after every call that may have changed its mind."""
+        """Process the coordinator's pending log lines, proposals and store messages.
+
+        Call this after any call that may have changed the coordinator's state.
+        """
         output: CoordinatorOutput = self.coordinator.take_output()
         for note in output.notes:
             (self._log.warn if note.is_warning else self._log.info)(note.message, **note.fields)
@@ -157,7 +161,7 @@ class PdLeadership:
         if answer is self._more_ids:
             self._more_ids = None
         if answer.exception() is not None:
-            # the streams end with the leadership, and the stores report to the next leader
+            # Losing leadership closes the heartbeat streams, so the stores will report again to the next leader.
             self.coordinator.drop(proposal)
         elif not self.ended.is_set():
             if proposal.command.HasField("allot_ids"):
@@ -168,7 +172,7 @@ class PdLeadership:
     # ---- ids ----
 
     async def ids(self, count: int) -> list[int]:
-        """Fresh ids, in order; they were never given before and never will be again."""
+        """Allocate `count` unique IDs in increasing order. IDs are never reused."""
         taken: list[int] = []
         while len(taken) < count:
             self._see_that_it_goes_on()
@@ -182,7 +186,7 @@ class PdLeadership:
         return taken
 
     def _log_ids(self, end: int) -> None:
-        """Whoever recovers PD takes the highest id from this line."""
+        """Log a newly reserved ID range. The PD recovery procedure reads the highest ID from this log line."""
         window = {"new-end": end - 1, "new-base": end - 1 - ID_WINDOW}
         self._log.info("idAllocator allocates a new id", **window, label="idalloc", **{"check-curr-end": True})
 
@@ -206,7 +210,10 @@ class PdLeadership:
             return stamp
 
     async def reset_timestamp(self, stamp: Stamp, most_ms: int) -> str:
-        """Goes on from a timestamp that a client gives, as after a restore; why not, if not."""
+        """Advance the allocator to a client-supplied timestamp, for example after a restore.
+
+        Returns an error message, or "" on success.
+        """
         await self.consensus.confirm()
         refusal = self._oracle.refusal(stamp, self.clock.now_ms(), most_ms)
         if not refusal:
@@ -226,7 +233,10 @@ class PdLeadership:
         return self._more_time
 
     def _take_bound(self, asked_ms: int, answer: asyncio.Future[CommandOutcome]) -> None:
-        """PD's time stands still while it saves the bound. It takes what it has lost for an offset of the clock."""
+        """Handle the result of saving a new timestamp upper bound.
+
+        Real PD's physical time does not advance during the save, so a slow save is logged as a clock offset.
+        """
         self._more_time = None
         if (lag_ms := self.clock.now_ms() - asked_ms) > JET_LAG_MS:
             time_lines.log_lag(self._log, lag_ms)
@@ -241,9 +251,13 @@ class PdLeadership:
             self.on_no_space()
 
     def _follow_clock(self) -> None:
-        """PD moves its time and saves the bound also when nobody asks. Here it does so only where that is noticed."""
+        """Advance the physical time and save the timestamp bound in the background.
+
+        Real PD does this continuously. The emulator does it only when the effect is observable, which is during a
+        clock offset or an etcd alarm.
+        """
         now_ms = self.clock.now_ms()
-        if self._oracle.physical_ms - now_ms > TSO_WINDOW_MS:  # less is usual after a change of leaders
+        if self._oracle.physical_ms - now_ms > TSO_WINDOW_MS:  # a smaller gap is normal after a leader change
             self.events.timestamps["system_time_slow"] += UPDATES_A_TICK
         if (self.clock.offset_ns() or self.consensus.cluster.etcd.alarms) and not self._oracle.advance(now_ms):
             self._raise_bound(now_ms)
@@ -254,7 +268,7 @@ class PdLeadership:
         return self.coordinator.state_of(store, self.clock.now_ns())
 
     def on_store_heartbeat(self, stats: pdpb.StoreStats) -> Refusal | None:
-        """Takes a store's heartbeat in; says why not, if not."""
+        """Process a store heartbeat. Return the reason if it is rejected, otherwise None."""
         refusal = self.coordinator.on_store_heartbeat(stats, self.clock.now_ns())
         self.carry_out()
         return refusal
@@ -265,7 +279,7 @@ class PdLeadership:
         return plan
 
     def bind(self, store_id: int, store_stream: StoreStream) -> None:
-        """From now on this stream is the way to the store. The empty answer acknowledges the store's heartbeat."""
+        """Route the store's messages to this stream, and acknowledge its heartbeat with an empty response."""
         self._store_streams[store_id] = store_stream
         self.events.heartbeat(self.consensus.cluster.stores.get(store_id), "bind")
         greeting = pdpb.RegionHeartbeatResponse()
@@ -284,12 +298,15 @@ class PdLeadership:
     # ---- regions ----
 
     def on_region_heartbeat(self, request: pdpb.RegionHeartbeatRequest) -> None:
-        """The store of the region's leader must be bound. Steps that follow go into its stream."""
+        """Process a region heartbeat and send any resulting scheduling steps to the region leader's store.
+
+        The caller must first register that store's stream with `bind`.
+        """
         self.coordinator.on_region_heartbeat(request, self.clock.now_ns())
         self.carry_out()
 
     async def _tick(self) -> None:
-        """Ticks the coordinator, in slices."""
+        """Run the leader's periodic work, yielding to the event loop between batches."""
         while True:
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(TICK_S):  # `wait_for` may lose a cancellation before Python 3.12
@@ -299,24 +316,27 @@ class PdLeadership:
             self._follow_clock()
             while self.coordinator.tick(self.clock.now_ns()):
                 self.carry_out()
-                await asyncio.sleep(0)  # never a long slice
+                await asyncio.sleep(0)  # yield to the event loop
             self.carry_out()
 
 
 async def _settled(answer: asyncio.Future[CommandOutcome]) -> None:
-    """Waits until an answer was taken in. Others wait for it, too: who gives up does not take it from them."""
+    """Wait for a shared future and its done callbacks. Cancelling the wait does not cancel the future."""
     await asyncio.shield(answer)
-    await asyncio.sleep(0)  # one that is there but not taken in yet would be met again and again, without a pause
+    await asyncio.sleep(0)  # let the done callbacks run, or the caller would spin on the completed future
 
 
 def _raise_alarm(task: asyncio.Task[None]) -> None:
-    """A leader that does not tick any more would seem healthy, and leave regions as they are for ever."""
+    """Report a crash of the tick task. Otherwise the leader would look healthy but never schedule again."""
     if not task.cancelled() and (error := task.exception()) is not None:
-        task.get_loop().call_exception_handler({"message": "the placement of regions broke", "exception": error})
+        task.get_loop().call_exception_handler({"message": "region scheduling crashed", "exception": error})
 
 
 async def begin(consensus: Consensus, clock: WallClock, candidate: Candidate) -> LeadershipStart:
-    """Brings the first entry of a leadership into the log; raises if it is refused, or leadership was lost."""
+    """Commit the log entry that makes this member the PD leader.
+
+    Raises an exception if the entry is rejected or the member loses Raft leadership.
+    """
     term = consensus.term
     outcome = await consensus.submit(first_command(candidate, term, clock.now_ms()))
     if consensus.term != term:

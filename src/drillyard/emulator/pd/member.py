@@ -1,11 +1,14 @@
-"""A running PD member: its place in the group, its leadership if it has one, and the other members.
+"""A running PD member: tracks leadership and cluster membership.
 
-Rules: a member serves as leader from the moment its first entry of the term is applied until the term or the role
-changes; in between `lead` is None and every request is answered with "not leader". Each member puts its own record
-(name, client addresses, version) into the replicated state through whoever leads. A member that comes back with an
-emptied data directory under its old address has forgotten its votes: it takes no part before a quorum has checked
-whether it knows it, is refused, and stops by name. During etcd's alarm for space the elected member serves only etcd's
-interface, and PD has no leader.
+An elected member serves as PD leader from when its first entry of the term is applied until its term or role changes.
+At all other times `leadership` is None and requests that need the leader fail with "not leader". During an etcd
+NOSPACE alarm, the elected member serves only the etcd API and PD has no leader.
+
+Each member publishes its own record (name, client URLs, version) to the replicated state through the leader.
+
+A member that restarts at its old address with an empty data directory has lost its votes and must not take part in
+Raft. A founding member with no data therefore checks with a quorum first, and exits with an error if the cluster
+already knows it.
 """
 
 from __future__ import annotations
@@ -40,16 +43,20 @@ MEET_EVERY_S = 0.02
 ASK_EVERY_S = 1.0
 LEAVE_S = 0.5
 HAND_OVER_S = 5.0
-CAMPAIGN_TICKS = 5  # between two lines about a campaign that fails
+CAMPAIGN_TICKS = 5  # ticks between log lines about a failing campaign
 NO_LEADER = "[PD:member:ErrEtcdLeaderNotFound]etcd leader not found"
 
 
 class MemberRefused(Exception):
-    """The group does not take this member as it is: why, and what to do."""
+    """The cluster rejected this member. The message gives the reason and the fix."""
 
 
 class PdMemberIdentity(Struct, frozen=True):
-    """This member, and the first members of its group by id; for one that joined later, whom it found there, too."""
+    """A PD member's own record and the peers that it knows at startup.
+
+    `first` holds the cluster's founding members by ID. If this member joined later, `joined_to` holds the members
+    that existed at that time.
+    """
 
     record: drillpb.PdMember
     group_id: int
@@ -67,12 +74,13 @@ class PdMember:
         self.settings = context.settings
         self.options = context.settings.options
         self.leadership: PdLeadership | None = None
-        self.upkeep: Upkeep | None = None  # while this member serves as etcd's leader
-        self.changed = asyncio.Event()  # set and replaced whenever the leader as seen from here may have changed
-        self.applied = asyncio.Event()  # set and replaced with every batch of entries that is applied
+        self.upkeep: Upkeep | None = None  # set only while this member is the etcd leader
+        self.changed = asyncio.Event()  # set, then replaced, whenever the known leader may have changed
+        self.applied = asyncio.Event()  # set, then replaced, after each batch of applied entries
         self.on_applied: list[Callable[[], None]] = []
         self.on_refused: Callable[[MemberRefused], None] = lambda refused: None
-        self.on_contact: Callable[[int], None] = lambda member_id: None  # another member has just come up
+        # called when another member announces itself
+        self.on_contact: Callable[[int], None] = lambda member_id: None
         self._context = context
         self._log = context.log
         self._fresh_cluster_id = 0
@@ -80,7 +88,7 @@ class PdMember:
         self._taking_over: asyncio.Task[None] | None = None
         self._introducing: asyncio.Task[None] | None = None
         self._seen_leader = 0
-        self._seen_term = 0  # of the last leadership that began or was refused
+        self._seen_term = 0  # term of the latest PD leader campaign, successful or not
         self._asking: asyncio.Task[None] | None = None
         self._watching: asyncio.Task[None] | None = None
         self._last_leader: drillpb.PdMember | None = None
@@ -111,7 +119,7 @@ class PdMember:
         return self._context.clock
 
     def set_log_level(self, level: str) -> None:
-        """Of this member, from now on and until it ends."""
+        """Set this member's log level until the process exits."""
         self.settings.log_level = level
         self._log.set_level(level)
         self._log.warn("log level changed", level=level)
@@ -124,14 +132,14 @@ class PdMember:
         elif self.leadership and (lag_ms := min(by_ms, now_ms - self.leadership.last_physical_ms)) > JET_LAG_MS:
             time_lines.log_lag(self._log, lag_ms)
 
-    # ---- who is who ----
+    # ---- member and leader lookup ----
 
     @property
     def cluster_id(self) -> int:
         return self.consensus.cluster.cluster_id
 
     def _read_cluster_id_once(self) -> None:
-        """From etcd's keys, as soon as this member has caught up after its start."""
+        """Read the cluster ID from etcd the first time that this member catches up after startup."""
         consensus, cluster = self.consensus, self.consensus.cluster
         if self._read_cluster_id or not consensus.leader:
             return
@@ -140,13 +148,13 @@ class PdMember:
             self._log.info("init cluster id", **{"cluster-id": self._read_cluster_id})
 
     def records(self) -> list[drillpb.PdMember]:
-        """All members in the order of their ids, with what they said of themselves so far."""
+        """Return the latest known record of each member, sorted by ID."""
         cluster = self.consensus.cluster
         known = {**self.identity.first, **self.identity.joined_to, **self.consensus.introduced, **cluster.members}
         return [known[member_id] for member_id in sorted(known) if member_id not in cluster.removed_members]
 
     def address_of(self, member_id: int) -> str | None:
-        """Where the others of the group reach a member."""
+        """Return a member's peer address as host:port, or None if it is unknown."""
         urls = [record.peer_urls for record in self.records() if record.id == member_id]
         return urls[0][0].rpartition("//")[2].rstrip("/") if urls and urls[0] else None
 
@@ -155,10 +163,10 @@ class PdMember:
         return Membership(consensus.voters, consensus.active(), self.identity.record.id)
 
     def leader(self) -> drillpb.PdMember | None:
-        """PD's leader as this member knows it: elected, and with its first entry applied here."""
+        """Return the PD leader, or None until an elected member's first entry has been applied locally."""
         leadership, consensus = self.consensus.cluster.lead, self.consensus
         if self.is_removed:
-            return self._last_leader  # whom it knew last: it learns of no other
+            return self._last_leader  # a removed member no longer hears about leader changes
         if not leadership.member_id or (consensus.leader, consensus.term) != (leadership.member_id, leadership.term):
             return None
         if consensus.leads and self.leadership is None:
@@ -166,7 +174,7 @@ class PdMember:
         return next((each for each in self.records() if each.id == leadership.member_id), None)
 
     def etcd_leader(self) -> drillpb.PdMember | None:
-        """The member that takes commands for the log. It is PD's leader too, unless there is an alarm."""
+        """Return the etcd (Raft) leader, which is also the PD leader unless an alarm is active."""
         consensus = self.consensus
         if self.is_removed:
             return self._last_leader
@@ -222,7 +230,7 @@ class PdMember:
             self._log.info("start to watch pd leader", **{"pd-leader": described})
 
     async def _take_over(self) -> None:
-        """From the election to the first moment at which this member may serve."""
+        """Become the PD leader after winning the Raft election."""
         name = {"campaign-leader-name": self.options.name}
         try:
             start = await self._campaign(name)
@@ -239,7 +247,7 @@ class PdMember:
         self._notify_changed()
 
     async def _campaign(self, name: dict[str, str]) -> LeadershipStart:
-        """Until it is not refused."""
+        """Campaign for PD leadership, retrying while an etcd alarm or a leader transfer blocks the attempt."""
         while True:
             self._log.info("start to campaign PD leader", **name)
             candidate = Candidate(self.identity.record.id, self._fresh_cluster_id, self._read_cluster_id)
@@ -250,10 +258,10 @@ class PdMember:
             except ProposalDropped:
                 if not self.consensus.leads:
                     raise
-                await asyncio.sleep(TICK_S)  # a hand-over is under way, and may fail
+                await asyncio.sleep(TICK_S)  # a leader transfer is in progress, but it may fail
 
     async def _outlast_alarm(self, name: dict[str, str], error: str) -> None:
-        """Serves as etcd's leader alone."""
+        """Act as the etcd leader, but not the PD leader, until the alarm is cleared."""
         upkeep = self.upkeep = self.upkeep or Upkeep(self.consensus, self.options, self.clock.now_ns)
         self._notify_changed()
         for turn in count():
@@ -265,7 +273,11 @@ class PdMember:
             upkeep.tick()
 
     def _step_down(self) -> None:
-        """As PD's leader only. The campaign that follows is refused, which shows the others that nobody leads."""
+        """Step down as PD leader while remaining the etcd leader.
+
+        The member then campaigns again. The alarm causes that log entry to be rejected, which tells the other members
+        that PD has no leader.
+        """
         assert self.leadership is not None
         self.leadership.end()
         self.leadership = None
@@ -284,13 +296,16 @@ class PdMember:
     # ---- introductions ----
 
     async def introduce(self, request: drillpb.IntroduceRequest) -> drillpb.IntroduceResponse:
-        """Another member says who it is. The leader records it; everybody says what is recorded."""
+        """Handle another member's Introduce request and return the record stored for that member.
+
+        If this member is the leader, it first stores the record from the request.
+        """
         if request.group_id == self.identity.group_id and self._is_removed(request.member.id):
             return drillpb.IntroduceResponse(is_removed=True)
         if request.group_id != self.identity.group_id or not self._is_one_of_us(request.member.id):
             raise RpcError(
                 Status.FAILED_PRECONDITION,
-                f"{request.member.name} was started with another --initial-cluster than {self.options.name}, "
+                f"{request.member.name} was started with a different --initial-cluster from {self.options.name}, "
                 f"which has {self.options.initial_cluster}",
             )
         self.on_contact(request.member.id)
@@ -317,10 +332,11 @@ class PdMember:
             raise RpcError(Status.UNAVAILABLE, str(error)) from error
 
     async def wait_for_quorum(self) -> None:
-        """Before a new member votes, a quorum of the group (with itself) has to say that it does not know it.
+        """Wait until a quorum, counting this member, confirms that this member is new and may safely vote.
 
-        If one of them knows it under another data directory, or has another idea of the group, it is refused. Who has
-        answered is not asked again: on a busy machine, a quorum seldom answers in one round.
+        Raises `MemberRefused` if a peer knows this member with a different data directory, or has a different
+        `--initial-cluster`. Responses accumulate across rounds, because on a busy machine a quorum rarely responds
+        within one round.
         """
         quorum = len(self.identity.first) // 2 + 1
         answered = {self.identity.record.id}
@@ -336,11 +352,11 @@ class PdMember:
                 return
             if not is_logged:
                 is_logged = True
-                self._log.info("this member is new, and waits until a quorum has come up", quorum=quorum)
+                self._log.info("this member is new and is waiting for a quorum to start", quorum=quorum)
             await asyncio.sleep(MEET_EVERY_S)
 
     async def announce(self, but: Collection[int] = ()) -> dict[int, drillpb.IntroduceResponse | BaseException]:
-        """Notifies the others, but for some, that this member is there. Returns their answers."""
+        """Announce this member to all peers except the IDs in `but`. Return each peer's response or error."""
         silent = {self.identity.record.id, *but}
         others = [each for each in self.records() if each.id not in silent and each.peer_urls]
         answers = await asyncio.gather(*(self._call(other) for other in others), return_exceptions=True)
@@ -351,8 +367,8 @@ class PdMember:
     def _refuse_double(self, answer: drillpb.IntroduceResponse) -> None:
         if answer.known.id and answer.known.incarnation != self.identity.record.incarnation:
             raise MemberRefused(
-                f"member {self.options.name} ({answer.known.id}) has already been part of this cluster with another "
-                f"data directory than {self.options.data_dir}; give it that one back: without it, it forgot its votes"
+                f"member {self.options.name} ({answer.known.id}) has already been part of this cluster with a data "
+                f"directory other than {self.options.data_dir}; restore the original, which holds its Raft votes"
             )
 
     async def _call(self, other: drillpb.PdMember) -> drillpb.IntroduceResponse:
@@ -364,10 +380,10 @@ class PdMember:
         finally:
             channel.close()
 
-    # ---- entering and leaving ----
+    # ---- adding and removing members ----
 
     async def join(self, request: drillpb.JoinRequest) -> drillpb.JoinResponse:
-        """A new member wants to come in; asked again, the answer is the same."""
+        """Handle a new member's request to join the cluster. The request is idempotent."""
         if self.leadership is None:
             raise RpcError(Status.UNAVAILABLE, "not leader")
         new = request.member
@@ -386,7 +402,7 @@ class PdMember:
         )
 
     async def remove(self, member_id: int) -> str:
-        """Takes a member out of the group; says why not, if not."""
+        """Remove a member from the cluster. Return an error message, or "" on success."""
         if mistake := removal_mistake(self.membership(), member_id):
             return mistake
         self._log.info("removing a member", member_id=member_id)
@@ -400,28 +416,32 @@ class PdMember:
             raise RpcError(Status.UNAVAILABLE, str(error)) from error
 
     def _leave(self) -> None:
-        """This member was removed. Like the real one it stays up, so that it can be inspected, and does no more."""
+        """Handle this member's own removal. Like real PD, the process stays up but idle, so it can be inspected."""
         if self.is_removed:
             return
         self.is_removed = True
         self._lose_leadership()
-        self._log.warn("this member has been removed from the cluster and takes no part in it any more")
-        # Not at once: as a leader it still has to notify the others that its removal is settled.
+        self._log.warn("this member has been removed from the cluster and is now inactive")
+        # Keep Raft running briefly, because a removed leader must still tell the others that the removal is
+        # committed.
         asyncio.get_running_loop().call_later(LEAVE_S, self.consensus.retire)
         self._notify_changed()
 
     async def _ask_while_leaderless(self) -> None:
-        """A member that has no leader may have been removed while it was away: nobody sends it anything then."""
+        """Poll the other members while there is no leader.
+
+        A member that was removed while it was down receives no Raft messages, so it can only find out by polling.
+        """
         while self.consensus.leader == 0 and not self.is_removed:
             await asyncio.sleep(ASK_EVERY_S)
             if self.consensus.leader == 0:
-                if self.cluster_id:  # a new group has had no leader yet
+                if self.cluster_id:  # having no leader is normal in a new cluster
                     self._log.error("failed to pass pre-check, check pd leader later", error=NO_LEADER)
                 await self.announce()
         self._asking = None
 
     async def _watch_priorities(self) -> None:
-        """Now and then hands leadership to a member that was given a higher priority."""
+        """Periodically check for a member with a higher leader priority and transfer leadership to it."""
         while True:
             await asyncio.sleep(self.options.priority_check_s)
             chosen = (
@@ -432,10 +452,10 @@ class PdMember:
                 with contextlib.suppress(ProposalDropped):
                     await self.consensus.hand_over(chosen, HAND_OVER_S)
 
-    # ---- introductions ----
+    # ---- publishing this member's record ----
 
     async def _introduce_until_known(self) -> None:
-        """Puts this member's record into the state; again after a change of addresses at a restart."""
+        """Publish this member's record until the replicated copy matches. The URLs may change across restarts."""
         record = self.identity.record
         while not self.is_removed and self.consensus.cluster.members.get(record.id) != record:
             known = self.consensus.cluster.members.get(record.id)
@@ -446,14 +466,14 @@ class PdMember:
                     await self._record(record)
                 elif (leader := self.leader()) is not None:
                     self._refuse_double(await self._call(leader))
-                    await asyncio.sleep(INTRODUCE_EVERY_S)  # until it is applied here, too
+                    await asyncio.sleep(INTRODUCE_EVERY_S)  # give the entry time to be applied locally
                 else:
                     await self.changed.wait()
             except MemberRefused as refused:
                 self.on_refused(refused)
                 return
             except RpcError as error:
-                self._log.warn("cannot introduce this member to the leader", error=str(error))
+                self._log.warn("cannot register this member with the leader", error=str(error))
                 await asyncio.sleep(INTRODUCE_EVERY_S)
 
 
@@ -467,6 +487,6 @@ def to_pdpb(record: drillpb.PdMember) -> pdpb.Member:
 
 
 def split_url(url: str) -> tuple[str, int]:
-    """Host and port of http://host:port."""
+    """Split a URL of the form http://host:port into its host and port."""
     host, _, port = url.rpartition("//")[2].rstrip("/").rpartition(":")
     return host.removeprefix("[").removesuffix("]"), int(port)

@@ -1,7 +1,8 @@
-"""PD's metrics under their real names and labels; those of the cluster on the leader only, as the real one has them.
+"""Prometheus metrics with the same names and labels as real PD.
 
-Rules: gauges are computed when somebody asks, from the same views as the HTTP answers, and vanish when leadership is
-lost. Counts come from `events` and outlive it. Nothing is shown that is not measured. It serves nothing.
+As in real PD, only the leader exports cluster-wide metrics. Those gauges are computed at scrape time from the same
+data as the HTTP API, and they disappear when leadership is lost. Counters come from `events` and survive leader
+changes. Metrics that the emulator does not measure are omitted.
 """
 
 from __future__ import annotations
@@ -36,9 +37,9 @@ class PdMetrics:
         self._regions = gauge("pd_regions_status", "Status of the regions.", ("type",))
         self._stores = gauge("pd_scheduler_store_status", "Store status.", (*STORE, "type"))
         self._hotspots = gauge("pd_hotspot_status", "Status of the hotspot.", (*STORE, "type"))
-        self._progress = gauge("pd_cluster_progress", "How far a store has come.", (*STORE, "action"))
-        self._speed = gauge("pd_cluster_speed", "MiB a second that leave a store.", (*STORE, "action"))
-        self._eta = gauge("pd_cluster_eta", "Seconds until a store is done.", (*STORE, "action"))
+        self._progress = gauge("pd_cluster_progress", "Progress of a store's removal.", (*STORE, "action"))
+        self._speed = gauge("pd_cluster_speed", "Speed of a store's removal in MiB/s.", (*STORE, "action"))
+        self._eta = gauge("pd_cluster_eta", "Estimated seconds until a store is removed.", (*STORE, "action"))
         self._tso = gauge("pd_cluster_tso", "Record of tso metadata.", ("dc", "group", "type"))
         self._ids = gauge("pd_cluster_id", "Record of id allocator.", ("type",))
         self._leading = gauge("etcd_server_is_leader", "Whether or not this member is a leader.").labels()
@@ -47,7 +48,7 @@ class PdMetrics:
         self._terms = gauge("pd_server_etcd_state", "Etcd raft states.", ("type",))
         self._operators = counter("pd_schedule_operators_count", "Counter of schedule operators.", ("type", "event"))
         self._spent = histogram(
-            "pd_schedule_finish_operators_duration_seconds", "Time that finished operators took.", ("type",), _MINUTES
+            "pd_schedule_finish_operators_duration_seconds", "Duration of finished operators.", ("type",), _MINUTES
         )
         self._heartbeats = counter(
             "pd_scheduler_region_heartbeat", "Counter of region heartbeats.", (*STORE, "type", "status")
@@ -61,20 +62,20 @@ class PdMetrics:
         )
         jumps = counter("pd_monitor_time_jump_back_total", "Counter of system time jumps backward.")
         self._jumps_back = jumps.labels()
-        syncs = histogram("etcd_disk_wal_fsync_duration_seconds", "How long the log took to be durable.").labels()
+        syncs = histogram("etcd_disk_wal_fsync_duration_seconds", "Latency of WAL fsync calls.").labels()
         self.synced: Callable[[float], None] = syncs.observe
         self._round_trips = histogram(
-            "etcd_network_peer_round_trip_time_seconds", "From a heartbeat to its answer.", ("To",)
+            "etcd_network_peer_round_trip_time_seconds", "Heartbeat round-trip time.", ("To",)
         )
         info = gauge("pd_server_info", "Indicate the pd server info.", ("version", "hash"))
         info.labels(f"v{EMULATED_VERSION}", GIT_HASH).set(1)
-        gauge("pd_service_maxprocs", "The number of CPUs that may be used.").labels().set(cores())
-        gauge("pd_service_memory_quota_bytes", "The memory that may be used.").labels().set(memory_quota())
+        gauge("pd_service_maxprocs", "Number of usable CPUs.").labels().set(cores())
+        gauge("pd_service_memory_quota_bytes", "Memory quota in bytes.").labels().set(memory_quota())
         self._settings_metrics = SettingsMetrics(registry)
         registry.before_render(self._update)
 
     def answered(self, member_id: int, seconds: float) -> None:
-        """Another member has answered a heartbeat after so long."""
+        """Record the round-trip time of a heartbeat to another member."""
         self._round_trips.labels(f"{member_id:x}").observe(seconds)
 
     def _update(self) -> None:
@@ -97,7 +98,8 @@ class PdMetrics:
         self._settings_metrics.update(member.leadership)
         self._tso.labels("global", "0", "tso").set(member.leadership.last_physical_ms)
         gap_ms = member.leadership.clock.now_ms() - member.leadership.last_physical_ms
-        self._tso_gap.labels("global", "group").set(min(0, gap_ms))  # a timestamp that is asked for follows the clock
+        # never positive, because each new timestamp catches up with the clock
+        self._tso_gap.labels("global", "group").set(min(0, gap_ms))
         self._ids.labels("idalloc").set(consensus.cluster.ids_end - 1)
         if consensus.cluster.bootstrapped:
             self._update_stores(member.leadership)
@@ -134,7 +136,7 @@ class PdMetrics:
             states[state] += 1
             nodes[metapb.NodeState.Name(store.node_state).lower()] += 1
             if state == "tombstone":
-                continue  # only counted
+                continue  # tombstones contribute only to the state counts
             states["low_space"] += state != "down" and self._is_low(report, total.regions)
             capacity, available, used = _space(report)
             sums["storage_capacity"] += capacity
@@ -166,7 +168,7 @@ class PdMetrics:
             self._eta.labels(*labels).set(progress.left_s)
 
     def _state_of(self, store: metapb.Store, leadership: PdLeadership) -> str:
-        """The one state under which a store is counted, from the worst to the best that fits."""
+        """Return the store's state label for metrics. If several states apply, the worst is used."""
         heartbeat_ns, now_ns = leadership.reports.last_heartbeat_ns(store), leadership.clock.now_ns()
         with_heartbeat = metapb.Store(state=store.state, last_heartbeat=heartbeat_ns)
         state = state_name(with_heartbeat, now_ns, self._member.settings.down_after_ns()).lower()
@@ -178,7 +180,7 @@ class PdMetrics:
         return state
 
     def _is_low(self, report: StoreReport | None, regions: int) -> bool:
-        """Whether a store is short of space; a new and small one is not while it has some gigabytes."""
+        """True if the store is low on space. Stores with few regions are exempt if several gigabytes are free."""
         capacity, available, _ = _space(report)
         if not capacity or (regions < NEW_CLUSTER_REGIONS and available > NEW_CLUSTER_SPACE):
             return False
@@ -219,8 +221,8 @@ _MINUTES = (0.5, 1, 2, 4, 8, 16, 20, 40, 60, 90, 120, 180, 240, 300, 480, 600, 7
 
 
 def add_sizes(registry: Registry, database: Database, quota_bytes: int) -> None:
-    """The quota is the one that PD's configuration shows."""
-    size = registry.gauge("etcd_mvcc_db_total_size_in_bytes", "Size of the database, with its free pages.").labels()
+    """Register etcd's database size and quota gauges. `quota_bytes` is the value in PD's configuration."""
+    size = registry.gauge("etcd_mvcc_db_total_size_in_bytes", "Database size, including free pages.").labels()
     size.read_from(lambda: database.size_bytes)
     in_use = registry.gauge("etcd_mvcc_db_total_size_in_use_in_bytes", "Size of the pages in use.").labels()
     in_use.read_from(lambda: database.in_use_bytes)
@@ -228,7 +230,7 @@ def add_sizes(registry: Registry, database: Database, quota_bytes: int) -> None:
 
 
 class CallMetrics:
-    """Counts every call when it starts and when it has ended."""
+    """gRPC server metrics: calls started, calls completed and latency."""
 
     def __init__(self, registry: Registry) -> None:
         labels = ("grpc_type", "grpc_service", "grpc_method")
@@ -241,7 +243,7 @@ class CallMetrics:
         )
 
     def counted(self, handlers: Handlers) -> Handlers:
-        """The same handlers, counted."""
+        """Wrap each handler so that it records call metrics."""
         kinds = {"UNARY": "unary", "CLIENT_STREAM": "client_stream", "SERVER_STREAM": "server_stream"}
         return {
             method: self._wrapped((kinds.get(method.kind.name, "bidi_stream"), method.service, method.name), handle)
@@ -271,7 +273,7 @@ class CallMetrics:
 
 
 class _Codes:
-    """The ends of one method's calls, by code."""
+    """Counts the completed calls to one gRPC method by status code."""
 
     def __init__(self, family: MetricFamily[Counter], names: tuple[str, str, str]) -> None:
         self._family, self._names = family, names
@@ -288,7 +290,7 @@ def _code(error: RpcError) -> str:
 
 
 def _space(report: StoreReport | None) -> tuple[int, int, int]:
-    """Capacity, what is available, and what is used."""
+    """Return a store's capacity, available space and used space in bytes."""
     if report is None:
         return 0, 0, 0
     return report.stats.capacity, report.stats.available, report.stats.used_size

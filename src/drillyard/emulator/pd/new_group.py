@@ -1,8 +1,10 @@
-"""`--force-new-cluster`: a member with data makes itself the only member of its group, before it takes part in it.
+"""Implements `--force-new-cluster`, which makes a member the only voter in its Raft group at startup.
 
-Rules: its whole log counts, also entries that it does not know to be agreed on: some of those were acknowledged.
-All other members are removed, and can come back only by joining without data. It happens at every start with the flag.
-The result is one snapshot, written at once: a crash leaves the old group or the new one.
+The member applies its entire log, including entries not known to be committed, because some of them may have been
+acknowledged to clients. All other members are removed and can only rejoin with an empty data directory. This happens
+on every start with the flag.
+
+The result is written atomically as one snapshot, so a crash leaves either the old or the new membership.
 """
 
 from __future__ import annotations
@@ -18,7 +20,7 @@ from drillyard.wire import drillpb
 
 
 def force_new_group(storage: Storage, identity: PdMemberIdentity, log: Logger) -> None:
-    """Does nothing for a member without a log, or one that was removed."""
+    """Remove all other members from the persisted state. Do nothing if this member has no log or was removed."""
     raft_log, own_id = RaftLog(storage, GROUP), identity.record.id
     loaded, alone = raft_log.load(), Configuration(frozenset((own_id,)))
     meta, cluster = snapshots.load(storage) or (SnapshotMeta(0, 0, alone), ClusterState())

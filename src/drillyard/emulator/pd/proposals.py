@@ -1,12 +1,13 @@
-"""Commands and reads that any member takes, whoever leads.
+"""Lets any PD member serve writes and linearizable reads by going through the leader.
 
-Rules: a member that does not lead hands the command to the leader, and answers from its own state once it has applied
-it; so whoever asks the same member afterwards finds it done. A command has a ticket, by which its outcome is known, and
-is taken by a leader only in the term in which it was sent. So when a later term has begun without it, it has not been
-carried out and never will be, and is tried again: no command is carried out twice. What is not settled in time fails
-as `Unsettled`, and may still happen.
+A follower forwards a command to the leader and responds once it has applied the command locally, so later reads from
+the same member see the write. A random ID, the ticket, matches each command with its outcome.
 
-A read waits until this member has applied all that was agreed on when it began.
+The leader accepts a command only in the term in which it was sent. If a later term begins and the command has not
+been applied, it never will be, so it can be retried without running twice. A command that times out raises
+`Unsettled` and may still be applied later.
+
+A read waits until this member has applied every entry that was committed when the read began.
 """
 
 from __future__ import annotations
@@ -27,9 +28,9 @@ from drillyard.wire import drillpb
 from drillyard.wire.rpc import Channel, Handlers, RpcError, Status
 from drillyard.wire.services import MEMBERS
 
-LEAST_PATIENCE_S = 5.0  # and twice the time of an election
-BYTES_A_SECOND = 1 << 20  # a large command gets more time
-TRY_S = 1.0  # of a question that can be asked again
+LEAST_PATIENCE_S = 5.0  # the request timeout is this plus twice the election timeout
+BYTES_A_SECOND = 1 << 20  # extends the timeout for large commands
+TRY_S = 1.0  # timeout for each attempt of an idempotent request
 PAUSE_S = 0.02
 KEEPALIVE_S = 2.0
 NOT_LEADER = "not leader"
@@ -37,20 +38,22 @@ Answer = TypeVar("Answer")
 
 
 class Unsettled(Exception):
-    """No outcome in time. If nothing was sent, nothing happened and nothing will."""
+    """A command or read timed out. If `was_sent` is false, the request is guaranteed to have no effect."""
 
     def __init__(self, was_sent: bool) -> None:
-        super().__init__("the command was not settled in time" if was_sent else "there was no leader in time")
+        super().__init__(
+            "timed out waiting for the command to be applied" if was_sent else "timed out waiting for a leader"
+        )
         self.was_sent = was_sent
 
 
 class _Leader(Struct, frozen=True):
     term: int
-    url: str  # for the other members; empty: it is this one
+    url: str  # the leader's peer URL, or "" if this member is the leader
 
 
 class _Open(Struct, frozen=True):
-    """A command on its way. None means that it got lost with its term."""
+    """An in-flight command. `outcome` resolves to None if the command was lost in a term change."""
 
     term: int
     outcome: asyncio.Future[CommandOutcome | None]
@@ -60,7 +63,7 @@ class Proposals:
     def __init__(self, member: PdMember) -> None:
         self._member = member
         self._patience_s = LEAST_PATIENCE_S + 2 * member.options.election_ns / 10**9
-        self._open: dict[int, _Open] = {}  # by ticket
+        self._open: dict[int, _Open] = {}  # keyed by the command's ticket
         self._channel: Channel | None = None
         self._channel_url = ""
         member.consensus.on_outcome = self._settle
@@ -68,7 +71,7 @@ class Proposals:
         member.on_applied.append(self._on_applied)
 
     def handlers(self) -> Handlers:
-        """For the other members."""
+        """Return the gRPC handlers for requests forwarded by other members."""
         return {
             MEMBERS.Propose: self._take_proposal,
             MEMBERS.ReadIndex: self._take_read,
@@ -82,7 +85,7 @@ class Proposals:
     # ---- commands ----
 
     async def submit(self, command: drillpb.PdCommand) -> CommandOutcome:
-        """Its outcome, or `Unsettled`."""
+        """Submit a command through the leader and return its outcome. Raises `Unsettled` on timeout."""
         was_sent = False
         try:
             async with asyncio.timeout(self._patience_s + command.ByteSize() / BYTES_A_SECOND):
@@ -97,7 +100,7 @@ class Proposals:
             raise Unsettled(was_sent) from None
 
     async def _try(self, leader: _Leader, command: drillpb.PdCommand) -> CommandOutcome | None:
-        """None if it has certainly not been carried out."""
+        """Submit the command once. Return its outcome, or None if it was definitely not applied."""
         command.ticket = 1 + environment.random().getrandbits(63)
         outcome: asyncio.Future[CommandOutcome | None] = asyncio.get_running_loop().create_future()
         self._open[command.ticket] = _Open(leader.term, outcome)
@@ -113,14 +116,14 @@ class Proposals:
             sending.cancel()
 
     async def _send(self, leader: _Leader, command: drillpb.PdCommand) -> bool:
-        """False if the leader has certainly not taken it."""
+        """Send the command to the leader. Return False only if the leader definitely rejected it."""
         if not leader.url:
             return self._put_into_log(command, leader.term)
         request = drillpb.ProposeRequest(term=leader.term, command=command.SerializeToString())
         try:
             answer = await self._channel_to(leader.url).unary(MEMBERS.Propose, request)
         except RpcError:
-            return True  # nobody knows: the command will be applied here, or the next term begin without it
+            return True  # the result is unknown until the command is applied or a new term begins
         return not answer.refusal
 
     def _put_into_log(self, command: drillpb.PdCommand, term: int) -> bool:
@@ -134,21 +137,21 @@ class Proposals:
         is_taken = self._put_into_log(drillpb.PdCommand.FromString(request.command), request.term)
         return drillpb.ProposeResponse(refusal="" if is_taken else NOT_LEADER)
 
-    # ---- what is applied here ----
+    # ---- apply callbacks ----
 
     def _settle(self, outcome: CommandOutcome) -> None:
         if (waiting := self._open.get(outcome.ticket)) is not None and not waiting.outcome.done():
             waiting.outcome.set_result(outcome)
 
     def _on_applied(self) -> None:
-        """End the proposals of earlier terms that are not applied by now: they are lost."""
+        """Mark pending proposals from earlier terms as lost, since they can no longer be applied."""
         term = self._member.consensus.cluster.lead.term
         for waiting in self._open.values():
             if waiting.term < term and not waiting.outcome.done():
                 waiting.outcome.set_result(None)
 
     def _give_up(self) -> None:
-        """The state came as a whole: whether it holds a command is not known."""
+        """Fail all pending proposals after installing a snapshot, which may or may not include them."""
         for waiting in self._open.values():
             if not waiting.outcome.done():
                 waiting.outcome.set_exception(Unsettled(was_sent=True))
@@ -156,7 +159,7 @@ class Proposals:
     # ---- reads ----
 
     async def catch_up(self) -> None:
-        """Returns when this member has applied all that was agreed on before; `Unsettled` if not in time."""
+        """Wait until this member has applied all entries committed before the call. Raises `Unsettled` on timeout."""
 
         async def confirm(_: Upkeep) -> int:
             await self._member.consensus.confirm()
@@ -180,7 +183,7 @@ class Proposals:
     # ---- leases ----
 
     async def lease_left_s(self, number: int, *, renew: bool) -> float | None:
-        """How long a lease has to live, after it was renewed or not; None if there is none."""
+        """Return a lease's remaining TTL, optionally renewing it first. Return None if the lease does not exist."""
 
         async def read_left(upkeep: Upkeep) -> float:
             await self._member.consensus.confirm()
@@ -197,12 +200,15 @@ class Proposals:
         upkeep = await self._confirmed()
         return drillpb.LeaseResponse(left_s=await upkeep.lease_left_s(request.id, renew=request.renew))
 
-    # ---- the leader ----
+    # ---- contacting the leader ----
 
     async def _ask_leader(
         self, here: Callable[[Upkeep], Awaitable[Answer]], there: Callable[[Channel], Awaitable[Answer]]
     ) -> Answer:
-        """The answer of whoever leads to a question that does no harm when it is asked twice."""
+        """Run an idempotent request on the leader, retrying until the timeout.
+
+        Calls `here` if this member is the leader, and otherwise calls `there` with a channel to the leader.
+        """
         try:
             async with asyncio.timeout(self._patience_s):
                 while True:
@@ -218,7 +224,7 @@ class Proposals:
             raise Unsettled(was_sent=False) from None
 
     async def _leader(self) -> _Leader:
-        """The leader of etcd, as soon as there is one."""
+        """Wait until etcd has a leader, then return the leader's term and URL."""
         member = self._member
         while True:
             changed, leader = member.changed, member.etcd_leader()
@@ -229,7 +235,7 @@ class Proposals:
             await changed.wait()
 
     async def _confirmed(self) -> Upkeep:
-        """This member's part as the leader, once it is sure to be that."""
+        """Confirm with a quorum that this member is the etcd leader, then return its `Upkeep`."""
         if (upkeep := self._member.upkeep) is None:
             raise RpcError(Status.UNAVAILABLE, NOT_LEADER)
         try:

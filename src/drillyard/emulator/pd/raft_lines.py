@@ -1,4 +1,4 @@
-"""Log lines of elections and of connections to other members, with the messages, levels and fields of PD's etcd."""
+"""Logs elections and peer connections with the same messages, levels and fields as PD's embedded etcd."""
 
 from __future__ import annotations
 
@@ -84,7 +84,8 @@ class PdConnectionLog(PeerObserver):
     def __init__(self, log: Logger, member_id: int) -> None:
         self._log = log
         self._id = f"{member_id:x}"
-        self._failing_since: dict[int, float] = {}  # or since the last line about it
+        # member ID -> time of the first failure or of the latest warning
+        self._failing_since: dict[int, float] = {}
 
     def connected(self, attempt: PeerAttempt) -> None:
         self._failing_since.pop(attempt.member, None)

@@ -1,7 +1,7 @@
-"""Scattering and splitting many regions for clients who wait for the result, over gRPC and over HTTP.
+"""Bulk region scatter and split operations, shared by the gRPC and HTTP APIs.
 
-Rules: what could not be done is tried again as often as the client says. The work comes in slices, so that the leader
-goes on answering meanwhile.
+The client waits for the result and chooses how often failures are retried. The work runs in batches to keep the
+leader responsive.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from collections.abc import Sequence
 from drillyard.emulator.pd.leadership import PdLeadership
 from drillyard.emulator.placement.requests import OperatorApi
 
-SCATTER_SLICE = 50  # regions that are scattered at a time: about 5 ms
+SCATTER_SLICE = 50  # regions per batch; a batch takes about 5 ms
 MAX_RETRIES = 10
 MAX_PAUSE_S = 10.0
 SPLIT_CHECK_S = 0.1
@@ -20,7 +20,7 @@ SPLIT_CHECKS = 600
 
 
 async def scatter(leadership: PdLeadership, region_ids: Sequence[int], group: str, retries: int) -> list[int]:
-    """Scatters regions; which of them could not be. Raises `OperatorRefused` if there are none."""
+    """Scatter regions and return the IDs that failed. Raises `OperatorRefused` if there are no regions to scatter."""
     left = list(region_ids)
     OperatorApi.at(leadership.placement, leadership.clock.now_ns()).check_scatter(left)
     for attempt in range(min(retries, MAX_RETRIES) + 1):
@@ -37,7 +37,10 @@ async def scatter(leadership: PdLeadership, region_ids: Sequence[int], group: st
 
 
 async def split(leadership: PdLeadership, keys: Sequence[bytes], retries: int) -> tuple[int, list[int]]:
-    """Splits at keys, and waits until the regions are there, or for a minute; how many percent, and their ids."""
+    """Split regions at `keys` and return the percentage completed and the new region IDs.
+
+    Each attempt waits up to a minute for the new regions to appear.
+    """
     regions = leadership.consensus.cluster.regions
 
     def begins(key: bytes) -> bool:

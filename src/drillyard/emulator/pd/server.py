@@ -1,11 +1,11 @@
-"""The emulated pd-server: flags and configuration, the start of a member, and its end.
+"""Entry point of the emulated pd-server: parses flags and configuration, then runs a member until shutdown.
 
     python -m drillyard.emulator.pd.server --name=pd0 --data-dir=... --client-urls=http://127.0.0.1:2379 ...
 
-Rules: flags and file keys are the real server's; what it cannot act on is refused by name rather than ignored. Who a
-member is, `identity` finds out.
+Flags and configuration keys match the real server's. Unsupported flags are rejected, and PD configuration keys that
+have no effect in the emulator are listed in a warning.
 
-The parts that decide are elsewhere: `cluster`, `placement`, `timestamps`.
+The `identity` module determines the member's ID. The scheduling logic is in `drillyard.emulator.placement`.
 """
 
 from __future__ import annotations
@@ -65,10 +65,10 @@ from drillyard.wire.tls import TlsFiles
 
 PROGRAM = "pd-server"
 KNOWN_KEYS = Path(__file__).with_name("known_keys.txt")
-LOST_DATA = "keep the directory for the post-mortem, and build the cluster anew from the members that are sound"
-HEARTBEATS_TO_ELECTION = 5  # as in a region's group: so many may be lost before a leader is missed
+LOST_DATA = "keep the directory for the post-mortem, and rebuild the cluster from the healthy members"
+HEARTBEATS_TO_ELECTION = 5  # heartbeats per election timeout, the same as in a region's Raft group
 STORAGE = StorageOptions(memtable_bytes=4 << 20, cache_bytes=2 << 20, reserve_bytes=16 << 20)
-ALL_DIGITS = 127  # what PD makes of a flow that is not traced
+ALL_DIGITS = 127  # PD's value for flow-round-by-digit when trace-region-flow is false
 LOG_LEVELS = ("debug", "info", "warn", "error", "fatal")
 FLAGS = (
     Flag("name", "", flags.text, "human-readable name of this member"),
@@ -77,19 +77,19 @@ FLAGS = (
     Flag("advertise-client-urls", "", flags.text, "URL that clients use (default: client-urls)"),
     Flag("peer-urls", "http://127.0.0.1:2380", flags.text, "URL to serve the other members on"),
     Flag("advertise-peer-urls", "", flags.text, "URL that the other members use (default: peer-urls)"),
-    Flag("initial-cluster", "", flags.text, "all first members: NAME=PEER-URL,... (default: this one alone)"),
-    Flag("join", "", flags.text, "client URLs of a running cluster to join, with commas between them"),
-    Flag("force-new-cluster", False, None, "form a group of this member alone, with its data"),
+    Flag("initial-cluster", "", flags.text, "initial members: NAME=PEER-URL,... (default: only this member)"),
+    Flag("join", "", flags.text, "comma-separated client URLs of a running cluster to join"),
+    Flag("force-new-cluster", False, None, "start a new single-member cluster from this member's data"),
     Flag("config", "", flags.text, "path of a TOML configuration file"),
     Flag("config-check", False, None, "check the configuration and exit"),
-    Flag("metrics-addr", "", flags.text, "accepted, without effect here"),
-    Flag("cacert", "", flags.text, "path of the CA of TLS"),
+    Flag("metrics-addr", "", flags.text, "accepted for compatibility and ignored"),
+    Flag("cacert", "", flags.text, "path of the TLS CA certificate"),
     Flag("cert", "", flags.text, "path of this member's certificate"),
     Flag("key", "", flags.text, "path of the certificate's private key"),
     Flag("log-file", "", flags.text, "path of the log file (default: stderr)"),
     Flag("L", None, flags.one_of(*LOG_LEVELS), "log level", short="L", aliases=("log-level",)),
     Flag("version", False, None, "print the version and exit", short="V"),
-    Flag("help", False, None, "print this and exit", short="h"),
+    Flag("help", False, None, "print this help and exit", short="h"),
 )
 KEYS = (
     Key("name", "", flags.text),
@@ -119,7 +119,10 @@ KEYS = (
 
 
 def options_of(arguments: Sequence[str]) -> PdOptions | None:
-    """The options; None if only something was printed. Raises BadFlag."""
+    """Parse the command line and configuration file. Raises `BadFlag` if either is invalid.
+
+    Returns None after handling `--help`, `--version` or `--config-check`.
+    """
     given = flags.parse_flags(FLAGS, arguments)
     if given["help"]:
         sys.stdout.write(flags.usage(PROGRAM, FLAGS))
@@ -137,7 +140,7 @@ def options_of(arguments: Sequence[str]) -> PdOptions | None:
     given_flags = {flag for argument in arguments if (flag := argument.lstrip("-").partition("=")[0])}
 
     def choose(name: str) -> Any:
-        """A flag that was given counts before the file, and the file before the flag's default."""
+        """Return an option's value. An explicit flag overrides the file, and the file overrides the default."""
         return given[name] if name in given_flags or not config[name] else config[name]
 
     name = choose("name") or f"pd-{os.uname().nodename}"
@@ -174,13 +177,13 @@ def options_of(arguments: Sequence[str]) -> PdOptions | None:
         priority_check_s=config["LeaderPriorityCheckInterval"],
     )
     if options.join and choose("initial-cluster"):
-        flags.refuse("-initial-cluster and -join can not be provided at the same time", "give one of the two")
+        flags.refuse("-initial-cluster and -join can not be provided at the same time", "use only one of them")
     _check(options)
     return options
 
 
 def _from_deprecated(file: Configured) -> dict[str, Any]:
-    """PD still takes the older keys that say the contrary, unless a file has both."""
+    """Translate deprecated `disable-*` keys to `enable-*` keys, and reject a file in which they conflict."""
     found = {}
     for name in DEPRECATED:
         old, new = f"schedule.{name}", f"schedule.{name.replace('disable-', 'enable-')}"
@@ -193,7 +196,7 @@ def _from_deprecated(file: Configured) -> dict[str, Any]:
 
 
 def _shown(others: Mapping[str, Any]) -> dict[str, Any]:
-    """Keys of the file without effect, as `config` shows them."""
+    """Format the configuration keys that the emulator ignores, so that GET /config can still report them."""
     shown = {}
     for name, value in others.items():
         if name.partition(".")[2] in (*DEPRECATED, "trace-region-flow"):
@@ -216,7 +219,7 @@ def _shown(others: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def _check_sections(options: PdOptions) -> None:
-    """The objections that PD has to settings that do not go together."""
+    """Reject combinations of settings that real PD considers invalid."""
     settings = CurrentSettings(options, dict)
     urls = frozenset((options.advertise_client_urls,))
     for name in ("schedule", "replication", "pd-server", "keyspace"):
@@ -243,16 +246,16 @@ def _check(options: PdOptions) -> None:
         )
     if members[options.name] != options.advertise_peer_urls:
         flags.refuse(
-            f"--initial-cluster has {options.name} at {members[options.name]}, and --advertise-peer-urls is "
+            f"--initial-cluster has {options.name} at {members[options.name]}, but --advertise-peer-urls is "
             f"{options.advertise_peer_urls}",
-            "make them the same",
+            "use the same URL in both flags",
         )
     if options.election_ns < 2 * options.tick_ns:
         flags.refuse("election-interval is shorter than two ticks", "make it five to ten times tick-interval")
 
 
 def _check_schemes(options: PdOptions, members: Sequence[str]) -> None:
-    """A member speaks TLS at all its URLs, as the others do, or at none."""
+    """Check that all member URLs use the same scheme, and that certificates are configured for https."""
     own = (options.client_urls, options.advertise_client_urls, options.peer_urls, options.advertise_peer_urls)
     others = tuple(options.join.split(",")) if options.join else members
     if len({url.partition("://")[0] for url in (*own, *others)}) > 1:
@@ -262,7 +265,7 @@ def _check_schemes(options: PdOptions, members: Sequence[str]) -> None:
     ):
         flags.refuse(
             f"--client-urls {options.client_urls} needs a certificate",
-            "set security.cacert-path, cert-path and key-path in the file, or give --cacert, --cert and --key",
+            "set security.cacert-path, cert-path and key-path in the config file, or pass --cacert, --cert and --key",
         )
 
 
@@ -280,7 +283,7 @@ def member_config(options: PdOptions, identity: PdMemberIdentity) -> MemberConfi
 
 
 class PdServer(Struct, frozen=True):
-    """One start of the server, from its options to its end."""
+    """Runs a PD server from startup to shutdown."""
 
     options: PdOptions
     log: Logger
@@ -315,7 +318,9 @@ class PdServer(Struct, frozen=True):
             force_new_group(storage, identity, log)
         consensus = Consensus(member_config(options, identity), storage, environment.random().randrange, log)
         consensus.on_broken = lambda error: shell.fail(
-            NamedStop(f"the data in {options.data_dir} contradicts the group's: {error}", LOST_DATA)
+            NamedStop(
+                f"the data in {options.data_dir} is inconsistent with the rest of the cluster: {error}", LOST_DATA
+            )
         )
         settings = CurrentSettings(
             options, lambda: consensus.cluster.settings, lambda: temporary_settings(consensus.cluster)
@@ -357,15 +362,14 @@ class PdServer(Struct, frozen=True):
         clients = await shell.listen(client_host, client_port, client_handlers, http.router(hosts, etcd), late)
         peers, raft = None, transport.receiver(consensus.deliver)
         try:
-            if (
-                consensus.is_new and not identity.joined_to
-            ):  # it has to answer the others while it asks them, but takes no Raft message yet
+            # A new founding member must serve introductions while it waits for a quorum, before Raft starts.
+            if consensus.is_new and not identity.joined_to:
                 peers = await shell.listen(peer_host, peer_port, peer_handlers, raft=raft)
                 await _meet(member)
             transport.identify(identity.group_id, identity.record.id)
             member.start(fresh_cluster_id=(int(environment.now()) << 32) + environment.random().getrandbits(32))
             consensus.start(transport)
-            # Others know what their own log says, and have applied it, before anybody can ask them.
+            # A restarted member applies its own log before it starts listening to peers.
             peers = peers or await shell.listen(peer_host, peer_port, peer_handlers, raft=raft)
             shell.spawn(member.announce(), "greeting")
             log.info("server is started", client_urls=options.client_urls, peer_urls=options.peer_urls)

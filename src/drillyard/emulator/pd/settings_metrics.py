@@ -1,4 +1,4 @@
-"""Metrics of a PD leader's settings, under PD's names: options, store limits and schedulers."""
+"""Exports the leader's scheduling settings, store limits and scheduler states under real PD's metric names."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from drillyard.wire import metapb
 if TYPE_CHECKING:
     from drillyard.emulator.pd.leadership import PdLeadership
 
-SETTINGS = (  # those that PD's own metric has, and that mean something here
+SETTINGS = (  # the settings in real PD's pd_config_status metric that the emulator implements
     *("leader_schedule_limit", "region_schedule_limit", "merge_schedule_limit", "replica_schedule_limit"),
     *("hot_region_schedule_limit", "hot_region_cache_hits_threshold", "max_replicas", "max_snapshot_count"),
     *("max_pending_peer_count", "max_merge_region_size", "most_merged_keys"),
@@ -26,10 +26,10 @@ class SettingsMetrics:
     def __init__(self, registry: Registry) -> None:
         gauge = registry.gauge
         self._settings = gauge("pd_config_status", "Status of the scheduling configurations.", ("type",))
-        self._limits = gauge("pd_cluster_store_limit", "Steps a minute that a store may take.", ("store", "type"))
-        self._labels = gauge("pd_cluster_placement_status", "Stores by the value of a label.", ("type", "name"))
-        self._schedulers = gauge("pd_scheduler_status", "Whether a scheduler may work.", ("kind", "type"))
-        self._cluster = gauge("pd_cluster_metadata", "The cluster's id, in the name.", ("type",))
+        self._limits = gauge("pd_cluster_store_limit", "Store limit in operations per minute.", ("store", "type"))
+        self._labels = gauge("pd_cluster_placement_status", "Number of stores per label value.", ("type", "name"))
+        self._schedulers = gauge("pd_scheduler_status", "Whether a scheduler is allowed to run.", ("kind", "type"))
+        self._cluster = gauge("pd_cluster_metadata", "Cluster ID, reported in the type label.", ("type",))
 
     def clear(self) -> None:
         for family in (self._settings, self._limits, self._labels, self._schedulers, self._cluster):

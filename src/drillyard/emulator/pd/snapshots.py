@@ -1,7 +1,8 @@
-"""PD's state on disk, beside its Raft log: as of one entry, from which a restart replays.
+"""Persists snapshots of PD's state. On restart, the Raft log is replayed from the snapshot's index.
 
-Rules: the state is one record, but etcd's versions are one record each, of which only the changes since the last
-snapshot are written. All of a snapshot is written in one batch: a crash leaves the old one or the new one.
+Each etcd key version has its own record, so only the changes since the last snapshot need to be written. The rest of
+the state is a single record. A snapshot is written in one atomic batch, so a crash leaves either the old or the new
+snapshot.
 """
 
 from __future__ import annotations
@@ -36,12 +37,12 @@ def load(storage: Storage) -> tuple[SnapshotMeta, ClusterState] | None:
             kept.state.etcd.records.extend(drillpb.EtcdRecord.FromString(value) for _, value in pairs)
             start = pairs[-1][0] + b"\0"
     except DecodeError as error:
-        raise raft_codec.MalformedRecord("the snapshot of PD's state cannot be read") from error
+        raise raft_codec.MalformedRecord("cannot decode the snapshot of PD's state") from error
     return raft_codec.unpack_meta(kept.meta), ClusterState.from_message(kept.state)
 
 
 def keep(batch: Batch, meta: SnapshotMeta, cluster: ClusterState) -> None:
-    """The state has come to be here, one command after the other."""
+    """Add a snapshot of the local state to `batch`, writing only the etcd versions changed since the last snapshot."""
     changes = cluster.etcd.store.take_changes()
     for version in changes.forgotten:
         batch.delete(_key_of(version))
@@ -51,7 +52,7 @@ def keep(batch: Batch, meta: SnapshotMeta, cluster: ClusterState) -> None:
 
 
 def replace(batch: Batch, meta: SnapshotMeta, cluster: ClusterState) -> None:
-    """The state is another member's, and nothing of the old one counts any more."""
+    """Add a snapshot received from another member to `batch`, replacing all previous state."""
     batch.delete_range(RECORDS, RECORDS_END)
     for version in cluster.etcd.store.versions():
         batch.put(_key_of(version), pack_record(version).SerializeToString())

@@ -1,4 +1,4 @@
-"""PD's log lines about its timestamps and its clock, in the words of the real PD."""
+"""Logs timestamp allocator (TSO) and clock events with the same messages as real PD."""
 
 from __future__ import annotations
 
@@ -10,11 +10,11 @@ from drillyard.emulator.placement.etcd.errors import NO_SPACE
 
 INCORRECT = "[PD:common:ErrIncorrectSystemTime]incorrect system time"
 NEVER = "0001/01/01 00:00:00.000 +00:00"
-EPOCH = datetime(1970, 1, 1)  # in UTC, as the lines say
+EPOCH = datetime(1970, 1, 1)  # log lines show times in UTC
 
 
 def log_start(log: Logger, start: LeadershipStart, now_ms: int) -> None:
-    """A new leader goes on from the saved bound."""
+    """Log that a new leader is resuming from the saved timestamp bound."""
     last = {"last": _time(start.saved_ms), "last-saved": NEVER}
     if now_ms <= start.saved_ms:
         log.warn("system time may be incorrect", **last, next=_time(now_ms), error=INCORRECT)

@@ -1,7 +1,7 @@
-"""The upkeep of etcd's keys.
+"""Background maintenance for the embedded etcd.
 
-The leader ends leases, cuts the history and makes the keyspaces that the configuration names; every member frees the
-memory of what was cut off.
+The leader revokes expired leases, compacts the history and creates the preconfigured keyspaces. Every member frees
+the memory of compacted key versions.
 """
 
 from __future__ import annotations
@@ -17,16 +17,16 @@ from drillyard.emulator.placement.outcomes import CommandOutcome
 from drillyard.emulator.placement.settings import SECOND_NS
 from drillyard.wire import drillpb
 
-SWEEP_VERSIONS = 1000  # examined in one slice of the loop
+SWEEP_VERSIONS = 1000  # key versions to examine before yielding to the event loop
 
 
 class Upkeep:
-    """The leader's part. It is thrown away when leadership is lost."""
+    """The etcd maintenance tasks that only the leader runs. The object is discarded when leadership is lost."""
 
     def __init__(self, consensus: Consensus, options: PdOptions, now_ns: Callable[[], int]) -> None:
         self._consensus = consensus
         self._now_ns = now_ns
-        self._keyspaces = options.keyspaces  # that are still to be made
+        self._keyspaces = options.keyspaces  # preconfigured keyspaces that have yet to be created
         self._now_s = asyncio.get_running_loop().time
         self._lessor = Lessor(consensus.cluster.etcd.leases, self._now_s(), options.election_ns / SECOND_NS)
         self._compactor = Compactor(self._now_s())
@@ -42,16 +42,16 @@ class Upkeep:
             self._consensus.submit(_command(drillpb.EtcdCommand(compact=revision)))
 
     def _make_keyspaces(self) -> None:
-        """Those that exist are left as they are."""
+        """Create the preconfigured keyspaces. Existing keyspaces are not changed."""
         names, self._keyspaces = self._keyspaces, ()
         for name in names:
             command = drillpb.PdKeyspaceCommand(is_new=True, name=name, now_s=self._now_ns() // SECOND_NS)
             self._consensus.submit(drillpb.PdCommand(keyspace=command))
 
     async def lease_left_s(self, number: int, *, renew: bool) -> float:
-        """How long a lease has to live, after it was renewed or not; -1 if there is none."""
+        """Return a lease's remaining TTL, optionally renewing it first. Return -1 if the lease does not exist."""
         if renew and not self._lessor.renew(number, self._now_s()) and number in self._consensus.cluster.etcd.leases:
-            await asyncio.shield(self._revoke(number))  # it has expired: the answer comes when its keys are gone
+            await asyncio.shield(self._revoke(number))  # the lease has expired, so wait until its keys are deleted
         left_s = self._lessor.left_s(number, self._now_s())
         return -1.0 if left_s is None else max(0.0, left_s)
 
@@ -67,14 +67,14 @@ def _command(command: drillpb.EtcdCommand) -> drillpb.PdCommand:
 
 
 class Sweeper:
-    """Frees the memory of what was compacted, in slices."""
+    """Frees the memory of compacted key versions in small batches."""
 
     def __init__(self, consensus: Consensus) -> None:
         self._consensus = consensus
         self._is_sweeping = False
 
     def check(self) -> None:
-        """Due after every batch of applied entries."""
+        """Schedule a sweep if compacted versions remain. Call this after every batch of applied entries."""
         if not self._is_sweeping and self._consensus.cluster.etcd.store.has_leftovers:
             self._is_sweeping = True
             asyncio.get_running_loop().call_soon(self._sweep)

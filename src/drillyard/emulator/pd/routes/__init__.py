@@ -1,1 +1,1 @@
-"""The paths of PD's HTTP interface, by what they are about."""
+"""Route handlers for PD's HTTP API, with one module per topic."""

@@ -1,6 +1,6 @@
-"""An administrator's paths: the log level, what tools that restore backups do, and limits of requests.
+"""Administrative HTTP routes: the log level, support for restore tools, and audit and rate-limit settings.
 
-Rules: the log level is this member's alone and lasts until it ends.
+A log level change applies only to this member and lasts until the process exits.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ NO_METRICS = "metric storage doesn't set"
 NO_PLUGINS = "{} plugin is disabled, please `PLUGIN=1 $(MAKE) pd-server` first"
 MOST_MS = 1 << 62
 SWITCH = SettingLocation("", "", "flag")
-MIDDLEWARE: Json = {  # no request is limited
+MIDDLEWARE: Json = {  # default settings; the emulator does not enforce rate limits
     "audit": {"enable-audit": "true"},
     "rate-limit": {"enable-rate-limit": "true", "limiter-config": {}},
     "grpc-rate-limit": {"enable-grpc-rate-limit": "true", "grpc-limiter-config": {}},
@@ -42,7 +42,7 @@ MIDDLEWARE: Json = {  # no request is limited
 
 
 def is_audited(settings: Mapping[str, str]) -> bool:
-    """Whether the audit log is on."""
+    """True if audit logging is enabled."""
     return json.loads(settings.get("audit.enable-audit", '"true"')) in ("true", True)
 
 
@@ -86,7 +86,7 @@ class AdminRoutes(Routes):
         self._member.set_log_level(level.lower())
         return answer_json("The log level is updated.")
 
-    # ---- what tools that restore a backup do ----
+    # ---- routes used when restoring a backup ----
 
     @property
     def _is_recovering(self) -> bool:
@@ -139,7 +139,7 @@ class AdminRoutes(Routes):
             return answer_json(f"{reset}, {refusal}", 403)
         return answer_json("Reset ts successfully.")
 
-    # ---- the leader's memory of regions, which the next heartbeats would fill again ----
+    # ---- region cache eviction (a no-op, since heartbeats would refill the cache) ----
 
     def _forget_region(self, request: HttpRequest, leadership: PdLeadership) -> HttpResponse:
         if number(request.params["id"]) is None:
@@ -154,7 +154,7 @@ class AdminRoutes(Routes):
             return answer_json("failed to get target region from cache", 400)
         return answer_json("The region is removed from server cache and region meta storage.")
 
-    # ---- limits of requests, which are kept and shown ----
+    # ---- middleware settings (rate limits are stored but not enforced) ----
 
     def _middleware(self) -> Json:
         kept = self._cluster.settings
@@ -179,7 +179,7 @@ class AdminRoutes(Routes):
 
 
 def _switch_of(key: str) -> str:
-    """The full name of a switch, which can be given without its section. Raises SettingRefused."""
+    """Resolve an `enable-*` key, with or without its section, to its full name. Raises `SettingRefused` if unknown."""
     section, dot, item = key.rpartition(".")
     if dot and section.partition(".")[0] not in MIDDLEWARE:
         raise SettingRefused(f"config prefix {section.partition('.')[0]} not found")
@@ -194,7 +194,7 @@ def _no_plugin(action: str) -> HttpResponse:
 
 
 def _refuse_file(request: HttpRequest) -> HttpResponse:
-    """The only file that PD takes is written by replication modes that the emulator does not have."""
+    """Reject a persist-file request. Real PD uses this route only for replication modes that are not emulated."""
     try:
         json_of(request.body)
     except NoJson:

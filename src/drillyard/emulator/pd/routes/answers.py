@@ -1,8 +1,8 @@
-"""How PD answers over HTTP: JSON as the real one writes it, its errors, and what every room of routes is built on.
+"""Shared code for PD's HTTP routes: request parsing, and responses and errors formatted like real PD's.
 
-Rules: a `HttpRoute` says whether it needs a bootstrapped cluster; `PdHttp` sees to that, and to who answers. A room is
-a class that gives its routes. A command is answered when it is settled, and a loss of leadership is an answer of its
-own.
+Each group of routes is a subclass of `Routes`. An `HttpRoute` declares whether it needs a bootstrapped cluster.
+`PdHttp` enforces that requirement and forwards requests to the leader. A write gets its response once it has been
+applied, or a "not leader" error if leadership is lost first.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ ClusterHandler = Callable[[HttpRequest, PdLeadership], Answer]
 
 
 class HttpRoute(Struct, frozen=True):
-    """One path. `handler` serves without a cluster, `cluster_handler` only once there is one."""
+    """An HTTP route. Set `cluster_handler` if the route needs a bootstrapped cluster, and `handler` otherwise."""
 
     method: str
     pattern: str
@@ -45,7 +45,7 @@ class HttpRoute(Struct, frozen=True):
 
 
 class HttpRefused(Exception):
-    """A request that ends with this answer, from wherever it was found out."""
+    """Raised anywhere in a handler to abort the request with the given response."""
 
     def __init__(self, response: HttpResponse) -> None:
         super().__init__(str(response.status))
@@ -53,7 +53,7 @@ class HttpRefused(Exception):
 
 
 class Routes:
-    """Some of PD's paths."""
+    """Base class for a group of related HTTP routes."""
 
     def __init__(self, member: PdMember) -> None:
         self._member = member
@@ -66,14 +66,14 @@ class Routes:
         return self._member.consensus.cluster
 
     async def _settle(self, command: drillpb.PdCommand) -> CommandOutcome:
-        """The outcome of a command; `HttpRefused` if the leadership was lost on the way."""
+        """Submit a command and return its outcome. Raises `HttpRefused` if leadership is lost first."""
         try:
             return await self._member.consensus.submit(command)
         except (ProposalDropped, Undetermined) as error:
             raise HttpRefused(answer_json(f"not leader: {error}", 500)) from error
 
     async def _keep_for_a_while(self, values: Mapping[str, Json], span_s: int) -> None:
-        """Keep temporary settings for so many seconds. With 0 seconds they are deleted."""
+        """Store settings that expire after `span_s` seconds. A TTL of 0 deletes them."""
         for name, value in values.items():
             key, lease = TEMPORARY + name.encode(errors="replace"), 1 + environment.random().getrandbits(62)
             text = value if isinstance(value, str) else json.dumps(value).removesuffix(".0")
@@ -102,7 +102,7 @@ def answer_compact(value: Json) -> HttpResponse:
 
 
 def read_json(request: HttpRequest) -> Json:
-    """The JSON of a body; `HttpRefused` if it is none."""
+    """Parse the request body as JSON. Raises `HttpRefused` if it is invalid."""
     try:
         return json_of(request.body)
     except NoJson as error:
@@ -110,7 +110,7 @@ def read_json(request: HttpRequest) -> Json:
 
 
 def read_object(request: HttpRequest, wanted: str = "map[string]interface {}") -> dict[str, Json]:
-    """A body that has to be a JSON object; `wanted` is PD's type for it."""
+    """Parse the request body as a JSON object. `wanted` is the Go type name for error messages."""
     value = read_json(request)
     if value is not None and not isinstance(value, dict):
         raise _refused_kind(request, value, wanted)
@@ -118,7 +118,7 @@ def read_object(request: HttpRequest, wanted: str = "map[string]interface {}") -
 
 
 def read_text(request: HttpRequest) -> str:
-    """A body that has to be a JSON string."""
+    """Parse the request body as a JSON string."""
     value = read_json(request)
     if not isinstance(value, str):
         raise _refused_kind(request, value, "string")
@@ -126,7 +126,7 @@ def read_text(request: HttpRequest) -> str:
 
 
 def read_texts_by_name(request: HttpRequest) -> dict[str, str]:
-    """A body that has to be a JSON object of texts."""
+    """Parse the request body as a JSON object with string values."""
     value = read_object(request, "map[string]string")
     for name, each in value.items():
         if not isinstance(each, str):
@@ -135,7 +135,7 @@ def read_texts_by_name(request: HttpRequest) -> dict[str, str]:
 
 
 def read_wholes_by_name(request: HttpRequest, kind: str = "int64") -> dict[str, int]:
-    """A body that has to be a JSON object of whole numbers, which are of PD's type `kind`."""
+    """Parse the request body as a JSON object with integer values. `kind` is the Go type name for error messages."""
     value = read_object(request, f"map[string]{kind}")
     for name, each in value.items():
         if isinstance(each, bool) or not isinstance(each, int) or abs(each) >= 1 << 63:
@@ -144,7 +144,7 @@ def read_wholes_by_name(request: HttpRequest, kind: str = "int64") -> dict[str, 
 
 
 def _refused_value(request: HttpRequest, name: str, value: Json, wanted: str) -> HttpRefused:
-    """A value in an object that is of another kind than all are wanted to be."""
+    """Build Go's unmarshal error for a map value of the wrong type."""
     kind = json_kind(value)
     shown = f"number {json.dumps(value)}" if kind == "number" and wanted != "string" else kind
     message = f"json: cannot unmarshal {shown} into Go value of type {wanted}"
@@ -152,7 +152,7 @@ def _refused_value(request: HttpRequest, name: str, value: Json, wanted: str) ->
 
 
 def read_list(request: HttpRequest, wanted: str) -> list[Json]:
-    """A body that has to be a JSON list; `wanted` is PD's type for it."""
+    """Parse the request body as a JSON array. `wanted` is the Go type name for error messages."""
     value = read_json(request)
     if value is not None and not isinstance(value, list):
         raise _refused_kind(request, value, wanted)
@@ -160,7 +160,7 @@ def read_list(request: HttpRequest, wanted: str) -> list[Json]:
 
 
 def read_objects(request: HttpRequest) -> list[dict[str, Json]]:
-    """A body that has to be a JSON list of objects."""
+    """Parse the request body as a JSON array of objects."""
     value = read_list(request, "[]map[string]interface {}")
     for each in value:
         if not isinstance(each, dict):
@@ -169,7 +169,7 @@ def read_objects(request: HttpRequest) -> list[dict[str, Json]]:
 
 
 def read_texts(request: HttpRequest) -> list[str]:
-    """A body that has to be a JSON list of texts."""
+    """Parse the request body as a JSON array of strings."""
     value = read_json(request)
     if not isinstance(value, list):
         raise _refused_kind(request, value, "[]string")
@@ -180,7 +180,7 @@ def read_texts(request: HttpRequest) -> list[str]:
 
 
 def _refused_kind(request: HttpRequest, value: Json, wanted: str) -> HttpRefused:
-    """JSON of another kind than the one that is wanted, as Go's decoder reports it."""
+    """Build Go's unmarshal error for a request body of the wrong JSON type."""
     text = request.body.decode("utf-8", "replace").rstrip()
     offset = 1 + len(text) - len(text.lstrip()) if isinstance(value, list | dict) else len(text)
     data = {"Value": json_kind(value), "Type": {}, "Offset": offset, "Struct": "", "Field": ""}
@@ -188,13 +188,13 @@ def _refused_kind(request: HttpRequest, value: Json, wanted: str) -> HttpRefused
 
 
 def bad_input(message: str, data: Json = None) -> HttpResponse:
-    """A mistake in a path or body, in the shape that PD gives coded errors."""
+    """Return a 400 response in PD's structured error format, for an invalid path or body."""
     shaped = answer_json({"code": "input", "msg": message, "data": data or {}}, 400)
     return HttpResponse(shaped.status, shaped.body, shaped.content_type, (("TiDB-Error-Code", "input"),))
 
 
 def refused_field(request: HttpRequest, given: Json, refused: SettingRefused, structure: str) -> HttpRefused:
-    """A field of a body whose value has another type, as Go's decoder reports it."""
+    """Build Go's unmarshal error for a struct field of the wrong type."""
     if not refused.kind:
         return HttpRefused(internal_error(str(refused)))
     data = wrong_field(request.body, refused.name, given.get(refused.name), refused.kind, structure)
@@ -202,13 +202,13 @@ def refused_field(request: HttpRequest, given: Json, refused: SettingRefused, st
 
 
 def internal_error(message: str) -> HttpResponse:
-    """An error without a code of its own, in the shape of coded ones."""
+    """Return a 500 response in PD's structured error format, with the generic code "internal"."""
     shaped = answer_json({"code": "internal", "msg": message, "data": {}}, 500)
     return HttpResponse(shaped.status, shaped.body, shaped.content_type, (("TiDB-Error-Code", "internal"),))
 
 
 def store_id_of(request: HttpRequest) -> int:
-    """The id in a path that names a store."""
+    """Parse the store ID in the request path. Raises `HttpRefused` if it is invalid."""
     store_id = number(request.params["id"])
     if store_id is None:
         raise HttpRefused(bad_input(not_a_number(request.params["id"])))
@@ -216,14 +216,14 @@ def store_id_of(request: HttpRequest) -> int:
 
 
 def number(text: str) -> int | None:
-    digits = text.lstrip("0") or text[:1]  # Python refuses to read thousands of digits
+    digits = text.lstrip("0") or text[:1]  # strip leading zeros, because int() rejects very long strings
     return (
         int(digits) if digits.isascii() and digits.isdigit() and len(digits) <= 20 and int(digits) < 1 << 64 else None
     )
 
 
 def signed_number(text: str) -> int | None:
-    """As Go's Atoi reads it."""
+    """Parse a signed integer like Go's `strconv.Atoi`. Return None if it is invalid."""
     digits = text[1:] if text[:1] in ("+", "-") else text
     found = number(digits)
     return None if found is None or found >= 1 << 63 else -found if text[0] == "-" else found
@@ -239,12 +239,12 @@ def bad_number(text: str) -> HttpResponse:
 
 
 def bad_count(text: str) -> HttpResponse:
-    """Go has two readers of numbers, and PD uses both: this is how the other one complains."""
+    """Return a 400 response with Go's `strconv.Atoi` error. For the `ParseUint` error, use `bad_number`."""
     return answer_json(f"strconv.Atoi: parsing {json.dumps(text)}: invalid syntax", 400)
 
 
 def bytes_of_hex(text: str) -> bytes:
-    """The bytes of a key in hex; ValueError in the words of Go's decoder."""
+    """Decode a hex-encoded key. Raises `ValueError` with Go's error message if it is invalid."""
     wrong = next((letter for letter in text if letter not in "0123456789abcdefABCDEF"), None)
     if wrong is not None:
         raise ValueError(f"encoding/hex: invalid byte: U+{ord(wrong):04X} {quoted(wrong)}")

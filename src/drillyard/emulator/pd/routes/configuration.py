@@ -1,7 +1,8 @@
-"""PD's configuration and the cluster as a whole over HTTP.
+"""HTTP routes for PD's configuration and the cluster status.
 
-Rules: a change of a setting goes into the replicated state, also if the emulator does not act on it, so that `config`
-shows it; the log level is the member's own. Errors are in PD's words, and so are their statuses, which differ by path.
+Changed settings are replicated even if the emulator ignores them, so that GET /config reports them. The exception is
+the log level, which is local to each member. Error messages and status codes match real PD's, which vary from route
+to route.
 """
 
 from __future__ import annotations
@@ -37,7 +38,7 @@ from drillyard.emulator.placement.views import Json
 from drillyard.wire import drillpb, metapb
 
 SECTIONS = ("schedule", "replication", "pd-server", "replication-mode", "keyspace", "micro-service")
-OWN = ("cluster-version", "log.level")  # settings that belong to no section
+OWN = ("cluster-version", "log.level")  # settings that are handled outside `SECTIONS`
 UPDATED = "The config is updated."
 CLEAN_UP = "need to clean up TTL first for"
 MAJORITY: Json = {"mode": "majority", "dr-auto-sync": {"label_key": "", "state": "", "acid_consistent": False}}
@@ -69,7 +70,7 @@ class ConfigRoutes(Routes):
         )
 
     def _get_default(self, request: HttpRequest) -> HttpResponse:
-        """The configuration of a member without flags, less the values that it fills in when it starts."""
+        """Return the default configuration, without the values that PD fills in at startup."""
         name = f"pd-{platform.node()}"
         client, peer = "http://127.0.0.1:2379", "http://127.0.0.1:2380"
         data_dir = str(Path(f"default.{name}").resolve())
@@ -102,7 +103,7 @@ class ConfigRoutes(Routes):
         return answer_json(status)
 
     def _is_initialized(self, cluster: ClusterState) -> bool:
-        """Whether the first region was split, or has all its voters, none of them pending."""
+        """True if the first region has been split, or if it has all its voters and no pending peers."""
         region = cluster.regions.find(b"")
         if len(cluster.regions) > 1 or region is None:
             return region is not None
@@ -113,10 +114,10 @@ class ConfigRoutes(Routes):
     def _get_config(self, request: HttpRequest) -> HttpResponse:
         return answer_json(config.document(self._member.settings, self._cluster))
 
-    # ---- changes ----
+    # ---- updates ----
 
     async def _set_config(self, request: HttpRequest) -> HttpResponse:
-        """Any settings at once. All are checked before the first is changed, so that a mistake changes nothing."""
+        """Update settings from any section. All values are validated first, so an invalid request changes nothing."""
         wanted = _object(request)
         if request.first("ttlSecond"):
             return await self._set_for_a_while(wanted, request.first("ttlSecond"))
@@ -137,7 +138,10 @@ class ConfigRoutes(Routes):
         return answer_json(UPDATED)
 
     async def _set_for_a_while(self, wanted: Mapping[str, Json], seconds: str) -> HttpResponse:
-        """Clients that import data or restore a backup stop the balancing so, and say so again until they are done."""
+        """Set configuration values that expire after a TTL.
+
+        Import and restore tools use this to suspend balancing, and keep renewing the values until they finish.
+        """
         span = signed_number(seconds)
         if span is None:
             return bad_count(seconds)
@@ -148,7 +152,7 @@ class ConfigRoutes(Routes):
         return answer_json(UPDATED)
 
     async def _set_section(self, request: HttpRequest, section: str) -> HttpResponse:
-        """Some settings of one section. What is no setting at all is passed over, as PD does."""
+        """Update settings in one section. Unknown keys are ignored, as in real PD."""
         wanted = _object(request) if section == "schedule" else read_object(request, "config.ReplicationConfig")
         named = {f"{section}.{key}": value for key, value in wanted.items()}
         for name in named:
@@ -171,7 +175,10 @@ class ConfigRoutes(Routes):
         return answer_json(UPDATED)
 
     def _place_of(self, key: str) -> str:
-        """The full name of a setting, which can be given without its section. Raises SettingRefused."""
+        """Resolve a setting's key, with or without its section, to its full name.
+
+        Raises `SettingRefused` if unknown.
+        """
         if "." not in key:
             document = config.document(self._member.settings, self._cluster)
             short = next((name for name in ITEMS if name.endswith(f".{key}")), "")
@@ -193,19 +200,22 @@ class ConfigRoutes(Routes):
         return f"{section}.{key.rpartition('.')[2]}"
 
     def _new(self, wanted: Mapping[str, Json]) -> dict[str, Json]:
-        """The values that are others than now, as they are kept. Raises SettingRefused."""
+        """Decode the requested settings and return only the changed values. Raises `SettingRefused` if invalid."""
         decoded = self._decoded(wanted)
         document = config.document(self._member.settings, self._cluster)
         return {name: value for name, value in decoded.items() if _at(document, name) != value}
 
     def _decoded(self, wanted: Mapping[str, Json]) -> dict[str, Json]:
-        """The values as they are kept; those that stay as they are left out. Raises SettingRefused."""
+        """Convert the requested settings to their stored form, skipping nulls and unchanged read-only items.
+
+        Raises `SettingRefused` if a setting is invalid.
+        """
         changes = {}
         for name, value in wanted.items():
             if self._member.settings.is_temporary(name):
                 raise SettingRefused(f"{CLEAN_UP} {name}")
             section, _, item = name.partition(".")
-            if name == "schedule.schedulers-payload":  # PD shows it and keeps none
+            if name == "schedule.schedulers-payload":  # PD reports this value but never stores it
                 continue
             if name in ITEMS:
                 if value is not None:
@@ -219,7 +229,7 @@ class ConfigRoutes(Routes):
         return changes
 
     def _mistake_in(self, changes: Mapping[str, Json]) -> str:
-        """PD's objection to the sections as they would be; empty if there is none."""
+        """Validate the configuration that `changes` would produce. Return PD's error message, or "" if it is valid."""
         if any(name.startswith("replication.") for name in changes) and not self._cluster.bootstrapped:
             return NOT_BOOTSTRAPPED
         urls = frozenset(url for member in self._cluster.members.values() for url in member.client_urls)
@@ -250,7 +260,7 @@ class ConfigRoutes(Routes):
             await self._settle(drillpb.PdCommand(setting=drillpb.PdSetting(key=name, value=json.dumps(value))))
 
     async def _change_own(self, name: str, value: str) -> None:
-        """What is no setting of a section."""
+        """Set the log level or the cluster version, which are stored separately from the other settings."""
         if name == "log.level":
             self._member.set_log_level(value)
         else:
@@ -295,14 +305,14 @@ class ConfigRoutes(Routes):
 
 
 def _at(document: Json, name: str) -> Json:
-    """The value of a setting in the document."""
+    """Look up a dotted path in the configuration document."""
     for part in name.split("."):
         document = document.get(part) if isinstance(document, dict) else None
     return document
 
 
 def _tag_of(document: Json, key: str) -> str:
-    """Where in the document a field is, with dots; empty if nowhere."""
+    """Search the document for `key` and return its dotted path, or "" if it is not found."""
     for name, value in document.items():
         if name == key:
             return key
@@ -312,7 +322,7 @@ def _tag_of(document: Json, key: str) -> str:
 
 
 def _object(request: HttpRequest) -> dict[str, Json]:
-    """The settings in a body. PD answers a mistake in it as plain JSON text here, not as coded input."""
+    """Parse the request body as a settings object. Like real PD, report errors as a bare JSON string."""
     try:
         wanted = json_of(request.body)
     except NoJson as error:

@@ -1,4 +1,4 @@
-"""Mistakes in what a client sent, in the words of Go's decoders: clients and people read them."""
+"""Parses JSON and reproduces Go's parser error messages, so that clients see the same errors as from real PD."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from drillyard.inputs.limits import DEPTH
 
 Json = Any
 
-# What Go's decoder expected where Python's stopped.
+# Maps the start of a Python JSON error message to the equivalent Go message.
 _EXPECTED = (
     ("Expecting value", "looking for beginning of value"),
     ("Unexpected UTF-8 BOM", "looking for beginning of value"),
@@ -30,22 +30,22 @@ _LITERALS = {literal[0]: literal for literal in ("true", "false", "null")}
 
 
 class JsonMistake(Struct, frozen=True):
-    """The error, and after how many bytes the decoder found it."""
+    """A Go JSON error message and the byte offset where the error was found."""
 
     message: str
     offset: int
-    value: str = ""  # that is JSON, and fits no type of Go
+    value: str = ""  # set if the value is valid JSON but does not fit any Go type
 
     @property
     def data(self) -> Json:
-        """As PD adds it to a coded error."""
+        """The `data` field of PD's structured error response."""
         if self.value:
             return {"Value": self.value, "Type": {}, "Offset": self.offset, "Struct": "", "Field": ""}
         return {"Offset": self.offset}
 
 
 class NoJson(Exception):
-    """A body that is no JSON."""
+    """The request body is not valid JSON."""
 
     def __init__(self, mistake: JsonMistake) -> None:
         super().__init__(mistake.message)
@@ -53,9 +53,9 @@ class NoJson(Exception):
 
 
 def json_of(body: bytes) -> Json:
-    """A body as JSON, read as Go reads it: in UTF-8, and without the numbers that only Python knows. Raises NoJson.
+    """Parse a body as Go does: UTF-8 only, with no NaN or Infinity. Raises `NoJson` if it is invalid.
 
-    Go allows 10,000 levels; here the limit is that of all input.
+    Go allows 10,000 levels of nesting, but this function applies Drillyard's general input limit, `DEPTH`.
     """
     text = body.decode("utf-8", "replace")
     try:
@@ -71,7 +71,7 @@ def json_of(body: bytes) -> Json:
 
 
 def _beyond_limits(text: str) -> JsonMistake:
-    """The first bracket that is too deep, or number that is too large for a float."""
+    """Return the error for the first value that is nested too deeply or overflows a float."""
     depth = 0
     for token in _TOKEN.finditer(text):
         word = token[0]
@@ -86,7 +86,7 @@ def _beyond_limits(text: str) -> JsonMistake:
 
 
 class _Constant(Exception):
-    """NaN or one of the infinities."""
+    """The JSON input contains NaN, Infinity or -Infinity."""
 
 
 def _refuse_constant(name: str) -> None:
@@ -113,7 +113,7 @@ def wrong_kind(value: Json, wanted: str = "map[string]interface {}") -> str:
 
 
 def wrong_field(body: bytes, name: str, value: Json, kind: str, structure: str) -> Json:
-    """What PD's answer says of a field whose value is of another kind: also where the decoder was."""
+    """Return the details of Go's `UnmarshalTypeError` for a field, including its byte offset in the body."""
     text = body.decode("utf-8", "replace")
     found = re.search(rf"{re.escape(json.dumps(name, ensure_ascii=False))}\s*:\s*", text)
     start = found.end() if found else 0
@@ -123,12 +123,12 @@ def wrong_field(body: bytes, name: str, value: Json, kind: str, structure: str) 
 
 
 def regexp_mistake(error: re.error) -> str:
-    """A pattern that cannot be read, in the words of Go's parser where those are known."""
+    """Describe an invalid regular expression, using Go's error message if the equivalent is known."""
     words = {"missing )": "missing closing )", "unterminated character set": "missing closing ]"}
     known = next((text for start, text in words.items() if error.msg.startswith(start)), error.msg)
     return f"{known}: `{error.pattern!s}`"
 
 
 def quoted(character: str) -> str:
-    """A character as Go prints it."""
+    """Quote a character as Go does in error messages."""
     return {"'": r"'\''", '"': "'\"'"}.get(character, f"'{character}'")

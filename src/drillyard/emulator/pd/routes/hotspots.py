@@ -1,7 +1,7 @@
-"""Hot peers and busy stores over HTTP, and the trend that is made of them.
+"""HTTP routes for hot regions, store load and the /trend report.
 
-Rules: rates of a store are those of its last heartbeat; of peers, what `hotspots` knows. Nothing is kept for the
-history of hot regions, so it is empty. Requests a second are not reported by stores here, and are 0.
+Store rates come from each store's last heartbeat, and peer rates come from `placement.hotspots`. The hot region
+history is not recorded, so it is always empty. Query rates are always 0, because emulated stores do not report them.
 """
 
 from __future__ import annotations
@@ -73,7 +73,7 @@ class HotspotRoutes(Routes):
         if role == "as_leader":
             peers = [peer for peer in peers if peer.is_leader]
         flow = (sum(peer.byte_rate for peer in peers), sum(peer.key_rate for peer in peers))
-        # Of writes, a store reports what all its peers took; what its leaders took is known of the hot ones only.
+        # A store reports only the total writes of all its peers, so leader writes are summed from its hot leaders.
         own = (
             flow if (kind, role) == ("write", "as_leader") else rates_of(leadership.reports.stores.get(store_id), kind)
         )
@@ -152,14 +152,15 @@ class HotspotRoutes(Routes):
         since_s = signed_number(since) if since else ZERO_TIME_S
         if since_s is None:
             return answer_json(f"strconv.ParseInt: parsing {json.dumps(since)}: invalid syntax", 400)
-        last = {each.region_id: each for each in leadership.placement.controller.records}  # PD keeps one of each region
+        # PD keeps one record per region
+        last = {each.region_id: each for each in leadership.placement.controller.records}
         entries = _moves(each for each in last.values() if each.ended_ns >= since_s * 10**9)
         history = {"start": since_s, "end": leadership.clock.now_ns() // 10**9, "entries": entries}
         return answer_json({"stores": stores, "history": history})
 
 
 def rates_of(report: StoreReport | None, kind: str) -> tuple[float, float]:
-    """Bytes and keys a second of a store, by its last heartbeat."""
+    """Return a store's bytes per second and keys per second, based on its last heartbeat."""
     if report is None:
         return 0.0, 0.0
     stats = report.stats
@@ -176,7 +177,7 @@ def _flow_of(kind: str, peers: list[HotPeer]) -> dict[str, Json]:
 
 
 def _moves(ended: Iterable[PlacementOperator]) -> list[Json]:
-    """How often leaders and regions were sent from one store to another by operators that have ended."""
+    """Count the leader and region moves between each pair of stores in finished scheduling operators."""
     moves: Counter[tuple[int, int, str]] = Counter()
     for operator in ended:
         moves.update(

@@ -1,7 +1,7 @@
-"""Keyspaces over HTTP: made, read, configured and switched off.
+"""HTTP routes to create, read, configure and disable keyspaces.
 
-These paths are of PD's second HTTP interface, whose answers are laid out in another way than those of the first. A new
-keyspace can be used at once; no region is cut for it.
+These routes belong to PD's v2 API, which formats responses differently from v1. A new keyspace is usable immediately,
+and no regions are split for it.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from drillyard.wire import drillpb
 
 V2 = "/pd/api/v2"
 TYPE = "application/json; charset=utf-8"
-NO_GROUPS = "keyspace group manager is not initialized"  # what a PD says that grants timestamps itself
+NO_GROUPS = "keyspace group manager is not initialized"  # real PD's error when there is no separate TSO service
 NO_SERVICES = "not support micro service"
 SERVICES = ("members", "primary")
 
@@ -49,7 +49,7 @@ class KeyspaceRoutes(Routes):
             return _refuse(NOT_BOOTSTRAPPED)
         return handler(request, leadership)
 
-    # ---- reading ----
+    # ---- queries ----
 
     def _get(self, request: HttpRequest, leadership: PdLeadership) -> HttpResponse:
         try:
@@ -67,7 +67,7 @@ class KeyspaceRoutes(Routes):
             return _refuse(str(error))
 
     def _get_all(self, request: HttpRequest, leadership: PdLeadership) -> HttpResponse:
-        """A page of them. Its token is the number with which the next page begins."""
+        """Return one page of keyspaces. `next_page_token` is the first keyspace ID on the next page."""
         token, wanted = request.first("page_token") or "0", request.first("limit") or "0"
         if (start := number(token)) is None:
             return _refuse(f'strconv.ParseUint: parsing "{token}": invalid syntax', 400)
@@ -81,7 +81,7 @@ class KeyspaceRoutes(Routes):
         shown = [_view(each) for each in (found[:limit] if is_more else found)]
         return _answer({"keyspaces": shown or None, "next_page_token": str(found[limit].id) if is_more else ""})
 
-    # ---- changing ----
+    # ---- updates ----
 
     async def _create(self, request: HttpRequest, leadership: PdLeadership) -> HttpResponse:
         wanted = _body(request)
@@ -92,7 +92,7 @@ class KeyspaceRoutes(Routes):
         return await self._carry_out(leadership, command, config)
 
     async def _configure(self, request: HttpRequest, leadership: PdLeadership) -> HttpResponse:
-        """A JSON merge patch: null removes an entry."""
+        """Apply a JSON merge patch to a keyspace's configuration. A null value removes the entry."""
         wanted = _body(request)
         if wanted is None:
             return HttpResponse(400, b"{}", "text/plain; charset=utf-8")

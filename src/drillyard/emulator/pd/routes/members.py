@@ -1,6 +1,6 @@
-"""PD's own members over HTTP: who they are, who leads, and whether they answer.
+"""HTTP routes for PD membership, leadership and member health.
 
-Rules: health is what the members say when they are asked now; the rest is the replicated state.
+Health is checked by pinging the members on each request. Everything else comes from the replicated state.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ from drillyard.wire import drillpb
 from drillyard.wire.rpc import RpcError
 
 HEALTH_S = 1.0
-HAND_OVER_S = 5.0  # as long as the real one tries
+HAND_OVER_S = 5.0  # same timeout as real PD
 
 
 class MemberRoutes(Routes):
@@ -74,7 +74,7 @@ class MemberRoutes(Routes):
         return error_response("no leader", 503) if leader is None else answer_json(views.leader(leader))
 
     async def _get_health(self, request: HttpRequest) -> HttpResponse:
-        """Asks every member, itself included, whether it answers."""
+        """Ping the other members and report the health of every member, including this one."""
         records = self._member.records()
         answers = await asyncio.gather(*(self._is_healthy(record) for record in records))
         healthy = {record.id for record, is_healthy in zip(records, answers, strict=True) if is_healthy}
@@ -92,7 +92,7 @@ class MemberRoutes(Routes):
         except Unanswered:
             return False
 
-    # ---- entering, leaving and leading ----
+    # ---- member removal and leader transfer ----
 
     def _id_of(self, name: str) -> int:
         member_id = next((each.id for each in self._member.records() if each.name == name), 0)
@@ -120,7 +120,7 @@ class MemberRoutes(Routes):
         return answer_json(f"removed, pd: {shown}")
 
     async def _set_properties(self, request: HttpRequest) -> HttpResponse:
-        """Only the priority as a leader is a property; PD takes others, and ignores them."""
+        """Set a member's leader priority. Other properties are accepted and ignored, as in real PD."""
         member_id = self._id_of(request.params["name"])
         wanted = read_object(request)
         if "leader-priority" in wanted:

@@ -1,7 +1,6 @@
-"""Operators and schedulers over HTTP: what runs, what ended, and what people ask for.
+"""HTTP routes to list, create and cancel PD scheduling operators.
 
-Rules: kinds that a filter does not know are passed over, as in the real PD. Which schedulers there are goes through the
-log, so that the next leader has the same; pauses are the leader's own.
+Unknown values in the `kind` filter are ignored, as in real PD.
 """
 
 from __future__ import annotations
@@ -44,7 +43,8 @@ class OperatorRoutes(Routes):
         since = number(request.first("from", "0"))
         if since is None:
             return answer_json(f"strconv.ParseInt: parsing {json.dumps(request.first('from'))}: invalid syntax", 400)
-        last = {each.region_id: each for each in leadership.placement.controller.records}  # PD keeps one a region
+        # PD keeps one record per region
+        last = {each.region_id: each for each in leadership.placement.controller.records}
         ended = [each for each in last.values() if each.ended_ns >= since * 10**9]
         return answer_json([views.operator_record(each) for each in ended]) if ended else answer_json(NO_OPERATOR, 500)
 

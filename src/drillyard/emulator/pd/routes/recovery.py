@@ -1,4 +1,4 @@
-"""The paths of `pd-ctl unsafe remove-failed-stores`. The named stores become tombstones before the recovery begins."""
+"""HTTP routes for `pd-ctl unsafe remove-failed-stores`. The listed stores are tombstoned before recovery starts."""
 
 from __future__ import annotations
 

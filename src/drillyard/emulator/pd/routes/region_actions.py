@@ -1,6 +1,7 @@
-"""What clients have done to many regions at once over HTTP: split at keys, scattered, checked sooner.
+"""HTTP routes for bulk region operations: split, scatter and accelerate-schedule.
 
-Rules: keys come in hex. The patrol checks every region often enough, so the last is checked and answered only.
+Keys are hex-encoded. An accelerate-schedule request is validated but has no effect, because the emulator already
+checks every region frequently.
 """
 
 from __future__ import annotations
@@ -46,7 +47,7 @@ class RegionActionRoutes(Routes):
         if texts is None:
             return answer_json("split_keys should be provided.", 400)
         if not isinstance(texts, list) or not all(isinstance(each, str) for each in texts):
-            return answer_json("split_keys should be a list of keys in hex.", 500)
+            return answer_json("split_keys should be a list of hex-encoded keys.", 500)
         if not texts:
             return answer_json("empty split keys.", 400)
         keys = [_key(text) for text in texts]

@@ -1,4 +1,4 @@
-"""The rules that give regions labels, and the labels of a region, over HTTP."""
+"""HTTP routes to manage region label rules and look up a region's labels."""
 
 from __future__ import annotations
 
@@ -59,7 +59,7 @@ class RegionLabelRoutes(Routes):
         rule = self._rules(leadership).get(unquote(request.params["id"]))
         return answer_json(rule, 200 if rule is not None else 404)
 
-    # ---- changes ----
+    # ---- updates ----
 
     def _read(self, request: HttpRequest, leadership: PdLeadership, given: dict[str, Json]) -> Json:
         try:
@@ -108,7 +108,7 @@ class RegionLabelRoutes(Routes):
     def _answer(
         self, request: HttpRequest, leadership: PdLeadership, view: Callable[[dict[str, str]], Json]
     ) -> HttpResponse:
-        """Answer with `view` of the region's labels."""
+        """Respond with the requested region's labels, formatted by `view`."""
         region_id = number(request.params["id"])
         if region_id is None:
             return bad_number(request.params["id"])

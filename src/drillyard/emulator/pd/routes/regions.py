@@ -1,6 +1,6 @@
-"""Regions over HTTP: by id, key, store and state, and the largest by some measure.
+"""HTTP routes that look up regions by ID, key, store or state, or rank them by a metric.
 
-Rules: metas come from the replicated state, everything else from the last heartbeats.
+Region metadata comes from the replicated state. Everything else comes from the latest heartbeats.
 """
 
 from __future__ import annotations
@@ -30,11 +30,11 @@ from drillyard.emulator.placement.reports import RegionHeartbeat, Reports
 from drillyard.emulator.placement.views import CHECKS, Json
 from drillyard.wire import metapb
 
-TOP = 16  # regions in a list of the first by some measure, unless the client says otherwise
+TOP = 16  # default limit for top-N region lists
 Measure = Callable[[metapb.Region, RegionHeartbeat | None], int]
 
 
-# By what `regions/<name>` puts the largest first.
+# The sort key for each top-N route, `regions/<name>`. The largest value comes first.
 MEASURES: Mapping[str, Measure] = {
     "writeflow": lambda meta, report: report.request.bytes_written if report is not None else 0,
     "readflow": lambda meta, report: report.request.bytes_read if report is not None else 0,
@@ -102,7 +102,7 @@ class RegionRoutes(Routes):
         return self._regions(leadership, self._cluster.regions.scan(start, end, limit))
 
     def _get_replicated(self, request: HttpRequest, leadership: PdLeadership) -> HttpResponse:
-        """Whether all regions of a range have just the replicas that are wanted. Keys come in hex here."""
+        """Report whether every region in a hex-encoded key range has exactly the configured number of replicas."""
         if "startKey" not in request.query or "endKey" not in request.query:
             return error_response("404 page not found", 404)
         try:
@@ -122,7 +122,7 @@ class RegionRoutes(Routes):
         return self._regions(leadership, metas)
 
     def _get_regions_of_keyspace(self, request: HttpRequest, leadership: PdLeadership) -> HttpResponse:
-        """Those with raw keys of the keyspace, then those with its transactions' keys."""
+        """List a keyspace's regions, first for its raw key range and then for its transactional key range."""
         keyspace_id, limit = number(request.params["id"]), signed_number(request.first("limit", str(TOP)))
         if keyspace_id is None:
             return bad_number(request.params["id"])

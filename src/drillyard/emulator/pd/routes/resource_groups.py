@@ -1,7 +1,7 @@
-"""Resource groups and their controller's settings over HTTP, under /resource-manager/api/v1.
+"""HTTP routes for resource groups and controller settings, under /resource-manager/api/v1.
 
-Rules: groups are kept and shown; nothing is limited. The messages are imported when somebody asks: few clusters have
-groups.
+Groups are stored, but their limits are not enforced. The protobuf messages are imported lazily, because few clusters
+use resource groups.
 """
 
 from __future__ import annotations
@@ -62,7 +62,7 @@ class ResourceGroupRoutes(Routes):
         group = self._groups().get(request.params["name"])
         return _text(f"{NOT_FOUND}null", 404) if group is None else _answer(view(group))
 
-    # ---- changes ----
+    # ---- updates ----
 
     def _read(self, request: HttpRequest) -> pb.ResourceGroup:
         from google.protobuf import json_format
@@ -109,7 +109,7 @@ class ResourceGroupRoutes(Routes):
         await self._settle(drillpb.PdCommand(etcd=drillpb.EtcdCommand(delete_range=deletion)))
         return _text(DONE)
 
-    # ---- the controller, which clients have that count what they use ----
+    # ---- settings for the client-side resource controller ----
 
     def _controller(self) -> Json:
         key, usual = etcd_keys.RESOURCE_CONTROLLER

@@ -1,7 +1,7 @@
-"""Placement rules over HTTP: read and changed one by one, in groups, or all at once.
+"""HTTP routes to read and update placement rules individually, by group or all at once.
 
-Rules: `placement.rules` checks them and keeps them in order; which of them regions are placed by is said there. With
-placement rules switched off every path answers 412, as the real one's.
+`placement.rules` validates and orders the rules, and documents which rules affect scheduling. If placement rules are
+disabled, every route returns 412, as in real PD.
 """
 
 from __future__ import annotations
@@ -97,7 +97,7 @@ class RuleRoutes(Routes):
     def _book(self) -> RuleBook:
         return RuleBook.of(self._cluster.settings, self._member.settings.agreed())
 
-    # ---- views ----
+    # ---- queries ----
 
     def _get_rules_of_group(self, request: HttpRequest, leadership: PdLeadership) -> HttpResponse:
         return answer_json(self._book.of_group(request.params["group"]) or None)
@@ -120,7 +120,7 @@ class RuleRoutes(Routes):
     def _get_rules_of_region(self, request: HttpRequest, leadership: PdLeadership) -> HttpResponse:
         return self._of_region(request, lambda region: self._book.applied_to(region.start_key, region.end_key))
 
-    # ---- changes ----
+    # ---- updates ----
 
     async def _change(self, leadership: PdLeadership, change: Change, done: str) -> HttpResponse:
         try:
@@ -132,7 +132,7 @@ class RuleRoutes(Routes):
         return answer_json(done)
 
     def _read(self, request: HttpRequest, given: Json, group: str = "") -> Json:
-        """A rule of a body, checked; `HttpRefused` if PD does not take it."""
+        """Parse and validate a rule from the request body. Raises `HttpRefused` if it is invalid."""
         if not isinstance(given, dict):
             raise HttpRefused(bad_input(wrong_kind(given, "placement.Rule")))
         try:
@@ -169,7 +169,7 @@ class RuleRoutes(Routes):
         return await self._change(leadership, change, "Update rules successfully.")
 
     async def _follow(self, rules: Sequence[Json]) -> None:
-        """The count of the default rule is the cluster's number of replicas, too."""
+        """Update `max-replicas` to match if `rules` changes the default rule's replica count."""
         for rule in rules:
             before = self._member.settings.agreed()
             if (rule["group_id"], rule["id"]) != (GROUP, RULE) or rule["count"] == before.max_replicas:
@@ -211,16 +211,16 @@ class RuleRoutes(Routes):
         )
 
     async def _delete_group(self, request: HttpRequest, leadership: PdLeadership) -> HttpResponse:
-        """Its settings. Its rules stay."""
+        """Reset a rule group's settings without deleting its rules."""
         name = request.params["id"]
         return await self._change(
             leadership, lambda book: book.put_group(name, 0, override=False), "Delete rule group successfully."
         )
 
-    # ---- groups with their rules ----
+    # ---- bundles (a group and its rules) ----
 
     def _put_bundle(self, request: HttpRequest, given: Json) -> Change:
-        """What puts one group and its rules into the book."""
+        """Parse a bundle and return a function that adds its group and rules to a `RuleBook`."""
         name, index, override = _group_of(request, given, "group_")
         rules = [self._read(request, each, name) for each in given.get("rules") or []]
 
@@ -232,7 +232,7 @@ class RuleRoutes(Routes):
         return change
 
     async def _set_bundles(self, request: HttpRequest, leadership: PdLeadership) -> HttpResponse:
-        """All groups, unless the client says that these are only some."""
+        """Replace all rule groups, or only the listed groups if the query has `partial`."""
         given = [each for each in read_list(request, "[]placement.GroupBundle") if isinstance(each, dict)]
         changes = [self._put_bundle(request, each) for each in given]
         names = {each.get("group_id") for each in given}
@@ -274,7 +274,7 @@ class RuleRoutes(Routes):
     # ---- regions and keys ----
 
     def _of_region(self, request: HttpRequest, view: Callable[[metapb.Region], Json]) -> HttpResponse:
-        """Answer with `view` of the region in the path."""
+        """Respond with the result of calling `view` on the requested region."""
         region_id = number(request.params["id"])
         if region_id is None:
             return answer_json("[PD:region:ErrRegionInvalidID]invalid region id", 400)
@@ -284,7 +284,7 @@ class RuleRoutes(Routes):
         return answer_json(view(region))
 
     def _get_fit(self, request: HttpRequest, leadership: PdLeadership) -> HttpResponse:
-        """Which of a region's peers the rule counts, and how well they are spread."""
+        """Report which of a region's peers match the placement rule, and their isolation score."""
         cluster_view = leadership.placement.cluster_view(leadership.clock.now_ns())
 
         def view(meta: metapb.Region) -> Json:
@@ -321,7 +321,7 @@ def _is_deleted(wanted: Json, group: str, name: str) -> bool:
 
 
 def _group_of(request: HttpRequest, given: Json, prefix: str) -> tuple[str, int, bool]:
-    """A group's name, index, and whether it puts those before it out of force. `prefix` stands before the names."""
+    """Parse a rule group's ID, index and override flag from JSON fields whose names start with `prefix`."""
     structure = "GroupBundle" if prefix else "RuleGroup"
     wanted = {f"{prefix}id": "string", f"{prefix}index": "int", f"{prefix}override": "bool"}
     try:
@@ -336,7 +336,7 @@ def _group_of(request: HttpRequest, given: Json, prefix: str) -> tuple[str, int,
 
 
 def _peers(peers: Sequence[metapb.Peer]) -> Json:
-    """As Go writes the records themselves; none is null."""
+    """Format peers as Go marshals them to JSON. An empty list becomes null."""
     shown: list[Json] = [
         {"id": peer.id, "store_id": peer.store_id} | ({"role": peer.role} if peer.role else {}) for peer in peers
     ]

@@ -1,7 +1,8 @@
-"""The safe points, which keep old versions of keys from being collected, over HTTP.
+"""HTTP routes for GC safe points and the minimum resolved timestamp.
 
-Rules: the safe point and those of the services are replicated. Resolved timestamps are what stores have reported to
-this leader; no store of the emulator reports any, and then the lowest stays where it begins.
+Safe points protect old MVCC versions from garbage collection. Both the GC safe point and the service safe points are
+replicated. Resolved timestamps come from store reports to the current leader. Emulated stores send no such reports,
+so the minimum stays at its initial value.
 """
 
 from __future__ import annotations

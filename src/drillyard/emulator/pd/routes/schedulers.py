@@ -1,8 +1,8 @@
-"""Schedulers and checkers over HTTP: which there are, their settings, and pauses.
+"""HTTP routes to list, configure and pause schedulers and checkers.
 
-Rules: which schedulers there are, and what they work on, goes through the log, so that the next leader has the same.
-Pauses are the leader's own, as in the real PD. Schedulers that the real one knows and this one does not can be added,
-changed and removed, and do nothing.
+The schedulers and their settings are replicated, so they survive a leader change. Pauses are held only in the
+leader's memory, as in real PD. PD schedulers that are not emulated can be added, configured and removed, but have no
+effect.
 """
 
 from __future__ import annotations
@@ -63,7 +63,7 @@ Json = Any
 NOT_FOUND = "[PD:scheduler:ErrSchedulerNotFound]scheduler not found"
 APPLIED = "The scheduler has been applied to the store."
 NO_CHECKER = "[PD:checker:ErrCheckerNotFound]checker not found"
-LONGEST_PAUSE_S = 10**9  # thirty years; the end must be a valid date
+LONGEST_PAUSE_S = 10**9  # about 30 years, so that the resume time is still a valid date
 PLAIN_TYPE = "text/plain; charset=utf-8"
 DIAGNOSED = ("balance-region-scheduler", "balance-leader-scheduler")
 
@@ -86,7 +86,7 @@ class SchedulerRoutes(Routes):
             HttpRoute("POST", f"{V1}/checker/{{name}}", cluster_handler=self._pause_checker),
         )
 
-    # ---- which there are ----
+    # ---- listing, adding and removing schedulers ----
 
     def _list(self, request: HttpRequest, leadership: PdLeadership) -> HttpResponse:
         names = list(existing(self._cluster.settings))
@@ -140,7 +140,7 @@ class SchedulerRoutes(Routes):
         return answer_json("The scheduler is created." if known is None else APPLIED)
 
     def _no_pause(self, store_id: int) -> str:
-        """Why leaders cannot be kept away from a store."""
+        """Return PD's error if leader transfers to the store cannot be paused, otherwise ""."""
         store = self._cluster.stores.get(store_id)
         if store is None or store.state == metapb.Tombstone:
             return f"[PD:core:ErrStoreNotFound]store {store_id} not found"
@@ -177,7 +177,7 @@ class SchedulerRoutes(Routes):
         return answer_json(None if stores else "The last store has been deleted")
 
     async def _agree(self, name: str, args: Json) -> None:
-        """Brings a scheduler's state into the log; none means that there is no such scheduler."""
+        """Replicate a scheduler's state. Passing None removes the scheduler."""
         setting = drillpb.PdSetting(key=f"{STATE_PREFIX}{name}", value=json.dumps(args))
         await self._settle(drillpb.PdCommand(setting=setting))
 
@@ -213,10 +213,10 @@ class SchedulerRoutes(Routes):
         leadership.placement.pause_checker(name, leadership.clock.now_ns(), delay)
         return answer_json(f"{'Pause' if delay else 'Resume'} the checker successfully.")
 
-    # ---- what they are at ----
+    # ---- diagnostics ----
 
     def _diagnose(self, request: HttpRequest, leadership: PdLeadership) -> HttpResponse:
-        """A scheduler's state in a word, with what holds it back if that is a limit."""
+        """Report a scheduler's status, including whether a schedule limit is blocking it."""
         name, now_ns = request.params["name"], leadership.clock.now_ns()
         if name not in DIAGNOSED:
             return answer_json(f"[PD:diagnostic:ErrSchedulerUndiagnosable]{name} hasn't supported diagnostic", 500)
@@ -228,10 +228,10 @@ class SchedulerRoutes(Routes):
             {"name": name, "status": condition.value, "summary": summary, "timestamp": now_ns // SECOND_NS}
         )
 
-    # ---- their own settings ----
+    # ---- scheduler settings ----
 
     def _configured(self, handler: ClusterHandler) -> Handler:
-        """The handlers under `scheduler-config` are the schedulers' own, and say in another way that there is none."""
+        """Wrap a `scheduler-config` handler to return 406, rather than the usual 500, before bootstrap."""
 
         def answer(request: HttpRequest) -> Answer:
             leadership = self._member.leadership
@@ -242,7 +242,7 @@ class SchedulerRoutes(Routes):
         return answer
 
     def _state_of(self, name: str) -> Json:
-        """What was agreed on about a scheduler; `HttpRefused` if there is none."""
+        """Return a scheduler's replicated state. Raises `HttpRefused` if the scheduler does not exist."""
         args = existing(self._cluster.settings).get(name)
         if args is None:
             raise HttpRefused(error_response("404 page not found", 404))
@@ -272,7 +272,10 @@ class SchedulerRoutes(Routes):
         return answer_json("Config updated." if name.startswith("evict-slow-") else None)
 
     async def _change(self, request: HttpRequest, name: str, args: Json) -> HttpResponse:
-        """Some settings of a scheduler. Some schedulers answer as plain text, others as JSON."""
+        """Update part of a scheduler's configuration.
+
+        The response is plain text or JSON, depending on the scheduler.
+        """
         answer = answer_text if name in ("balance-hot-region-scheduler", "split-bucket-scheduler") else answer_json
         try:
             wanted = json_of(request.body)
@@ -295,7 +298,7 @@ class SchedulerRoutes(Routes):
         return answer("Config item is not found.", 400)
 
     async def _set_roles(self, request: HttpRequest, leadership: PdLeadership) -> HttpResponse:
-        """Which peers are moved about at random."""
+        """Set the peer roles that shuffle-region-scheduler may move."""
         name = request.params["name"]
         args = self._state_of(name)
         if name != "shuffle-region-scheduler":

@@ -1,7 +1,7 @@
-"""Stores over HTTP: their views, and what an operator decides about them.
+"""HTTP routes to inspect and remove stores, and to set their state, labels, weights and limits.
 
-Rules: a path names a store by its id; what is no id is bad input, and an id of no store is said in PD's words. A
-decision is checked here for its form only; whether it may be carried out is the state's to say (`stores`).
+A malformed store ID is an input error, and an unknown ID returns real PD's "not found" error. This module validates
+only the request format. `placement.stores` decides whether a change is allowed.
 """
 
 from __future__ import annotations
@@ -69,7 +69,7 @@ class StoreRoutes(Routes):
             HttpRoute("GET", f"{V1}/labels/stores", cluster_handler=self._get_stores_by_label),
         )
 
-    # ---- views ----
+    # ---- queries ----
 
     def _stores(self, leadership: PdLeadership) -> views.StoreViews:
         settings = self._member.settings
@@ -121,7 +121,7 @@ class StoreRoutes(Routes):
         return self._some(leadership, is_wanted)
 
     def _get_progress(self, request: HttpRequest, leadership: PdLeadership) -> HttpResponse:
-        """How far the stores that leave have come. None here is ever prepared for long."""
+        """Report the progress of store removals. The Preparing state is too brief in the emulator to be reported."""
         known = leadership.departures.progress()
         if asked := request.first("id"):
             store_id = number(asked)
@@ -146,7 +146,7 @@ class StoreRoutes(Routes):
         view["left_seconds"] = min(FOREVER_S, sum(each.left_s / count for each in chosen.values()))
         return answer_json(view)
 
-    # ---- leaving and coming back ----
+    # ---- removing and reinstating stores ----
 
     async def _remove_store(self, request: HttpRequest, leadership: PdLeadership) -> HttpResponse:
         outcome = await self._remove(store_id_of(request), is_destroyed="force" in request.query)
@@ -235,7 +235,7 @@ class StoreRoutes(Routes):
         return answer_json({str(store_id): limits[store_id] for store_id in sorted(limits)})
 
     def _get_scene(self, request: HttpRequest, leadership: PdLeadership) -> HttpResponse:
-        """PD's own limits for a cluster that is more or less busy. Without effect, as by default in the real one."""
+        """Return the store limit for each load level. These limits have no effect, which is also real PD's default."""
         return answer_json(self._scenes[_kind_of_limit(request)])
 
     def _set_scene(self, request: HttpRequest, leadership: PdLeadership) -> HttpResponse:
@@ -269,9 +269,9 @@ class StoreRoutes(Routes):
         wanted: set[tuple[str, str]] | None = None
         if labels is not None:
             if not isinstance(labels, dict):
-                return bad_input("the labels have to be an object")
+                return bad_input("labels must be an object")
             if not all(isinstance(value, str) for value in labels.values()):
-                return bad_input("the values of labels have to be texts")
+                return bad_input("label values must be strings")
             wanted = {(label.key, label.value) for label in _labels_of(labels)}
         if labels is None and await self._limited_for_a_while(request, limit, list(self._cluster.stores)):
             return answer_json("Set store limit successfully.")
@@ -285,7 +285,10 @@ class StoreRoutes(Routes):
     async def _limited_for_a_while(
         self, request: HttpRequest, limit: drillpb.PdStoreLimit, store_ids: Sequence[int]
     ) -> bool:
-        """Takes limits that end by themselves. They change nothing here: steps are held up by the other limits."""
+        """Save the limit as a temporary setting if the request has a positive `ttlSecond`. Return True if saved.
+
+        Temporary store limits have no effect in the emulator. Only the permanent limits throttle scheduling.
+        """
         text = request.first("ttlSecond")
         span_s = signed_number(text) if text else 0
         if span_s is None:
@@ -307,7 +310,7 @@ def _answer(outcome: CommandOutcome, done: str, failure: int = 400) -> HttpRespo
 
 
 def _labels_of(wanted: dict[str, str]) -> list[metapb.StoreLabel]:
-    """Labels from a JSON object, if their form is right."""
+    """Convert a JSON object to store labels. Raises `HttpRefused` if a label is malformed."""
     labels = [metapb.StoreLabel(key=key, value=value) for key, value in wanted.items()]
     if mistake := label_mistake(labels):
         raise HttpRefused(bad_input(mistake))
@@ -315,7 +318,7 @@ def _labels_of(wanted: dict[str, str]) -> list[metapb.StoreLabel]:
 
 
 def _limit_of(request: HttpRequest) -> drillpb.PdStoreLimit:
-    """Rate and kinds of a limit; a limit for a while only is not kept here, and refused."""
+    """Parse a store limit's rate and types from the request body. Raises `HttpRefused` if they are invalid."""
     wanted = read_object(request)
     if "rate" not in wanted:
         raise HttpRefused(answer_json("rate unset", 400))

@@ -1,6 +1,7 @@
-"""The gRPC methods that PD offers beside those that every client calls, a room for each subject.
+"""PD's less commonly used gRPC services, with one module per topic.
 
-They are imported when somebody calls them: most clusters need few, and a member's start and memory are paid six times.
+Each service is imported on first use. Most clusters need few of them, and importing them all would add to every
+member's startup time and memory use.
 """
 
 from __future__ import annotations
@@ -14,7 +15,7 @@ ETCD = ("KV", "Watch", "Lease", "Cluster", "Maintenance", "Auth")
 
 
 def late_services(member: PdMember, proposals: Proposals, calls: CallMetrics) -> LateHandlers:
-    """By the full name of each service."""
+    """Return a lazy handler factory for each service, keyed by the full gRPC service name."""
 
     def etcd() -> Handlers:
         from drillyard.emulator.pd.services.etcd import EtcdService

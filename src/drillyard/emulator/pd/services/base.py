@@ -1,4 +1,4 @@
-"""Common parts of PD's gRPC methods: which member may answer, and the header of an answer."""
+"""Base class for PD's gRPC services, with leader checks, cluster ID checks and response headers."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ class PdServiceBase:
             )
 
     def _leadership(self, request: Any, otherwise: str = NOT_LEADER) -> PdLeadership:
-        """The leadership, for a request that only the leader answers."""
+        """Return the leader state. Raises `RpcError` if this member is not the leader or the cluster ID is wrong."""
         leadership = self._member.leadership
         if leadership is None:
             raise RpcError(Status.UNAVAILABLE, otherwise)
@@ -47,7 +47,7 @@ class PdServiceBase:
         return leadership
 
     def _served(self, method: Method[Any, Any], handle: Callable[[PdLeadership, Any], Awaitable[Any]]) -> Any:
-        """The handler of a unary method that the leader of a bootstrapped cluster answers. Adds the header."""
+        """Wrap a unary handler to require leadership and a bootstrapped cluster, and to set the response header."""
 
         async def serve(request: Any) -> Any:
             leadership, response = self._leadership(request), method.response()
@@ -62,7 +62,7 @@ class PdServiceBase:
         return serve
 
     async def _carry_out(self, leadership: PdLeadership, command: drillpb.PdCommand) -> CommandOutcome:
-        """The outcome of a command that was not refused."""
+        """Submit a command and return its outcome. Raises `CommandRefused` if the command is rejected."""
         outcome = await self._settle(leadership.consensus.submit(command))
         if outcome.refusal is not None:
             raise CommandRefused(outcome.refusal)
@@ -72,7 +72,7 @@ class PdServiceBase:
         return None if self._cluster.bootstrapped else Refusal(pdpb.NOT_BOOTSTRAPPED, NOT_BOOTSTRAPPED)
 
     async def _settle(self, work: Awaitable[Answer]) -> Answer:
-        """Leadership may be lost while a command is on its way: the client has to ask the next leader."""
+        """Await `work`, converting a loss of leadership to UNAVAILABLE so that the client retries on the new leader."""
         try:
             return await work
         except (ProposalDropped, Undetermined) as error:

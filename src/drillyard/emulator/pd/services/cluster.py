@@ -1,4 +1,4 @@
-"""Methods about the whole cluster: its record, marks that tools leave, and timestamps that others report."""
+"""gRPC methods for the cluster configuration, the snapshot recovery marker, and resolved and external timestamps."""
 
 from __future__ import annotations
 
@@ -37,7 +37,10 @@ class ClusterService(PdServiceBase):
         }
 
     async def is_recovering(self, request: pb.IsSnapshotRecoveringRequest) -> pb.IsSnapshotRecoveringResponse:
-        """Whether a tool that restores volumes has marked the cluster. Every member answers, before bootstrap too."""
+        """Report whether a volume restore tool has marked the cluster as recovering.
+
+        Any member can serve this request, even before bootstrap.
+        """
         store = await self._keys.catch_up()
         marked = store.get(etcd_keys.recovering_mark(self._member.cluster_id)) is not None
         return pb.IsSnapshotRecoveringResponse(header=self._header(), marked=marked)
@@ -56,14 +59,14 @@ class ClusterService(PdServiceBase):
         leadership.reports.resolved_ts[request.store_id] = request.min_resolved_ts
         return pb.ReportMinResolvedTsResponse()
 
-    # ---- a timestamp that replication tools leave for readers ----
+    # ---- external timestamp (set by replication tools) ----
 
     async def get_external(self, leadership: PdLeadership, request: pb.GetExternalTimestampRequest) -> Any:
         await self._settle(leadership.consensus.confirm())
         return pb.GetExternalTimestampResponse(timestamp=self._external())
 
     async def set_external(self, leadership: PdLeadership, request: pb.SetExternalTimestampRequest) -> Any:
-        """It only moves forward, and not past now."""
+        """Set the external timestamp. It must increase and must not exceed the current global timestamp."""
         stamp = await self._settle(leadership.timestamp(1))
         if request.timestamp > (stamp.physical << LOGICAL_BITS) + stamp.logical:
             raise _invalid("the external timestamp should not be larger than global ts")

@@ -1,8 +1,9 @@
-"""etcd's v3 interface on PD's client port: keys, leases, members and the state of a member.
+"""The etcd v3 API on PD's client port: keys, leases, membership and maintenance.
 
-Rules: every member answers, with what is agreed on by the group; a `serializable` read is answered from what the member
-has, without asking anybody. Errors have etcd's codes and texts. Methods that cannot mean anything here are refused at
-once, by name. Watches are in `etcd_watch`; what a request does is decided in `pd.etcd`.
+Any member can serve requests. Reads are linearizable, except that `serializable` reads use local state without
+contacting the leader. Errors use etcd's codes and messages, and unsupported methods return UNIMPLEMENTED.
+
+Watches are in `etcd_watch`, and the key-value logic is in `placement.etcd`.
 """
 
 from __future__ import annotations
@@ -32,9 +33,9 @@ from drillyard.wire.etcdserverpb_services import AUTH, CLUSTER, KV, LEASE, MAINT
 from drillyard.wire.method import Method
 from drillyard.wire.rpc import Handlers, RpcError, ServerStream, Status
 
-LARGEST_REQUEST = MAX_COMMAND_BYTES - 512  # the rest is for what it is wrapped in
+LARGEST_REQUEST = MAX_COMMAND_BYTES - 512  # leaves room for the enclosing command
 LONGEST_LEASE_S = 9_000_000_000
-SLICE = 1000  # versions packed at a time
+SLICE = 1000  # key versions to process before yielding to the event loop
 HAND_OVER_S = 5.0
 KeepAliveStream = ServerStream[pb.LeaseKeepAliveRequest, pb.LeaseKeepAliveResponse]
 
@@ -73,7 +74,7 @@ class EtcdService:
         methods = [each for service in (CLUSTER, MAINTENANCE, AUTH) for each in vars(service).values()]
         return {**{each: _refusal_of(each) for each in methods if isinstance(each, Method)}, **served}
 
-    # ---- what all of them need ----
+    # ---- shared helpers ----
 
     @property
     def _etcd(self) -> EtcdState:
@@ -92,14 +93,17 @@ class EtcdService:
         )
 
     async def _submit(self, command: drillpb.EtcdCommand) -> Any:
-        """The answer, with a whole header if it has one."""
+        """Submit a command and return its response, if any, with the header filled in."""
         answer = await self._keys.submit(command)
         if answer is not None:
             answer.header.CopyFrom(self.header(answer.header.revision))
         return answer
 
     async def _check_size(self, data: bytes, *, grows: bool = True) -> bytes:
-        """A request that does not fit into this member's quota raises the alarm."""
+        """Return `data` if it is within the size limits.
+
+        Exceeding the database quota also raises the NOSPACE alarm.
+        """
         if len(data) > (limit := message_limit(self._member)):
             raise RpcError(
                 Status.RESOURCE_EXHAUSTED, f"grpc: received message larger than max ({len(data)} vs. {limit})"
@@ -123,7 +127,7 @@ class EtcdService:
         response = pb.RangeResponse(header=self.header(), count=selection.count, more=selection.more)
         for start in range(0, len(selection.versions), SLICE):
             if start:
-                await asyncio.sleep(0)  # never a long slice
+                await asyncio.sleep(0)  # yield to the event loop
             part = selection.versions[start : start + SLICE]
             response.kvs.extend(requests.pack(each, request.keys_only) for each in part)
         return response
@@ -177,7 +181,8 @@ class EtcdService:
 
     async def keep_alive(self, stream: KeepAliveStream) -> None:
         async for request in stream:
-            header = self.header()  # of before: a lease that has ended since is not to seem alive at its end
+            # read the revision first, so that a lease never appears alive at the revision that revoked it
+            header = self.header()
             left_s = await self._left_s(request.ID, renew=True)
             lease = self._etcd.leases.get(request.ID)
             ttl_s = 0 if left_s is None or lease is None else lease.ttl_s
@@ -208,7 +213,7 @@ class EtcdService:
     # ---- Cluster ----
 
     async def member_list(self, request: pb.MemberListRequest) -> pb.MemberListResponse:
-        """As GetMembers, from what this member knows: clients ask it to find the others when some are lost."""
+        """List the members from local state, so that clients can discover endpoints even when some members are down."""
         members = [
             pb.Member(ID=each.id, name=each.name, peerURLs=each.peer_urls, clientURLs=each.client_urls)
             for each in self._member.records()
@@ -234,12 +239,12 @@ class EtcdService:
         )
 
     async def alarm(self, request: pb.AlarmRequest) -> pb.AlarmResponse:
-        """The alarms that there are, or the one that was raised or cleared. Each belongs to one member."""
+        """List, activate or deactivate alarms. Each alarm belongs to one member."""
         await self._keys.catch_up()
         members = sorted(self._etcd.alarms) if request.alarm in (pb.NONE, pb.NOSPACE) else []
         if request.action == pb.AlarmRequest.ACTIVATE:
             if request.alarm != pb.NOSPACE:
-                raise RpcError(Status.UNIMPLEMENTED, "Drillyard's PD raises no other alarm than NOSPACE")
+                raise RpcError(Status.UNIMPLEMENTED, "Drillyard's PD supports only the NOSPACE alarm")
             members = [request.memberID]
             await self._submit(drillpb.EtcdCommand(raise_alarm=request.memberID))
         elif request.action == pb.AlarmRequest.DEACTIVATE:
@@ -249,12 +254,12 @@ class EtcdService:
         return pb.AlarmResponse(alarms=[pb.AlarmMember(memberID=each, alarm=pb.NOSPACE) for each in members])
 
     async def defragment(self, request: pb.DefragmentRequest) -> pb.DefragmentResponse:
-        """Of this member alone."""
+        """Defragment this member's database. Other members are not affected."""
         await self._member.database.defragment()
         return pb.DefragmentResponse()
 
     async def hash_kv(self, request: pb.HashKVRequest) -> pb.HashKVResponse:
-        """Of all versions that can be read up to a revision: the same on all members."""
+        """Hash all readable key versions up to a revision. Every member computes the same hash."""
         store = self._store
         revision, compacted = request.revision or store.revision, store.compacted
         checked(store.check_revision, revision)
@@ -285,7 +290,7 @@ class EtcdService:
         return pb.AuthStatusResponse(header=self.header())
 
     async def authenticate(self, request: pb.Unserved) -> pb.Unserved:
-        """A client that was given a user's name goes on without, by this answer."""
+        """Report that authentication is disabled, so that a client with credentials continues without them."""
         fail(EtcdErrorCode.AUTH_NOT_ENABLED)
 
 

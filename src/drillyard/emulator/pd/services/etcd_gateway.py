@@ -1,8 +1,8 @@
-"""etcd's v3 interface as JSON over HTTP, such as POST /v3/kv/range {"key": "Zm9v"}.
+"""etcd's JSON gateway, which serves the v3 API over HTTP, for example POST /v3/kv/range {"key": "Zm9v"}.
 
-Rules: every member answers, by the same handlers as over gRPC. Bytes are in base64 and large numbers are texts, as
-protobuf maps them to JSON. A method with streams takes its requests one after the other in the body, and
-answers with a line {"result": ...} for each response.
+Every member serves the gateway using the gRPC handlers. Following protobuf's JSON mapping, bytes are base64-encoded
+and 64-bit integers are strings. A streaming method reads consecutive JSON requests from the body and writes one
+{"result": ...} line per response.
 """
 
 from __future__ import annotations
@@ -86,7 +86,7 @@ def _json(message: Message) -> bytes:
 
 
 def _answer_stream(handlers: Handlers, method: Method[Any, Any], request: HttpRequest) -> HttpResponse:
-    """Only a first request that cannot be read is refused. A later one ends the requests."""
+    """Serve a streaming method. Invalid JSON is an error in the first request, but later it just ends the input."""
     requests = _requests(method, request.body.decode(errors="replace"))
     try:
         first = list(islice(requests, 1))
@@ -116,7 +116,7 @@ async def _run_stream(handler: Handler, request: HttpRequest, requests: Iterator
 
 
 class _JsonStream:
-    """What the handlers use of a `ServerStream`."""
+    """Adapts a JSON HTTP request to the part of the `ServerStream` interface that the etcd handlers use."""
 
     def __init__(self, request: HttpRequest, requests: Iterator[Message], write: WriteChunk) -> None:
         self.metadata = {name.removeprefix("grpc-metadata-"): value for name, value in request.headers.items()}
@@ -130,7 +130,7 @@ class _JsonStream:
                 await asyncio.sleep(0)
 
     def send_headers(self) -> None:
-        """They are sent already."""
+        """Do nothing, because the HTTP headers have already been sent."""
 
     async def send(self, message: Message) -> None:
         await self._write(b'{"result":%b}\n' % _json(message))

@@ -1,8 +1,8 @@
-"""etcd's Watch: one stream carries many watches.
+"""etcd's Watch service, which multiplexes many watches over one bidirectional stream.
 
-Rules: the stream is read and written at the same time. What a watch is to be sent is read from the history when the
-client has taken what was sent before, so a slow client costs no memory. A client that wants a leader (metadata
-`hasleader`) loses its stream when the member has known none for a while, and tries another member.
+Events are read from the MVCC history only after the client has consumed the previous events, so nothing is buffered
+for a slow client. If the client sets the `hasleader` metadata, its stream is closed once the member has had no leader
+for an election timeout. The client can then try another member.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ WatchStream = ServerStream[pb.WatchRequest, pb.WatchResponse]
 
 
 def message_limit(member: PdMember) -> int:
-    """The bytes of a request that etcd's gRPC server reads, and of one part of a change that may be split."""
+    """Return the maximum size in bytes of an etcd gRPC request or a watch response fragment."""
     return member.options.max_request_bytes + GRPC_OVERHEAD
 
 
@@ -51,10 +51,10 @@ class WatchService:
             await asyncio.gather(*parts, return_exceptions=True)
             self._member.on_applied.remove(session.wake.set)
         for part in done:
-            part.result()  # raises what ended it
+            part.result()  # re-raise the task's exception, if any
 
     async def _lose_leader(self) -> None:
-        """Ends the stream once this member has known no leader for as long as an election takes."""
+        """Raise etcd's "no leader" error once this member has had no leader for an election timeout."""
         member, patience_s = self._member, self._member.options.election_ns / SECOND_NS
         while True:
             while member.consensus.leader:
@@ -69,7 +69,10 @@ class WatchService:
 
 
 async def follow(member: PdMember, request: pb.WatchCreateRequest) -> AsyncIterator[pb.WatchResponse]:
-    """The changes that one watch sees, for streams that are not etcd's own. It ends when they cannot be known."""
+    """Yield the responses of one etcd watch until it is cancelled, for example by compaction.
+
+    PD's own watch methods are built on this function.
+    """
     watches, wake = Watches(message_limit(member)), asyncio.Event()
     created = watches.create(member.consensus.cluster.etcd.store, request)
     if created.canceled:
@@ -82,7 +85,7 @@ async def follow(member: PdMember, request: pb.WatchCreateRequest) -> AsyncItera
             while (responses := watches.pending_responses(member.consensus.cluster.etcd.store)) is not None:
                 for response in responses:
                     yield response
-                await asyncio.sleep(0)  # never a long slice
+                await asyncio.sleep(0)  # yield to the event loop
             if len(watches):
                 await wake.wait()
     finally:
@@ -96,7 +99,7 @@ class _Session:
         self._stream = stream
         self._watches = Watches(message_limit(member))
         self._wants_progress = False
-        self.wake = asyncio.Event()  # there may be something to send
+        self.wake = asyncio.Event()  # set when there may be responses to send
 
     @property
     def _store(self) -> EtcdStore:
@@ -118,17 +121,17 @@ class _Session:
                 case "progress_request":
                     self._wants_progress = True
             self.wake.set()
-        await asyncio.get_running_loop().create_future()  # a client that asks no more still listens
+        await asyncio.get_running_loop().create_future()  # keep the stream open after the client stops sending
 
     async def send_events(self) -> None:
         loop = asyncio.get_running_loop()
-        progress_at = loop.time() + PROGRESS_S * environment.random().uniform(1, 1.1)  # so that not all come at once
+        progress_at = loop.time() + PROGRESS_S * environment.random().uniform(1, 1.1)  # add jitter
         while True:
             self.wake.clear()
             while (responses := self._watches.pending_responses(self._store)) is not None:
                 for response in responses:
                     await self._send(response)
-                await asyncio.sleep(0)  # never a long slice
+                await asyncio.sleep(0)  # yield to the event loop
             if self._wants_progress and (answer := self._watches.progress(self._store)) is not None:
                 self._wants_progress = False
                 await self._send(answer)

@@ -1,6 +1,6 @@
-"""The newer methods for garbage collection (PD 9.0), and those for single keyspaces (PD 8.1).
+"""gRPC methods for PD 9.0's GC state API and PD 8.1's per-keyspace safe points.
 
-A keyspace that does not manage its own collection is handled with all others together.
+Keyspaces without keyspace-level GC share the cluster-wide safe points.
 """
 
 from __future__ import annotations
@@ -19,8 +19,8 @@ from drillyard.wire.method import Method
 from drillyard.wire.pdpb_late_services import LATEPD
 from drillyard.wire.rpc import Handlers
 
-LONGEST_S = FOREVER_S // 10**9  # what Go can count in nanoseconds; longer means for ever
-MANAGEMENT = ("gc_management_type", "keyspace_level")  # in the configuration of a keyspace that manages its own
+LONGEST_S = FOREVER_S // 10**9  # Go's maximum duration; a longer TTL never expires
+MANAGEMENT = ("gc_management_type", "keyspace_level")  # the config entry that enables keyspace-level GC
 
 
 class GcService(PdServiceBase):
@@ -41,7 +41,7 @@ class GcService(PdServiceBase):
         }
         return {method: self._served(method, handle) for method, handle in served.items()}
 
-    # ---- reading ----
+    # ---- queries ----
 
     async def get_state(self, leadership: PdLeadership, request: pb.GetGCStateRequest) -> pb.GetGCStateResponse:
         await self._settle(leadership.consensus.confirm())
@@ -82,7 +82,10 @@ class GcService(PdServiceBase):
         return [_info(each, _now_s(leadership)) for each in self._cluster.safe_points().global_barriers]
 
     def _owner(self, keyspace_id: int, *, is_collector: bool = False) -> int:
-        """Whose points count for a keyspace. A collector may ask only for those that it manages."""
+        """Return the keyspace's ID if it has its own safe points, or `NO_KEYSPACE` if it shares the cluster's.
+
+        If `is_collector` is true, a keyspace without keyspace-level GC is rejected instead.
+        """
         if keyspace_id >= MOST_KEYSPACES:
             return NO_KEYSPACE
         try:
@@ -98,7 +101,7 @@ class GcService(PdServiceBase):
             )
         return NO_KEYSPACE
 
-    # ---- changing ----
+    # ---- updates ----
 
     async def _change(self, leadership: PdLeadership, keyspace_id: int, **kind: Any) -> Any:
         command = drillpb.PdGcCommand(keyspace_id=keyspace_id, now_s=_now_s(leadership), **kind)
@@ -135,7 +138,7 @@ class GcService(PdServiceBase):
         done = await self._change(leadership, NO_KEYSPACE, delete_global_barrier=request.barrier_id)
         return pb.DeleteGlobalGCBarrierResponse(deleted_barrier_info=done and _info(done, _now_s(leadership)))
 
-    # ---- of single keyspaces, as PD 8.1 ----
+    # ---- per-keyspace safe points (PD 8.1) ----
 
     async def get_safe_point(self, leadership: PdLeadership, request: pb.GetGCSafePointV2Request) -> Any:
         await self._settle(leadership.consensus.confirm())
@@ -186,9 +189,8 @@ def _barrier_of(leadership: PdLeadership, request: Any) -> drillpb.PdServiceSafe
     _check_name(request.barrier_id)
     if request.ttl_seconds <= 0:
         raise _refused(f"[PD:common:ErrInvalidArgument]invalid argument for ttl: {request.ttl_seconds}s")
-    expires_s = min(
-        _now_s(leadership) + 1 + request.ttl_seconds, FOREVER_S
-    )  # the second that has begun counts as whole
+    # The + 1 rounds the current time up to a whole second.
+    expires_s = min(_now_s(leadership) + 1 + request.ttl_seconds, FOREVER_S)
     if request.ttl_seconds >= LONGEST_S:
         expires_s = FOREVER_S
     return drillpb.PdServiceSafePoint(service_id=request.barrier_id, expires_s=expires_s, safe_point=request.barrier_ts)

@@ -1,4 +1,4 @@
-"""Configuration that programs around the cluster share through PD: etcd's keys below a path of theirs."""
+"""PD's global config API, which lets other programs share settings as etcd keys under a path prefix."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ WatchStream = ServerStream[pb.WatchGlobalConfigRequest, pb.WatchGlobalConfigResp
 
 
 class GlobalConfigService(PdServiceBase):
-    """Every member answers."""
+    """Handlers for the global config methods. Any member can serve them."""
 
     def __init__(self, member: PdMember, keys: Keys) -> None:
         super().__init__(member)
@@ -35,7 +35,7 @@ class GlobalConfigService(PdServiceBase):
         }
 
     async def store(self, request: pb.StoreGlobalConfigRequest) -> pb.StoreGlobalConfigResponse:
-        """All changes or none."""
+        """Apply the requested changes atomically."""
         txn = etcdserverpb.TxnRequest()
         for item in request.changes:
             key = _key(request.config_path, item.name)
@@ -52,7 +52,7 @@ class GlobalConfigService(PdServiceBase):
         return pb.StoreGlobalConfigResponse()
 
     async def load(self, request: pb.LoadGlobalConfigRequest) -> pb.LoadGlobalConfigResponse:
-        """The items of these names, or all below the path."""
+        """Return the named items, or all items under the path if no names are given."""
         store = await self._keys.catch_up()
         if not request.names:
             prefix = (request.config_path or DEFAULT_PATH).encode()
@@ -98,7 +98,7 @@ def _key(path: str, name: str) -> bytes:
 
 
 def _item(event: mvccpb.Event) -> pb.GlobalConfigItem:
-    """With what was there, if it is deleted."""
+    """Convert a watch event to a config item. For a deletion, the payload is the previous value."""
     is_deleted = event.type == mvccpb.Event.DELETE
     payload = event.prev_kv.value if is_deleted else event.kv.value
     return pb.GlobalConfigItem(name=event.kv.key.decode(), payload=payload, kind=pb.DELETE if is_deleted else pb.PUT)

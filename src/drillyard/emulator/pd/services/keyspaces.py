@@ -1,4 +1,4 @@
-"""Keyspaces over gRPC. The leader answers, also before there are stores."""
+"""The Keyspace gRPC service. Only the leader serves it, and it is available before bootstrap."""
 
 from __future__ import annotations
 
@@ -81,7 +81,7 @@ class KeyspaceService(PdServiceBase):
         return pb.UpdateKeyspaceStateResponse(header=self._header(), keyspace=_meta(outcome.answer))
 
     async def watch(self, stream: WatchStream) -> None:
-        """All keyspaces first, then each that changes."""
+        """Send all existing keyspaces, then stream each keyspace that changes."""
         request = await stream.recv()
         if request is None:
             return
@@ -106,5 +106,5 @@ class KeyspaceService(PdServiceBase):
 
 def _meta(keyspace: drillpb.PdKeyspace) -> pb.KeyspaceMeta:
     meta = pb.KeyspaceMeta.FromString(keyspace.SerializeToString())
-    meta.id = keyspace.id  # present, though it may be 0
+    meta.id = keyspace.id  # mark the field as present even if the ID is 0
     return meta

@@ -1,4 +1,4 @@
-"""etcd's keys for clients that speak to PD's leader alone."""
+"""The MetaStorage gRPC service, which gives clients access to etcd keys through the PD leader."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ class MetaStorageService(PdServiceBase):
         return pb.ResponseHeader(cluster_id=self._member.cluster_id, revision=revision, error=error)
 
     def _error(self, error: RpcError) -> pb.ResponseHeader:
-        """An error of etcd's is part of the response."""
+        """Build a response header that carries an etcd error."""
         return self._head(0, pb.Error(type=pb.UNKNOWN, message=error.message))
 
     async def get(self, request: pb.GetRequest) -> pb.GetResponse:
@@ -105,5 +105,5 @@ class MetaStorageService(PdServiceBase):
 
 
 def _bare(found: Iterable[mvccpb.KeyValue]) -> list[mvccpb.KeyValue]:
-    """Answers to single requests have keys and values, and no revisions."""
+    """Strip everything but keys and values, because unary MetaStorage responses omit per-key revisions."""
     return [mvccpb.KeyValue(key=each.key, value=each.value) for each in found]

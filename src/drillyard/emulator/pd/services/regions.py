@@ -1,4 +1,4 @@
-"""Methods about regions that newer clients and other members of a real PD call."""
+"""Additional gRPC methods for regions, used by newer clients and by real PD followers."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from drillyard.wire.method import Method
 from drillyard.wire.pdpb_late_services import LATEPD
 from drillyard.wire.rpc import Handlers, RpcError, ServerStream, Status
 
-SYNC_REGIONS = 100  # in one message
+SYNC_REGIONS = 100  # maximum regions per sync message
 SYNC_EVERY_S = 1.0
 KEEP_ALIVE_ROUNDS = 10
 QueryStream = ServerStream[pb.QueryRegionRequest, pb.QueryRegionResponse]
@@ -41,7 +41,7 @@ class RegionService(PdService):
     # ---- finding regions ----
 
     async def query(self, stream: QueryStream) -> None:
-        """Regions by keys, by the keys that they end before, and by their ids, many at once."""
+        """Look up regions in batches, by key, by ID, or as the predecessor of the region that contains a key."""
         async for request in stream:
             leadership = self._leadership(request)
             response = pb.QueryRegionResponse(header=self._header(self._not_bootstrapped()))
@@ -78,7 +78,7 @@ class RegionService(PdService):
         answer.pending_peers.extend(found.pending_peers)
 
     async def batch_scan(self, leadership: PdLeadership, request: pb.BatchScanRegionsRequest) -> Any:
-        """The regions of several ranges, each once."""
+        """Return the regions that overlap the requested key ranges, without duplicates."""
         for before, after in pairwise(request.ranges):
             if after.start_key < before.end_key:
                 raise CommandRefused(Refusal(pdpb.UNKNOWN, "invalid key range, ranges overlapped"))
@@ -96,13 +96,13 @@ class RegionService(PdService):
             self._described(leadership, meta) for meta in list(found.values())[: max(0, request.limit) or None]
         ]
         for each in described:
-            each.leader.SetInParent()  # present even while nobody knows it
+            each.leader.SetInParent()  # set the field even if the leader is unknown
         return pb.BatchScanRegionsResponse(regions=described)
 
     # ---- splitting ----
 
     async def ask_split(self, leadership: PdLeadership, request: pb.AskSplitRequest) -> Any:
-        """Ids for a split in two."""
+        """Allocate the IDs needed to split a region in two."""
         asked = pdpb.AskBatchSplitRequest(header=request.header, split_count=1)
         if request.HasField("region"):
             asked.region.CopyFrom(request.region)
@@ -143,13 +143,13 @@ class RegionService(PdService):
     # ---- reports ----
 
     async def report_buckets(self, stream: BucketStream) -> None:
-        """Taken, and not kept: nothing here reads the parts of a region."""
+        """Accept and discard bucket reports, because the emulator does not use region buckets."""
         async for request in stream:
             self._leadership(request)
         await stream.send(pb.ReportBucketsResponse(header=self._header()))
 
     async def sync(self, stream: SyncStream) -> None:
-        """All regions with their leaders, and then what changes, until the client leaves or leadership is lost."""
+        """Send all regions and their leaders, then stream changes until the client disconnects or leadership is lost."""
         request = await stream.recv()
         if request is None:
             return
@@ -167,7 +167,7 @@ class RegionService(PdService):
             if quiet % KEEP_ALIVE_ROUNDS == 1:
                 await stream.send(self._synced(leadership, [], len(sent)))
             await asyncio.sleep(SYNC_EVERY_S)
-        self._leadership(request)  # says that it leads no more
+        self._leadership(request)  # raises the "not leader" error
 
     def _led(self, leadership: PdLeadership) -> list[tuple[metapb.Region, metapb.Peer]]:
         return [(meta, leadership.reports.leader_of(meta) or metapb.Peer()) for meta in self._cluster.regions]
@@ -197,7 +197,7 @@ class RegionService(PdService):
 
 
 def _check_holes(wanted: pb.KeyRange, regions: list[metapb.Region]) -> None:
-    """Some ranges of keys have no region that PD knows."""
+    """Raise `CommandRefused` unless `regions` cover the whole requested key range."""
     end = wanted.start_key
     for region in regions:
         if region.start_key > end:

@@ -1,4 +1,4 @@
-"""What PD checks of a resource group, and how it is written as JSON. Rules: words and forms are those of PD 8.1."""
+"""Validates resource groups and formats them as JSON. Error messages and formats match PD 8.1."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ RESERVED_STAYS = f"{MANAGER}ErrDeleteReservedGroup]cannot delete reserved group"
 
 
 class GroupRefused(Exception):
-    """A change that PD does not make."""
+    """PD rejected a change to a resource group."""
 
 
 def key_of(name: str) -> bytes:
@@ -30,7 +30,7 @@ def key_of(name: str) -> bytes:
 
 
 def groups_of(records: Iterable[KeyValue]) -> dict[str, pb.ResourceGroup]:
-    """Those that can be read: clients can write anything."""
+    """Decode resource groups from etcd records. Invalid records are skipped, since any etcd client can write them."""
     groups = {}
     for each in records:
         try:
@@ -48,7 +48,7 @@ def check_new(group: pb.ResourceGroup) -> pb.ResourceGroup:
 
 
 def patched(known: pb.ResourceGroup | None, wanted: pb.ResourceGroup) -> pb.ResourceGroup:
-    """A group with other settings; its mode stays."""
+    """Validate an update to a resource group and return the updated group. The mode cannot change."""
     if not wanted.name:
         raise GroupRefused(INVALID)
     if known is None:
@@ -63,7 +63,7 @@ def patched(known: pb.ResourceGroup | None, wanted: pb.ResourceGroup) -> pb.Reso
 
 
 def view(group: pb.ResourceGroup) -> Json:
-    """As JSON. What is not known here, such as settings for runaway queries, is left out."""
+    """Format a resource group as JSON, omitting fields that are not emulated, such as runaway query settings."""
     shown: Json = {"name": group.name, "mode": group.mode}
     if group.mode == pb.RUMode:
         limits = group.r_u_settings.r_u.settings

@@ -1,6 +1,7 @@
-"""Resource control: groups are kept, and nobody is limited.
+"""The ResourceManager gRPC service.
 
-Clients that share a cluster's capacity ask for the groups and then for tokens. Everything asked for is granted.
+Clients fetch the resource groups and then request tokens. The emulator stores the groups but enforces no limits, so
+every token request is granted in full.
 """
 
 from __future__ import annotations
@@ -74,7 +75,7 @@ class ResourceService:
             await stream.send(pb.TokenBucketsResponse(responses=granted))
 
     async def add(self, request: pb.PutResourceGroupRequest) -> pb.PutResourceGroupResponse:
-        self._groups()  # only the leader takes changes
+        self._groups()  # raises an error unless this member is the leader
         return await self._put(lambda: check_new(request.group))
 
     async def modify(self, request: pb.PutResourceGroupRequest) -> pb.PutResourceGroupResponse:

@@ -1,4 +1,4 @@
-"""Reading and writing etcd's keys for the services of PD that keep their things there."""
+"""Helpers for the PD services that store their data in etcd."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from drillyard.wire.rpc import RpcError, Status
 
 
 class Keys:
-    """Every member has them; what is read is as new as the call."""
+    """Provides linearizable reads and writes of etcd keys on any member."""
 
     def __init__(self, member: PdMember, proposals: Proposals) -> None:
         self._member = member
@@ -31,7 +31,7 @@ class Keys:
         return self.store
 
     async def submit(self, command: drillpb.EtcdCommand) -> Any:
-        """The answer; an error of etcd's as the status that clients know it by."""
+        """Submit a command and return its response. etcd errors are raised as `RpcError` with etcd's status code."""
         try:
             outcome = await self._proposals.submit(drillpb.PdCommand(etcd=command))
         except Unsettled as error:
@@ -47,12 +47,12 @@ def fail(fault: EtcdErrorCode) -> NoReturn:
 
 
 def relayed(message: str) -> RpcError:
-    """An error of etcd's as methods of PD pass it on: its code is lost."""
+    """Wrap an etcd error message as PD's own methods do, with status UNKNOWN instead of the original code."""
     return RpcError(Status.UNKNOWN, message)
 
 
 def checked(check: Any, *arguments: Any) -> Any:
-    """The result of a function of `placement.etcd`; its error as a status."""
+    """Call a `placement.etcd` function and return its result, converting `EtcdError` to `RpcError`."""
     try:
         return check(*arguments)
     except EtcdError as error:
@@ -60,6 +60,6 @@ def checked(check: Any, *arguments: Any) -> Any:
 
 
 def after(prefix: bytes) -> bytes:
-    """The end of the range of all keys that begin so, as requests say it."""
+    """Return the etcd `range_end` that selects all keys with the given prefix."""
     kept = prefix.rstrip(b"\xff")
     return kept[:-1] + bytes([kept[-1] + 1]) if kept else b"\0"
