@@ -367,8 +367,8 @@ class PdMember:
     def _refuse_double(self, answer: drillpb.IntroduceResponse) -> None:
         if answer.known.id and answer.known.incarnation != self.identity.record.incarnation:
             raise MemberRefused(
-                f"member {self.options.name} ({answer.known.id}) has already been part of this cluster with a data "
-                f"directory other than {self.options.data_dir}; restore the original, which holds its Raft votes"
+                f"member {self.options.name} ({answer.known.id}) has already been part of this cluster with another "
+                f"data directory, not {self.options.data_dir}; restore the original, which holds its Raft votes"
             )
 
     async def _call(self, other: drillpb.PdMember) -> drillpb.IntroduceResponse:

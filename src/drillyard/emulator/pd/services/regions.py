@@ -149,7 +149,7 @@ class RegionService(PdService):
         await stream.send(pb.ReportBucketsResponse(header=self._header()))
 
     async def sync(self, stream: SyncStream) -> None:
-        """Send all regions and their leaders, then stream changes until the client disconnects or leadership is lost."""
+        """Send all regions and their leaders, then stream changes for as long as this member is the leader."""
         request = await stream.recv()
         if request is None:
             return
