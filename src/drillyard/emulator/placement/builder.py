@@ -1,11 +1,12 @@
-"""How a region gets from the peers that it has to those that it should have: the steps, in a safe order.
+"""Builds scheduling operators: the steps that safely take a region from its current peers to its target peers.
 
-Rules: with joint consensus, new peers join as learners, all roles change at once in one joint configuration, and what
-is not wanted any more is removed as a learner at the end; so the number of voters that vote never falls below what it
-was. One single change needs no joint configuration, and without joint consensus each is made alone, additions first.
-A leader that is to go hands over before it is demoted; a region has a voter on the target of every transfer.
+With joint consensus, new peers join as learners, all roles change together in one joint configuration, and the old
+peers are removed last, as learners. The number of active voters therefore never dips during a move. A single change
+needs no joint configuration. With joint consensus disabled, changes are made one at a time, additions first.
 
-A builder is used once: say what to change, then `build`.
+An outgoing leader transfers leadership before it is demoted, and the target of a leader transfer is always a voter.
+
+A builder is single-use: describe the changes, then call `build`.
 """
 
 from __future__ import annotations
@@ -28,13 +29,14 @@ from drillyard.emulator.placement.steps import (
 )
 from drillyard.wire import metapb
 
-Peers = dict[int, metapb.Peer]  # by store
+Peers = dict[int, metapb.Peer]  # keyed by store id
 
 
 class BuildContext(Struct, frozen=True):
-    """The context in which operators are built. `take_id` gives a fresh id, or 0 when there is none at the moment.
+    """The inputs needed to build a scheduling operator.
 
-    `may_lead` says whether a store takes leaders now.
+    `take_id` allocates a new id, or returns 0 if none is available yet. `may_lead` returns True if a store currently
+    accepts leaders.
     """
 
     cluster_view: ClusterView
@@ -54,7 +56,7 @@ class Builder:
         self._origin: Peers = {peer.store_id: peer for peer in region.peers}
         self._target: Peers = dict(self._origin)
         self._unhealthy = {peer.store_id for peer in region.peers if not region.is_sound(peer)}
-        self._leader = region.leader.store_id  # as the steps so far leave it
+        self._leader = region.leader.store_id  # the leader's store after the steps planned so far
         self._wanted_leader = 0
         self._leaders: tuple[int, ...] = ()
         self._followers: frozenset[int] = frozenset()
@@ -63,7 +65,7 @@ class Builder:
         self._uses_joint = tools.cluster_view.placing.enable_joint_consensus
         self._steps: list[OperatorStep] = []
 
-    # ---- what to change ----
+    # ---- describing the changes ----
 
     def add(self, store_id: int, role: metapb.PeerRole = metapb.Voter) -> Builder:
         if store_id in self._target:
@@ -89,7 +91,10 @@ class Builder:
         return self
 
     def lead(self, store_id: int, *others: int, is_forced: bool = False) -> Builder:
-        """Choose the leader after the change; `others` would do as well. Forced: whatever the store's state."""
+        """Set the store that should lead the region after the change.
+
+        `others` lists acceptable alternatives. With `is_forced`, the store's state is not checked.
+        """
         peer = self._target.get(store_id)
         if peer is None:
             raise CannotBuild(f"cannot transfer leader to {store_id}: not found")
@@ -101,17 +106,17 @@ class Builder:
         return self
 
     def place(self, roles: Mapping[int, metapb.PeerRole]) -> Builder:
-        """The stores that the region is to have, with a role each."""
+        """Replace the target peers with `roles`, which maps store ids to peer roles."""
         self._target = {store_id: metapb.Peer(store_id=store_id, role=role) for store_id, role in roles.items()}
         return self
 
     def follow(self, store_ids: Iterable[int]) -> Builder:
-        """Stores that must not lead."""
+        """Exclude these stores when choosing the leader."""
         self._followers = frozenset(store_ids)
         return self
 
     def lightly(self) -> Builder:
-        """Additions that cost nothing of the store limits."""
+        """Exempt the added peers from the store limits."""
         self._is_light = True
         return self
 
@@ -123,7 +128,7 @@ class Builder:
         return PlacementOperator(self._desc, brief, region.id, region.epoch, kind, region.size, tuple(steps))
 
     def plan(self, kind: OperatorKind) -> tuple[list[OperatorStep], str, OperatorKind]:
-        """The steps, PD's brief of them, and the kind with what they include."""
+        """Return the steps, their summary in PD's format, and `kind` with the flags for those steps added."""
         if not any(peer.role != metapb.Learner for peer in self._target.values()):
             raise CannotBuild("cannot create operator: target peers have no voter")
         removed = {each: peer for each, peer in self._origin.items() if each not in self._target}
@@ -149,7 +154,7 @@ class Builder:
     def _fresh(self, peer: metapb.Peer) -> metapb.Peer:
         peer_id = self._tools.take_id()
         if not peer_id:
-            raise CannotBuild("no id is at hand for a new peer")
+            raise CannotBuild("no id is available for a new peer")
         return metapb.Peer(id=peer_id, store_id=peer.store_id, role=peer.role)
 
     def _kept(self, store_id: int) -> metapb.Peer:
@@ -164,7 +169,7 @@ class Builder:
             return f"mv {'light ' if self._is_light else ''}peer: store {_ids(removed)} to {_ids(added)}"
         if added:
             return f"add peer: store {_ids(added)}"
-        if removed and promoted:  # the real one has the two stores the wrong way round, too
+        if removed and promoted:  # the real PD also swaps the two stores in this text
             return f"promote peer: store {_ids(removed)}, rm peer: store {_ids(promoted)}"
         if removed and demoted:
             return f"demote peer: store {_ids(demoted)}, rm peer: store {_ids(removed)}"
@@ -180,7 +185,7 @@ class Builder:
             return f"evict leader: from store {self._leader} to one in [{shown}], {compatible}"
         return f"transfer leader: store {self._leader} to {self._wanted_leader}"
 
-    # ---- all at once ----
+    # ---- with joint consensus ----
 
     def _jointly(self, kind: OperatorKind, added: Peers, removed: Peers, turned: tuple[Peers, Peers]) -> OperatorKind:
         promoted, demoted = dict(turned[0]), dict(turned[1])
@@ -203,7 +208,7 @@ class Builder:
         if enter.size:
             self._steps.append(enter)
         if moves and not was_voter and not stays:
-            self._transfer(leader)  # inside the joint state: only there both vote
+            self._transfer(leader)  # the old and new leaders are both voters only in the joint state
         if enter.size > 1:
             self._steps.append(LeaveJoint(enter.promoted, enter.demoted))
         if moves and not was_voter and stays:
@@ -215,7 +220,7 @@ class Builder:
             kind |= OperatorKind.REGION
         return kind
 
-    # ---- one by one ----
+    # ---- without joint consensus ----
 
     def _singly(self, kind: OperatorKind, added: Peers, removed: Peers, turned: tuple[Peers, Peers]) -> OperatorKind:
         promoted, demoted = turned
@@ -236,7 +241,7 @@ class Builder:
             self._steps.append(RemovePeer(store_id, removed[store_id].id))
             kind |= OperatorKind.REGION
         for store_id, peer in sorted(demoted.items()):
-            # A voter cannot become a learner in a single change: it goes, and comes back as another peer.
+            # A simple conf change cannot demote a voter, so remove the peer and add a new learner on its store.
             learner = self._fresh(peer)
             self._steps += [RemovePeer(store_id, peer.id), AddLearner(store_id, learner.id, self._is_light)]
             kind |= OperatorKind.REGION
@@ -255,7 +260,11 @@ class Builder:
         return store is not None and (is_forced or self._tools.may_lead(store))
 
     def _choose_leader(self, fresh: Peers) -> int:
-        """The leader after the change: the chosen one; else today's, if it stays; else an old voter."""
+        """Return the store that should lead after the change, or 0 if no store can.
+
+        An explicitly requested leader wins. Otherwise, prefer stores that are Up, then the current leader, then
+        existing voters.
+        """
         if self._wanted_leader:
             return self._wanted_leader
         able = [
@@ -274,7 +283,7 @@ class Builder:
 
 
 def leave_joint(region: RegionView, tools: BuildContext) -> PlacementOperator:
-    """The operator that ends a joint state which nobody's operator accounts for any more."""
+    """Build a scheduling operator that takes a region out of an abandoned joint state."""
     promoted = {peer.store_id: peer for peer in region.peers if peer.role == metapb.IncomingVoter}
     demoted = {peer.store_id: peer for peer in region.peers if peer.role == metapb.DemotingVoter}
     steps: list[OperatorStep] = []

@@ -1,13 +1,20 @@
-"""PD's checkers: what one region needs, checked on its own.
+"""PD's checkers, which examine one region at a time and create scheduling operators to repair or merge it.
 
-A region is checked in PD's order, and the first need makes an operator: leave a joint state that nobody finishes;
-give up what is beyond the rule; make up what is missing; replace what is on a store that is Down (its leader reports
-it, too) or Offline; promote what is not a voter yet; move to a better place. A region that lacks nothing and is small
-may be merged into a neighbour.
+The checks run in PD's order, and the first check that finds work creates the operator:
 
-Rules: nothing is removed before what stays is whole and healthy. A store that is merely silent is waited for, until
-`max-store-down-time`. PD's switches `enable-make-up-replica` and the like belong to its older replica checker: they
-count only while `enable-placement-rules` is off, as in the real one, and names are that checker's then.
+1. Leave an abandoned joint state.
+2. Remove peers that the placement rule does not need (orphans).
+3. Add missing peers.
+4. Replace peers on Down or Offline stores. For a Down store, the region leader must also report the peer as down.
+5. Promote learners to voters.
+6. Move a peer to a better isolated location.
+7. Merge a small, fully replicated region into a neighbour.
+
+The last spare peer is removed only when the remaining peers can do without it. A store that stops sending heartbeats
+keeps its peers until `max-store-down-time` has passed.
+
+Settings such as `enable-make-up-replica` belong to PD's older replica checker. As in the real PD, they apply only
+while `enable-placement-rules` is off, and operators then use that checker's names.
 """
 
 from __future__ import annotations
@@ -28,13 +35,13 @@ from drillyard.emulator.placement.operators import (
 )
 from drillyard.wire import keys, metapb
 
-MAX_TARGET_MIB = 500  # a region that is larger is merged into by nobody
-MAX_REGION_MIB = 144  # TiKV splits a larger region, so none is merged beyond it
+MAX_TARGET_MIB = 500  # maximum size of a merge target
+MAX_REGION_MIB = 144  # merged regions must stay below this size, or TiKV would split them again
 MAX_REGION_KEYS = 1_440_000
 
 
 class RegionCheck(Struct, frozen=True):
-    """One check of one region."""
+    """A region to check, and the context needed to build scheduling operators for it."""
 
     region: RegionView
     cluster_view: ClusterView
@@ -54,10 +61,11 @@ def joint_state(check: RegionCheck) -> PlacementOperator | None:
 
 
 class ReplicaChecker:
-    """Peers: enough of them, on the right stores, in the right roles."""
+    """Ensures that a region has the right number of peers, on the right stores and in the right roles."""
 
     def __init__(self) -> None:
-        self._leaders_sent: dict[int, int] = {}  # how many leaders of offline stores each store was given
+        # store id -> number of leaders received from Down or Offline stores
+        self._leaders_sent: dict[int, int] = {}
 
     def check(self, check: RegionCheck) -> PlacementOperator | None:
         counted = fit(check.region, check.cluster_view)
@@ -76,7 +84,7 @@ class ReplicaChecker:
                 return operator
         return None
 
-    # ---- too many ----
+    # ---- extra peers ----
 
     def _give_up_orphans(self, check: RegionCheck, counted: Fit) -> PlacementOperator | None:
         region, cluster_view = check.region, check.cluster_view
@@ -100,7 +108,7 @@ class ReplicaChecker:
         return None
 
     def _swap(self, check: RegionCheck, counted: Fit, sick: metapb.Peer) -> PlacementOperator | None:
-        """A healthy peer too many takes the place of one whose store is cut off."""
+        """If the peer `sick` is on a disconnected store, replace it with a healthy orphan (surplus) peer."""
         if not _is_cut_off(sick, check.cluster_view):
             return None
         for orphan in counted.orphans:
@@ -112,7 +120,7 @@ class ReplicaChecker:
             return check.build("remove-replaced-orphan-peer").remove(sick.store_id).build(OperatorKind.NONE)
         return None
 
-    # ---- too few ----
+    # ---- missing peers ----
 
     def _make_up(self, check: RegionCheck, counted: Fit) -> PlacementOperator | None:
         if len(counted.peers) >= counted.count:
@@ -124,7 +132,7 @@ class ReplicaChecker:
         name = "add-rule-peer" if check.cluster_view.placing.enable_placement_rules else "make-up-replica"
         return _high(check.build(name).add(store.id).build(OperatorKind.REPLICA))
 
-    # ---- on the wrong store ----
+    # ---- peers on Down or Offline stores ----
 
     def _replace_down(self, check: RegionCheck, counted: Fit) -> PlacementOperator | None:
         for peer in counted.peers:
@@ -156,7 +164,7 @@ class ReplicaChecker:
         return _high(builder.build(OperatorKind.REPLICA))
 
     def _next_leader(self, check: RegionCheck, peer: metapb.Peer) -> int:
-        """The store that leads instead: of those able to, the one that was given the fewest leaders so far."""
+        """Return the eligible store that has received the fewest leaders so far, or 0 if no store is eligible."""
         able = [
             other.store_id
             for other in check.region.peers
@@ -168,7 +176,7 @@ class ReplicaChecker:
         ]
         return min(able, key=lambda store_id: (self._leaders_sent.get(store_id, 0), store_id), default=0)
 
-    # ---- in the wrong role, in the wrong place ----
+    # ---- peers with the wrong role or location ----
 
     def _promote(self, check: RegionCheck, counted: Fit) -> PlacementOperator | None:
         name = "fix-peer-role" if check.cluster_view.placing.enable_placement_rules else "promote-learner"
@@ -185,14 +193,17 @@ class ReplicaChecker:
 
 
 class MergeChecker:
-    """Small regions into their neighbours; never one that was split lately, nor soon after PD's leadership began."""
+    """Merges small regions into their neighbours.
+
+    A region is not merged within `split-merge-interval` of its last split or of the PD leader's election.
+    """
 
     def __init__(self, began_ns: int) -> None:
         self._began_ns = began_ns
-        self._split_ns: dict[int, int] = {}  # by region, the latest last
+        self._split_ns: dict[int, int] = {}  # region id -> time of the last split, oldest first
 
     def record_split(self, region_ids: list[int], now_ns: int, interval_ns: int) -> None:
-        """Record the split, and forget those that are older than the interval."""
+        """Record the split time of these regions, and drop records older than `interval_ns`."""
         while self._split_ns and now_ns - self._split_ns[oldest := next(iter(self._split_ns))] >= interval_ns:
             del self._split_ns[oldest]
         for region_id in region_ids:
@@ -216,7 +227,7 @@ class MergeChecker:
         return merge("merge-region", check, target, OperatorKind.MERGE)
 
     def _target(self, check: RegionCheck) -> RegionView | None:
-        """The next region or, if it is smaller, the previous one."""
+        """Return the smaller eligible neighbour to merge into. The next region wins a tie."""
         following = check.cluster_view.after(check.region)
         best = following if self._is_fit(check, following) else None
         if not check.cluster_view.placing.enable_one_way_merge:
@@ -236,7 +247,7 @@ class MergeChecker:
         for store_id in neighbour.stores - check.region.stores:
             store = cluster_view.store(store_id)
             if store is None or store.is_offline:
-                return False  # nothing more is brought to a store that is to be emptied
+                return False  # the merge would move a peer to a store that is being drained
         return is_replicated(neighbour, cluster_view)
 
     def _is_fresh(self, region: RegionView, cluster_view: ClusterView) -> bool:
@@ -252,7 +263,10 @@ class MergeChecker:
 def merge(
     desc: str, check: RegionCheck, target: RegionView, kind: OperatorKind
 ) -> tuple[PlacementOperator, PlacementOperator]:
-    """Both operators that merge a region into a neighbour; its peers go to the neighbour's stores first."""
+    """Build the pair of scheduling operators that merge a region into its neighbour `target`.
+
+    The region's peers are first moved to the target's stores.
+    """
     source = check.region
     roles = {peer.store_id: peer.role for peer in target.peers}
     if {peer.store_id: peer.role for peer in source.peers} == roles:
@@ -266,7 +280,7 @@ def merge(
 def _try(
     need: Callable[[RegionCheck, Fit], PlacementOperator | None], check: RegionCheck, counted: Fit
 ) -> PlacementOperator | None:
-    """A need for which there is no operator now does not keep the others from being checked."""
+    """Run one replica check, returning None on `CannotBuild` so that the remaining checks still run."""
     try:
         return need(check, counted)
     except CannotBuild:
@@ -284,7 +298,7 @@ def _is_cut_off(peer: metapb.Peer, cluster_view: ClusterView) -> bool:
 
 
 def _table(region: RegionView) -> bytes:
-    """The table that a region starts in, if its keys are those of a SQL layer."""
+    """Return the TiDB table prefix of the region's start key, or empty bytes if it is not a table key."""
     try:
         plain, _ = keys.decode(region.meta.start_key)
     except keys.BadKey:

@@ -1,12 +1,13 @@
-"""PD's replicated state: what all PD members agree on, and the commands that change it.
+"""PD's replicated state machine: the state that all PD members share, and the commands that change it.
 
-Rules: a command does the same on every member, whatever its clock says, so times come inside the command. A command
-that may not be carried out changes nothing and is answered with a `Refusal`. A region's meta only moves forward: one
-with an older epoch than what is known, or than what it would cover, is refused. Only an unsafe recovery makes PD
-forget one.
+Commands must be deterministic, so they carry their own timestamps and never read a clock. A rejected command changes
+nothing and returns a `Refusal`.
 
-What is not here: reports of heartbeats (`pd_reports`), which only the leader receives and nobody needs after it;
-timestamps (`timestamps`), of which only the bound is agreed on; and any decision about placement (`placement`).
+Region metadata only moves forward. An update is rejected if its epoch is older than that of the stored region or of a
+region that it overlaps. Only unsafe recovery makes PD drop a region without a replacement.
+
+Heartbeat data (`reports`) is not replicated, because only the current leader needs it. For timestamps (`timestamps`),
+only the upper bound is replicated. Scheduling decisions are made in `placement`.
 """
 
 from __future__ import annotations
@@ -43,26 +44,26 @@ UNHEALTHY_AFTER_NS = 600 * 10**9
 
 
 class RegionTree:
-    """Region metas by id and by key. The regions never overlap; they may leave holes."""
+    """Region metadata, indexed by id and by key. Regions never overlap, but there may be gaps between them."""
 
     def __init__(self) -> None:
         self._by_id: dict[int, metapb.Region] = {}
         self._starts: list[bytes] = []
-        self._ids: list[int] = []  # of the region at the same place in `_starts`
-        self.peers: Counter[int] = Counter()  # how many each store holds
+        self._ids: list[int] = []  # region ids, parallel to `_starts`
+        self.peers: Counter[int] = Counter()  # store id -> number of peers
 
     def __len__(self) -> int:
         return len(self._by_id)
 
     def __iter__(self) -> Iterator[metapb.Region]:
-        """In the order of their keys."""
+        """Iterate over the regions in key order."""
         return (self._by_id[region_id] for region_id in self._ids)
 
     def get(self, region_id: int) -> metapb.Region | None:
         return self._by_id.get(region_id)
 
     def find(self, key: bytes) -> metapb.Region | None:
-        """The region that holds a key."""
+        """Return the region that contains `key`, or None."""
         place = bisect_right(self._starts, key) - 1
         if place < 0:
             return None
@@ -70,7 +71,7 @@ class RegionTree:
         return region if not region.end_key or key < region.end_key else None
 
     def before(self, key: bytes) -> metapb.Region | None:
-        """The region that ends where the one holding `key` starts."""
+        """Return the left neighbour of the region that contains `key`, or None."""
         region = self.find(key)
         if region is None or not region.start_key:
             return None
@@ -81,14 +82,17 @@ class RegionTree:
         return previous if previous.end_key == region.start_key else None
 
     def after(self, region: metapb.Region) -> metapb.Region | None:
-        """The region that starts where this one ends."""
+        """Return the right neighbour of `region`, or None."""
         if not region.end_key:
             return None
         following = self.find(region.end_key)
         return following if following is not None and following.start_key == region.end_key else None
 
     def scan(self, start: bytes, end: bytes, limit: int) -> list[metapb.Region]:
-        """The regions that meet [start, end); no end means to the last, no positive limit means all."""
+        """Return up to `limit` regions that overlap [start, end).
+
+        An empty `end` means no upper bound. A `limit` of 0 or less means no limit.
+        """
         first = self.find(start)
         place = bisect_left(self._starts, start if first is None else first.start_key)
         found: list[metapb.Region] = []
@@ -98,7 +102,7 @@ class RegionTree:
         return found
 
     def staleness(self, region: metapb.Region) -> str:
-        """PD's message about newer metadata; empty if this one may be taken in."""
+        """Return PD's "region is stale" error if the tree has newer metadata, or an empty string otherwise."""
         version = region.region_epoch.version
         newer = [other for other in self.overlapping(region) if other.region_epoch.version > version]
         known = self._by_id.get(region.id)
@@ -107,7 +111,10 @@ class RegionTree:
         return f"region is stale: region {describe(region)} origin {describe(newer[0])}" if newer else ""
 
     def put(self, region: metapb.Region) -> str:
-        """Takes a meta in and drops what it covers; says what is newer if it is stale, else nothing."""
+        """Insert or update a region, and remove the regions that it overlaps.
+
+        Return an error message if the region is stale, or an empty string on success.
+        """
         if stale := self.staleness(region):
             return stale
         for other in self.overlapping(region):
@@ -134,7 +141,7 @@ class RegionTree:
 
 
 class ClusterState:
-    """The state itself. `apply` is the only way to change it; everything else reads."""
+    """The state that PD replicates through Raft. Change it only through `apply`."""
 
     def __init__(self) -> None:
         self.lead = drillpb.PdLead()
@@ -144,8 +151,8 @@ class ClusterState:
         self._begin_cluster(0)
 
     def _begin_cluster(self, cluster_id: int) -> None:
-        """All that PD keeps under the id of a cluster."""
-        self.cluster_id = cluster_id  # 0: not agreed on yet
+        """Reset all the state that belongs to one cluster id."""
+        self.cluster_id = cluster_id  # 0 until the first leader assigns it
         self.ids_end = 1
         self.bound_ms = 0
         self.bootstrapped = False
@@ -155,7 +162,7 @@ class ClusterState:
         self.regions = RegionTree()
         self.settings: dict[str, str] = {}
         self.cluster_version = "0.0.0"
-        self.priorities: dict[int, int] = {}  # of members, as leaders
+        self.priorities: dict[int, int] = {}  # member id -> leader priority
 
     def apply(self, data: bytes) -> CommandOutcome:
         command = drillpb.PdCommand.FromString(data)
@@ -172,9 +179,9 @@ class ClusterState:
     # ---- commands ----
 
     def _lead(self, lead: drillpb.PdLead) -> CommandOutcome:
-        """A new leader takes over: its timestamps start after all that any leader may have given away.
+        """Record a new PD leader, whose timestamps start above any that earlier leaders may have issued.
 
-        During an alarm it cannot: then its term has begun, and PD has no leader in it.
+        While an etcd alarm is active, the command is rejected and PD has no leader for the new term.
         """
         if self.etcd.alarms:
             self.lead = drillpb.PdLead(term=lead.term, reads_keys=self.lead.reads_keys)
@@ -280,7 +287,7 @@ class ClusterState:
         return DONE
 
     def _raise_version(self) -> None:
-        """The cluster is of the oldest release of its stores, and never goes back by itself."""
+        """Raise the cluster version to the lowest store version. It is never lowered automatically."""
         lowest, text = self.store_records.lowest_version()
         if lowest > (parse_version(self.cluster_version) or (0, 0, 0)):
             self.cluster_version = text.removeprefix("v")
@@ -322,13 +329,17 @@ class ClusterState:
         return DONE
 
     def _first_settings(self, first: drillpb.PdSettings) -> CommandOutcome:
-        """From now on they count before the configuration files of the members."""
+        """Store the initial settings, which from then on override the members' configuration files."""
         for setting in first.settings:
             self.settings.setdefault(setting.key, setting.value)
         return DONE
 
     def _etcd(self, command: drillpb.EtcdCommand) -> CommandOutcome:
-        """A leader goes on with the ids and the bound that it has. What a client writes counts after those."""
+        """Apply an etcd command.
+
+        A client may overwrite PD's id limit or timestamp bound. The new value takes effect after the leader has used
+        up the range that it already reserved.
+        """
         store = self.etcd.store
         keys = etcd_keys.alloc_id(self.cluster_id), etcd_keys.timestamp(self.cluster_id)
         before = [store.get(key) for key in keys]
@@ -337,10 +348,10 @@ class ClusterState:
             self._read_limits()
         return CommandOutcome(answer=answer)
 
-    # ---- PD's own keys in etcd, which tools such as pd-recover write ----
+    # ---- PD's own etcd keys, which tools such as pd-recover also write ----
 
     def _publish_keys(self, left_out: set[int]) -> None:
-        """`left_out` are stores that are not written."""
+        """Write PD's state to its etcd keys, omitting the stores in `left_out`."""
         store, reads_keys = self.etcd.store, self.lead.reads_keys
         records = records_of(
             self.cluster_id,
@@ -354,7 +365,7 @@ class ClusterState:
         publish(store, self.cluster_id, records)
 
     def _deleted_stores(self) -> set[int]:
-        """Those whose keys a client has deleted. The leader of that time still knows them."""
+        """Return the ids of the stores that PD still knows although a client has deleted their etcd keys."""
         known = self.stores if self.lead.reads_keys else ()
         return {each for each in known if self.etcd.store.get(etcd_keys.store(self.cluster_id, each)) is None}
 
@@ -365,7 +376,10 @@ class ClusterState:
             self.bound_ms = bound_ns // 10**6
 
     def _read_keys(self, lead: drillpb.PdLead) -> None:
-        """What a new leader loads. Another cluster id counts only for a member that started after it was written."""
+        """Reload PD's state from its etcd keys when a new leader takes over.
+
+        A changed cluster id takes effect only if the new leader's process started after the id was written.
+        """
         store = self.etcd.store
         written_id = number_at(store, etcd_keys.CLUSTER_ID)
         if written_id and written_id != self.cluster_id and lead.read_cluster_id in (0, written_id):
@@ -378,7 +392,7 @@ class ClusterState:
             self.bootstrapped_at_ns = number_at(store, etcd_keys.bootstrap_time(self.cluster_id)) or 0
             self.keyspaces.add_default(lead.now_ms // 1000)
 
-    # ---- views ----
+    # ---- accessors and serialisation ----
 
     @property
     def keyspaces(self) -> Keyspaces:
@@ -388,7 +402,10 @@ class ClusterState:
         return SafePoints(self.etcd.store, self.cluster_id, keyspace_id)
 
     def to_message(self, *, with_records: bool = True) -> drillpb.PdState:
-        """The state, with etcd's records or, for who keeps those one by one, without."""
+        """Convert the state to a protobuf message.
+
+        Pass `with_records=False` if etcd's records are stored separately.
+        """
         return drillpb.PdState(
             cluster_id=self.cluster_id,
             lead=self.lead,
@@ -437,7 +454,10 @@ class ClusterState:
 
 
 def state_name(store: metapb.Store, now_ns: int, down_after_ns: int) -> str:
-    """PD's name for the state of a store. Without a heartbeat, its last one counts as sent in 1970."""
+    """Return the store state that PD displays, such as Up or Disconnected.
+
+    An Up store that has never sent a heartbeat has a heartbeat time of 0, so it is shown as Down.
+    """
     if store.state != metapb.Up:
         return metapb.StoreState.Name(store.state)
     silence_ns = now_ns - store.last_heartbeat
@@ -447,7 +467,7 @@ def state_name(store: metapb.Store, now_ns: int, down_after_ns: int) -> str:
 
 
 def is_older(epoch: metapb.RegionEpoch, than: metapb.RegionEpoch) -> bool:
-    """Whether an epoch lags behind another in either of its parts."""
+    """True if `epoch` has a lower version or a lower conf_ver than the other epoch."""
     return epoch.version < than.version or epoch.conf_ver < than.conf_ver
 
 
@@ -460,7 +480,7 @@ def describe(region: metapb.Region) -> str:
 
 
 def bootstrap_mistake(request: pdpb.BootstrapRequest, cluster_id: int) -> str:
-    """The error in a request to bootstrap, in PD's words; empty if it may go into the log."""
+    """Return PD's error message for an invalid bootstrap request, or an empty string if the request is valid."""
     store, region = request.store, request.region
     if not request.HasField("store"):
         return f"missing store meta for bootstrap {cluster_id}"
@@ -480,6 +500,6 @@ def bootstrap_mistake(request: pdpb.BootstrapRequest, cluster_id: int) -> str:
 
 
 def _is_recreated(region: metapb.Region) -> bool:
-    """Made anew by an operator who lost the old one: such a region starts again at the first epoch."""
+    """True if the region was recreated after data loss: it has the initial epoch but covers only part of the keys."""
     epoch = region.region_epoch
     return epoch.version == 1 and epoch.conf_ver == 1 and bool(region.start_key or region.end_key)

@@ -1,11 +1,10 @@
-"""The cluster as one placement decision sees it: regions as their leaders report them, stores with what they hold.
+"""A read-only, point-in-time view of the regions and stores, used for scheduling decisions.
 
-Rules: a picture is of one instant, and reads what the leader of PD has received and what is agreed on; it changes
-nothing. Shapes come from the replicated state; leaders, sizes and health from heartbeats. A region whose leader has not
-reported in this leadership has no view, and a store that has not reported takes no peer: what is not known is not acted
-on.
+Key ranges and peer lists come from the replicated state. Leaders, sizes and health come from heartbeats. PD does not
+act on missing information: a region has no view until its leader has sent a heartbeat to the current PD leader, and a
+store receives no peers until it has sent a heartbeat.
 
-What to do about any of it is decided elsewhere: by `checkers` for one region, by `schedulers` for all.
+The decisions themselves are made in `checkers` (per region) and `schedulers` (cluster-wide).
 """
 
 from __future__ import annotations
@@ -22,16 +21,17 @@ from drillyard.emulator.placement.settings import SECOND_NS, PlacementSettings
 from drillyard.wire import metapb
 
 GIB = float(1 << 30)
-NEW_CLUSTER_REGIONS = 100  # with fewer regions a store is not called low on space while it has this much:
+# A store with fewer regions than this and more than NEW_CLUSTER_SPACE bytes free is never low on space.
+NEW_CLUSTER_REGIONS = 100
 NEW_CLUSTER_SPACE = 8 << 30
-DEFAULT_LIMIT = 15.0  # steps a minute that a store takes, unless somebody set it
+DEFAULT_LIMIT = 15.0  # default store limit, in peer additions or removals per minute
 LOW_SPACE_RATIO = 0.8
 MIN_WEIGHT = 1e-6
 JOINT = (metapb.IncomingVoter, metapb.DemotingVoter)
 
 
 class RegionView(Struct, frozen=True):
-    """A region as its leader reports it. Pending and down are ids of peers; the size is in MiB."""
+    """A region as reported by its leader. `pending` and `down` hold peer ids, and `size` is in MiB."""
 
     meta: metapb.Region
     leader: metapb.Peer
@@ -54,7 +54,7 @@ class RegionView(Struct, frozen=True):
 
     @property
     def epoch(self) -> tuple[int, int]:
-        """Version and conf_ver, in the order in which PD writes them."""
+        """The region epoch as (version, conf_ver), the order in which PD prints it."""
         return self.meta.region_epoch.version, self.meta.region_epoch.conf_ver
 
     @property
@@ -69,7 +69,7 @@ class RegionView(Struct, frozen=True):
         return next((peer for peer in self.meta.peers if peer.store_id == store_id), None)
 
     def voter_on(self, store_id: int) -> metapb.Peer | None:
-        """The peer on a store if it votes, in whichever half of a joint configuration."""
+        """Return the voter on this store, or None. Incoming and demoting voters are included."""
         peer = self.on(store_id)
         return None if peer is None or peer.role == metapb.Learner else peer
 
@@ -82,7 +82,7 @@ class RegionView(Struct, frozen=True):
 
 
 class StoreView(Struct, frozen=True):
-    """A store, what it holds and what it can take."""
+    """A store's state, load and limits, as used for scheduling."""
 
     id: int
     state: metapb.StoreState = metapb.Up
@@ -98,7 +98,7 @@ class StoreView(Struct, frozen=True):
     pending: int = 0
     capacity: int = 0
     available: int = 0
-    snapshots: int = 0  # the more of those that are sent and those that are received
+    snapshots: int = 0  # number of snapshots being sent or being received, whichever is larger
     leader_weight: float = 1.0
     region_weight: float = 1.0
     add_limit: float = DEFAULT_LIMIT
@@ -106,7 +106,7 @@ class StoreView(Struct, frozen=True):
 
     @property
     def is_up(self) -> bool:
-        """Whether it is to stay: it was neither removed nor asked to leave."""
+        """True if the store is neither Offline nor a tombstone. It may still be unreachable."""
         return self.state == metapb.Up
 
     @property
@@ -127,7 +127,7 @@ class StoreView(Struct, frozen=True):
 
     @property
     def is_usable(self) -> bool:
-        """Up, reporting, and neither silent nor overloaded at the moment."""
+        """True if the store is Up, has sent a recent heartbeat and is not busy."""
         return self.is_up and self.has_reported and not self.is_down and not self.is_disconnected and not self.is_busy
 
     def is_low_on_space(self, low_space_ratio: float) -> bool:
@@ -140,17 +140,17 @@ class StoreView(Struct, frozen=True):
         return (amount + delta) / max(self.leader_weight, MIN_WEIGHT)
 
     def region_score(self, low_space_ratio: float, delta: float = 0) -> float:
-        """The size of its regions, weighed by how little space it has left.
+        """Return the balance score: the total region size plus `delta`, scaled up as free space shrinks.
 
-        Where a delta takes away more than there is, the real one leaves the delta out; on small regions that makes
-        a store seem fuller for every peer that leaves it, so here nothing is left.
+        If `delta` would make the size negative, the size is clamped to 0. The real PD ignores the delta instead,
+        which with small regions makes a store appear fuller as peers leave it.
         """
         size = max(0.0, self.region_size + delta)
         return fullness(self.capacity, self.available, size, low_space_ratio) / max(self.region_weight, MIN_WEIGHT)
 
 
 def fullness(capacity: int, available: int, size_mib: float, low_space_ratio: float = LOW_SPACE_RATIO) -> float:
-    """How full a store is for balancing, by PD's second formula: its size, until space becomes scarce."""
+    """Compute PD's v2 region score, which grows with the data size and rises sharply when space runs low."""
     whole, free = capacity / GIB, available / GIB
     low = max(50.0, whole * (1 - low_space_ratio))
     if free >= whole or whole < 1:
@@ -161,7 +161,7 @@ def fullness(capacity: int, available: int, size_mib: float, low_space_ratio: fl
 
 
 class ClusterView:
-    """All of it at one instant."""
+    """A point-in-time view of all stores and regions."""
 
     def __init__(self, cluster: ClusterState, reports: Reports, placing: PlacementSettings, now_ns: int) -> None:
         self.placing = placing
@@ -176,7 +176,7 @@ class ClusterView:
 
     @property
     def stores(self) -> Mapping[int, StoreView]:
-        """Every store but the tombstones, in the order of their ids."""
+        """All stores except tombstones, sorted by id."""
         if self._stores is None:
             known = sorted(self._cluster.stores.items())
             self._stores = {store_id: self._view(store) for store_id, store in known if store.state != metapb.Tombstone}
@@ -228,11 +228,11 @@ class ClusterView:
         return None if meta is None else self.view_of(meta)
 
     def is_gone(self, region_id: int) -> bool:
-        """Whether there is no such region any more, rather than nobody who leads it."""
+        """True if the region no longer exists, as opposed to merely having no known leader."""
         return self._cluster.regions.get(region_id) is None
 
     def view_of(self, meta: metapb.Region) -> RegionView | None:
-        """The region as placement needs it; None while its leader is not known."""
+        """Combine a region's metadata with its last heartbeat. Return None if its leader is unknown."""
         leader = self._reports.leader_of(meta)
         if leader is None:
             return None
@@ -255,17 +255,17 @@ class ClusterView:
         return None if meta is None else self.view_of(meta)
 
     def within(self, start: bytes, end: bytes) -> list[RegionView]:
-        """The regions that meet a range, as far as their leaders are known."""
+        """Return the regions that overlap [start, end), skipping any whose leader is unknown."""
         views = (self.view_of(meta) for meta in self._cluster.regions.scan(start, end, 0))
         return [view for view in views if view is not None]
 
     def led_by(self, store_id: int) -> list[int]:
-        """Ids of the regions whose leader is on a store, in the order in which they were reported."""
+        """Return the ids of the regions whose leader is on this store, in heartbeat order."""
         held = self._reports.held.get(store_id)
         return list(held.led) if held is not None else []
 
     def followed_by(self, store_id: int) -> list[int]:
-        """Ids of the regions that have a voter on a store which does not lead."""
+        """Return the ids of the regions that have a voting follower on this store."""
         held = self._reports.held.get(store_id)
         return list(held.followed) if held is not None else []
 
@@ -274,19 +274,19 @@ class ClusterView:
         return list(held.pending) if held is not None else []
 
     def is_fixed(self, region_id: int) -> bool:
-        """Whether a label keeps schedulers and merges away from a region."""
+        """True if the region has the label `schedule=deny`, which exempts it from schedulers and merges."""
         meta = self._cluster.regions.get(region_id)
         return meta is not None and is_fixed(self._cluster.settings, meta, self.now_ns // SECOND_NS)
 
     def is_hot(self, region_id: int) -> bool:
-        """Whether much was written to or read from a region for some time."""
+        """True if the region has sustained heavy read or write traffic."""
         if self._hot is None:
             self._hot = self.hot_regions()
         return region_id in self._hot
 
     @property
     def slow_scores(self) -> dict[int, int]:
-        """How slow each store that is up calls itself, from 1 to 100."""
+        """The slow score (1 to 100) reported by each usable store, keyed by store id."""
         reported = self._reports.stores
         return {each: reported[each].stats.slow_score for each, store in self.stores.items() if store.is_usable}
 

@@ -1,10 +1,10 @@
-"""PD's configuration: what flags and file say, what was changed since, and the document that `config` shows.
+"""PD's configuration: startup options, runtime changes, and the JSON document served at `/config`.
 
-Rules: names, order and formatting are those of PD 8.1, booleans written as strings in the same places. What the
-emulator acts on is in `PdOptions` and `CurrentSettings`. What it does not act on is shown as the file or a client set
-it, or at the real default. Changed settings come from the replicated state, so all members show the same.
+Field names, order and formatting match PD 8.1, including the booleans that PD writes as strings. `PdOptions` and
+`CurrentSettings` hold the settings that affect the emulator. Other settings are only displayed, with their configured
+value or the real default. Runtime changes come from the replicated state, so all members report the same values.
 
-It reads no file and knows no flags: `server` does.
+Command-line flags and the configuration file are parsed in `emulator.pd.server`.
 """
 
 from __future__ import annotations
@@ -36,25 +36,26 @@ from drillyard.emulator.placement.views import byte_size
 from drillyard.wire import metapb
 
 Json = Any
-# The parts of the document that all members have alike.
+# Configuration sections that are replicated, and so are the same on every member.
 AGREED_ON = {name.partition(".")[0] for name in ITEMS} | {"cluster-version", "label-property"}
-# Keys of the file that the document has under another name.
+# Configuration file keys that have a different name in the `/config` response.
 OTHER_NAMES = {"enable-prevote": "PreVote", "auto-compaction-retention": "auto-compaction-retention-v2"}
-# Settings that are not shown at these values.
+# Settings that `/config` omits when they have these values.
 LEFT_OUT: Mapping[str, tuple[Json, ...]] = {
     "halt-scheduling": ("false",),
     "trace-region-flow": ("false",),
     "max-movable-hot-peer-size": (0,),
     "store-limit-version": ("",),
 }
-LABEL_PROPERTY = "label-property"  # where they are in the replicated state
-TYPES = {"balance-hot-region-scheduler": "hot-region"}  # where PD's configuration has another word
-MAX_REQUEST_BYTES = 150 << 20  # of etcd, as PD sets it
+LABEL_PROPERTY = "label-property"  # key of the label properties in the replicated settings
+# Scheduler types that cannot be derived from the scheduler's name.
+TYPES = {"balance-hot-region-scheduler": "hot-region"}
+MAX_REQUEST_BYTES = 150 << 20  # etcd's request size limit, as configured by PD
 QUOTA_BYTES = 8 << 30
 
 
 class PdOptions(Struct, frozen=True):
-    """One PD member as it was started."""
+    """The startup options of one PD member."""
 
     name: str
     data_dir: str
@@ -72,20 +73,21 @@ class PdOptions(Struct, frozen=True):
     lease_s: int = 3
     tick_ns: int = 500 * 10**6
     election_ns: int = 3 * SECOND_NS
-    heartbeat_ns: int = 0  # between two heartbeats of the leader; 0: every tick
+    heartbeat_ns: int = 0  # Raft heartbeat interval; 0 means every tick
     placing: PlacementSettings = PlacementSettings()
     join: str = ""
     force_new_cluster: bool = False
-    without_effect: tuple[str, ...] = ()  # keys of the file that PD knows and that change nothing here
+    without_effect: tuple[str, ...] = ()  # valid configuration file keys that the emulator ignores
     priority_check_s: float = 60.0
     max_request_bytes: int = MAX_REQUEST_BYTES
     quota_bytes: int = QUOTA_BYTES
-    keyspaces: tuple[str, ...] = ()  # that are made when the cluster is
-    shown: Mapping[str, Json] = {}  # settings of the file without effect here, by full name, as the document has them
+    keyspaces: tuple[str, ...] = ()  # keyspaces to create at bootstrap
+    # Display-only settings from the configuration file, keyed by full name and formatted for `/config`.
+    shown: Mapping[str, Json] = {}
 
 
 class CurrentSettings:
-    """The settings that PD acts on, as they are now."""
+    """PD's effective settings: the startup options, overridden by replicated and temporary (TTL) changes."""
 
     def __init__(
         self,
@@ -94,7 +96,7 @@ class CurrentSettings:
         temporary: Callable[[], Mapping[str, str]] = dict,
     ) -> None:
         self.options = options
-        self.log_level = options.log_level  # of this member alone
+        self.log_level = options.log_level  # per member, not replicated
         self._changed = changed
         self._temporary = temporary
         self._seen: tuple[tuple[str, str], ...] = ()
@@ -107,7 +109,7 @@ class CurrentSettings:
         return self._placing
 
     def _ruled(self, placing: PlacementSettings) -> PlacementSettings:
-        """A placement rule counts before the settings, if regions are placed by it."""
+        """Override the replication settings with the placement rule, if the emulator schedules by that rule."""
         kept = self._changed()
         rule = RuleBook.of(kept, placing).alone if KEPT_AS in kept and placing.enable_placement_rules else None
         if rule is None:
@@ -121,14 +123,14 @@ class CurrentSettings:
         )
 
     def agreed(self) -> PlacementSettings:
-        """Without the temporary settings, which `config` does not show."""
+        """Return the settings as `/config` reports them, without temporary (TTL) overrides."""
         return placing_of(self.options.placing, dict(self._changed()))
 
     def is_temporary(self, name: str) -> bool:
         return name in self._temporary()
 
     def _overriding(self) -> list[tuple[str, str]]:
-        """The temporary settings count before all others. One that makes no sense is passed over, as PD does."""
+        """Return the temporary (TTL) settings, which override all others. As in PD, invalid values are skipped."""
         found = []
         for name, text in self._temporary().items():
             with suppress(KeyError, ValueError):
@@ -137,7 +139,7 @@ class CurrentSettings:
         return found
 
     def shown(self, section: str, usual: Json) -> Json:
-        """A section of the document with what the file and clients have set in it."""
+        """Return a `/config` section: the values in `usual`, updated with those set in the file or by clients."""
         prefix = f"{section}."
         kept = {name: json.loads(text) for name, text in self._changed().items() if name in ITEMS}
         values = {**self.options.shown, **kept}
@@ -156,7 +158,7 @@ class CurrentSettings:
         return self.placing().max_replicas
 
 
-# ---- the document ----
+# ---- the /config response ----
 
 
 def _text(is_on: bool) -> str:
@@ -164,14 +166,17 @@ def _text(is_on: bool) -> str:
 
 
 def store_limits(cluster: ClusterState) -> dict[int, Json]:
-    """Of the stores that are no tombstones: how many steps a minute each takes."""
+    """Return the add-peer and remove-peer limits (per minute) of all stores except tombstones."""
     living = [store.id for store in cluster.stores.values() if store.state != metapb.Tombstone]
     profiles = [cluster.store_records.profile(store_id) for store_id in sorted(living)]
     return {each.store_id: {"add-peer": each.add_peer, "remove-peer": each.remove_peer} for each in profiles}
 
 
 def schedulers(cluster: ClusterState) -> Json:
-    """PD's own, also those that were removed, and those that were added; each with the stores that it works on."""
+    """Return the `schedulers-v2` list: the default and added schedulers, with their arguments.
+
+    A default scheduler that was removed is listed as disabled.
+    """
     there = existing(cluster.settings)
     shown = []
     for name in dict.fromkeys((*DEFAULTS, *there)):
@@ -257,7 +262,7 @@ def keyspace(settings: CurrentSettings) -> Json:
 
 
 def section(name: str, settings: CurrentSettings, cluster: ClusterState) -> Json:
-    """A section of the document whose settings can be changed."""
+    """Return the named `/config` section, which must be a section that can be changed at run time."""
     if name == "schedule":
         return schedule(settings, cluster)
     made = {"replication": replication, "replication-mode": replication_mode, "keyspace": keyspace}
@@ -267,24 +272,24 @@ def section(name: str, settings: CurrentSettings, cluster: ClusterState) -> Json
 
 
 def label_properties(cluster: ClusterState) -> Json:
-    """Labels whose stores are kept from something, by what that is."""
+    """Return the label properties, which map a restriction such as `reject-leader` to a list of store labels."""
     return json.loads(cluster.settings.get(LABEL_PROPERTY, "{}"))
 
 
 def first_label_properties(options: PdOptions) -> Json:
-    """Those that the file has."""
+    """Return the label properties set in the configuration file."""
     prefix = f"{LABEL_PROPERTY}."
     return {name.removeprefix(prefix): value for name, value in options.shown.items() if name.startswith(prefix)}
 
 
 def temporary_settings(cluster: ClusterState) -> dict[str, str]:
-    """By their full names. Each is a key of etcd, and ends with its lease."""
+    """Return the temporary (TTL) settings by full name. Each is an etcd key that expires with its lease."""
     pairs = cluster.etcd.store.range(EtcdRange(TEMPORARY, TEMPORARY[:-1] + b"0"))
     return {one.key[len(TEMPORARY) :].decode(errors="replace"): one.value.decode(errors="replace") for one in pairs}
 
 
 def rejecting_leaders(cluster: ClusterState) -> frozenset[int]:
-    """The stores that take no leader because of their labels."""
+    """Return the ids of the stores that have a label with the `reject-leader` property."""
     labels = [(each["key"], each["value"]) for each in label_properties(cluster).get("reject-leader", [])]
     if not labels:
         return frozenset()
@@ -383,7 +388,7 @@ def _log_section(settings: CurrentSettings) -> Json:
 
 
 def document(settings: CurrentSettings, cluster: ClusterState) -> Json:
-    """The answer of `config`."""
+    """Build the full `/config` response."""
     options = settings.options
     shown = {
         "client-urls": options.client_urls,
@@ -441,7 +446,7 @@ def document(settings: CurrentSettings, cluster: ClusterState) -> Json:
 
 
 def _with_file_values(shown: Json, values: Mapping[str, Json]) -> Json:
-    """The document with what this member's file says of fields that no section has."""
+    """Return a copy of the document `shown` with `values` from the configuration file applied by dotted name."""
     for name, value in values.items():
         table, _, rest = name.partition(".")
         if rest and isinstance(shown.get(table), dict):
@@ -452,7 +457,10 @@ def _with_file_values(shown: Json, values: Mapping[str, Json]) -> Json:
 
 
 def _in_form_of(usual: Json, value: Json) -> Json:
-    """PD writes some flags as text, and times and sizes in a form of its own."""
+    """Format `value` as PD would for a setting whose default is `usual`.
+
+    Some booleans become strings, and durations are normalised to Go's format.
+    """
     if isinstance(usual, str) and isinstance(value, bool):
         return _text(value)
     if isinstance(usual, str) and isinstance(value, str) and (span := parse_duration(value)) is not None:

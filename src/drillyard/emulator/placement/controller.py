@@ -1,14 +1,15 @@
-"""Which operators run: who gets in, when a step is sent, and how each of them ends.
+"""PD's operator controller: admits scheduling operators, sends their steps and records their outcomes.
 
-Rules: one operator a region. A newcomer takes the place of a running one only with a higher level. It must have been
-made for the region as it is now, and its stores' limits must allow it: each store takes only so many peers a minute in
-and out, counted in tokens that grow back (an empty region costs none, and what a human asks for is never held up). A
-step is sent with every heartbeat of its region and otherwise every few seconds until the region shows that it was
-taken. An operator ends when all its steps are done, when it is out of time, when its region changed in a way that its
-steps do not account for, or when a step can no longer be carried out. The last hundred that ended are remembered, and
-all of the last ten minutes.
+A region has at most one running operator, which only an operator of higher priority can replace. A new operator must
+match the region's current epoch and fit the store limits. These are token buckets that limit how many peers a store
+may add or remove per minute. Empty regions cost no tokens, and admin operators bypass the limits.
 
-It decides nothing about where peers should be.
+The current step is sent on every region heartbeat, and otherwise every few seconds, until the region reports that it
+is done. An operator ends when all its steps are done, when it times out, when the region changes in a way that its
+steps do not explain, or when a step becomes impossible. The history keeps the last 100 operators, or all those from
+the last ten minutes (up to 10,000) if there are more.
+
+This module does not decide where peers should go.
 """
 
 from __future__ import annotations
@@ -33,11 +34,15 @@ SLOW_PUSH_NS = 5 * SECOND_NS
 RECORDS_KEPT = 100
 RECORDS_NS = 600 * SECOND_NS
 UNLIMITED = 1e8
-JUST_DONE_NS = 10 * SECOND_NS  # what was done so fast counts as influence for a while: reports lag behind
+# Heartbeats lag, so an operator that finishes within this time keeps influencing store scores for this long.
+JUST_DONE_NS = 10 * SECOND_NS
 
 
 class Tokens(Struct):
-    """Tokens of a store's limit for one kind of move. Full at first; it holds a second's worth, at least one move."""
+    """Token bucket for a store's add-peer or remove-peer limit.
+
+    The bucket starts full. Its capacity is one second's worth of tokens, but at least enough for one move.
+    """
 
     level: float = 0.0
     at_ns: int = -1
@@ -54,7 +59,7 @@ class Tokens(Struct):
 
 
 class StoreLimits:
-    """The tokens of all stores."""
+    """The add-peer and remove-peer token buckets of all stores."""
 
     def __init__(self) -> None:
         self._tokens: dict[tuple[int, str], Tokens] = {}
@@ -64,7 +69,7 @@ class StoreLimits:
         return self._of(store.id, kind).fill(limit, now_ns) >= cost
 
     def take(self, store: StoreView, kind: str, cost: int, now_ns: int) -> None:
-        """Take tokens, down to zero: an urgent operator leaves no debt."""
+        """Take `cost` tokens if they are available. An urgent operator that exceeds the limit incurs no debt."""
         if self.allows(store, kind, cost, now_ns):
             tokens = self._of(store.id, kind)
             tokens.level = max(0.0, tokens.level - cost)
@@ -74,7 +79,7 @@ class StoreLimits:
 
 
 class Dispatch(Struct, frozen=True):
-    """A step for a region's leader, on its way."""
+    """An operator step to send to a region's leader."""
 
     region: RegionView
     step: OperatorStep
@@ -83,7 +88,7 @@ class Dispatch(Struct, frozen=True):
 
 
 class OperatorChanges(Struct):
-    """The controller's work since the last call: steps to send, and operators for the log."""
+    """The controller's pending output: steps to send, and started or ended operators to log."""
 
     dispatches: list[Dispatch] = field(default_factory=list)
     added: list[PlacementOperator] = field(default_factory=list)
@@ -104,20 +109,20 @@ class Controller:
         return taken
 
     def count(self, kind: OperatorKind) -> int:
-        """How many run on account of a kind."""
+        """Return the number of running operators that count towards the schedule limit for `kind`."""
         return self._counts[kind]
 
     def status_of(self, region_id: int, now_ns: int) -> PlacementOperator | None:
-        """The region's operator, or the last one that it had lately."""
+        """Return the region's running operator, or else its most recent operator in the history."""
         if (running := self.running.get(region_id)) is not None:
             return running
         self._forget_old(now_ns)
         return next((each for each in reversed(self.records) if each.region_id == region_id), None)
 
-    # ---- who gets in ----
+    # ---- admitting operators ----
 
     def add(self, cluster_view: ClusterView, *operators: PlacementOperator) -> bool:
-        """Starts operators, all or none; those that may not start are remembered as cancelled."""
+        """Start all the operators and return True, or record them all as cancelled and return False."""
         now_ns = cluster_view.now_ns
         for each in operators:
             each.created_ns = each.created_ns or now_ns
@@ -181,7 +186,7 @@ class Controller:
     # ---- steps ----
 
     def dispatch(self, region: RegionView, cluster_view: ClusterView, source: str) -> None:
-        """Checks how far a region's operator has come, and sends its step."""
+        """Update the progress of the region's operator, then send its current step or end the operator."""
         operator = self.running.get(region.id)
         if operator is None:
             return
@@ -203,16 +208,16 @@ class Controller:
         if step.hindrance(region, cluster_view.stores):
             return CancelReason.STALE_STATUS
         if operator.is_merge and region.epoch[0] > operator.epoch[0]:
-            return CancelReason.EPOCH_NOT_MATCH  # its range is not what was to be merged
+            return CancelReason.EPOCH_NOT_MATCH  # the key range has changed since the merge was planned
         if region.epoch[1] - operator.epoch[1] > operator.conf_changes(region):
             return CancelReason.EPOCH_NOT_MATCH
         return ""
 
     def push(self, cluster_view: ClusterView) -> None:
-        """Sends steps again whose time has come, and ends operators whose region is gone."""
+        """Resend the steps that are due, and end operators that have timed out or whose region no longer exists."""
         for operator in list(self.running.values()):
             if self.running.get(operator.region_id) is not operator:
-                continue  # it went with the other half of its merge
+                continue  # already cancelled together with the other operator of its merge
             region = cluster_view.region(operator.region_id)
             if region is None:
                 if cluster_view.is_gone(operator.region_id):
@@ -223,12 +228,16 @@ class Controller:
                 self.dispatch(region, cluster_view, "active push")
 
     def _disappear(self, operator: PlacementOperator, now_ns: int) -> None:
-        """A merge that succeeds takes its source region away; the target's operator shows whether it did."""
+        """Cancel an operator whose region no longer exists.
+
+        A successful merge removes its source region, so the target region's operator is left running to report the
+        result.
+        """
         self._remove(
             operator, OperatorState.CANCELED, CancelReason.REGION_NOT_FOUND, now_ns, spares_related=operator.is_merge
         )
 
-    # ---- ends ----
+    # ---- ending operators ----
 
     def cancel(self, region_id: int, reason: str, now_ns: int) -> bool:
         operator = self.running.get(region_id)
@@ -284,7 +293,10 @@ class Controller:
     # ---- influence ----
 
     def influence(self, cluster_view: ClusterView, *, with_done: bool = False) -> Influence:
-        """The changes that running operators still make; with recent ones, which scores may not show yet."""
+        """Return the changes that running operators have yet to make to each store.
+
+        With `with_done`, also include recently finished operators, which store scores may not reflect yet.
+        """
         influence = Influence()
         for operator in self.running.values():
             if (region := cluster_view.region(operator.region_id)) is not None:

@@ -1,12 +1,14 @@
-"""The decisions of PD's leader: heartbeats and requests in; commands for the log, steps for stores and notes out.
+"""The PD leader's state machine: turns heartbeats and requests into Raft proposals, store responses and log messages.
 
-Rules: it is a machine. Heartbeats, outcomes of commands and ticks go in with the time; what it wants done gathers in
-one `CoordinatorOutput`, which its driver takes after each call, and carries out in any order. A driver is the member's
-shell (`leadership`) or a simulation. Region metas are taken from the replicated state, never straight from a heartbeat:
-a heartbeat with a new meta waits until the command that carries the meta was applied. When leadership is lost the
-machine is thrown away: nothing in it is needed by the next leader, to whom the stores report everything again.
+A driver, either the server's I/O layer (`leadership`) or a simulation, passes in heartbeats, command outcomes and
+ticks together with the current time. After each call, the driver collects a `CoordinatorOutput` and executes its
+contents in any order.
 
-It knows no stream, no clock and no timestamps, and where regions belong is decided by `placement`.
+Region metadata always comes from the replicated state. A heartbeat with new metadata is processed only after that
+metadata has been committed and applied. The coordinator is discarded when the member loses leadership, because the
+stores report everything again to the next leader.
+
+This module does not handle streams, clocks or timestamp allocation. Scheduling decisions are made in `placement`.
 """
 
 from __future__ import annotations
@@ -37,32 +39,36 @@ from drillyard.emulator.placement.views import operator as operator_text
 from drillyard.wire import drillpb, metapb, pdpb
 
 ID_WINDOW = 1000
-ID_RESERVE = 100  # ids left when the next window is asked for
+ID_RESERVE = 100  # request the next id window when only this many ids remain
 TSO_WINDOW_MS = 3000
 CHECK_EVERY_NS = 5 * 10**8
-BEAT_PERSIST_NS = 5 * 10**9  # the replicated time of a store's heartbeat lags behind the received one by no more
-BEAT_ALONG_NS = BEAT_PERSIST_NS // 2  # from here on it is written along when that of another store has to be
+BEAT_PERSIST_NS = 5 * 10**9  # maximum lag between a store's last heartbeat and its persisted heartbeat time
+# A heartbeat time that lags by more than this is persisted early, in the same batch as another store's.
+BEAT_ALONG_NS = BEAT_PERSIST_NS // 2
 
 
 class Candidate(Struct, frozen=True):
-    """A new leader. The fresh cluster id counts only for the first leader ever."""
+    """A member that is about to become PD leader. `fresh_cluster_id` is used only if the cluster has no id yet."""
 
     member_id: int
     fresh_cluster_id: int
-    read_cluster_id: int = 0  # in etcd's keys, when the member started; 0 if it has not looked yet
+    read_cluster_id: int = 0  # the cluster id that the member read from etcd at startup; 0 if not read yet
 
 
 class LeadershipStart(Struct, frozen=True):
-    """Where the timestamps and the ids of one leadership begin, and how far they were agreed on."""
+    """The timestamp range and id range initially reserved for a new PD leader."""
 
     first_ms: int
     bound_ms: int
     ids: tuple[int, int]
-    saved_ms: int  # the bound that the leader before has left
+    saved_ms: int  # the timestamp bound saved by the previous leader
 
 
 def first_command(candidate: Candidate, term: int, now_ms: int) -> drillpb.PdCommand:
-    """The first entry of a leadership. Once it is applied, so is everything before it: then the leader may serve."""
+    """Build the first command that a new PD leader proposes.
+
+    Once this command is applied, all earlier entries have been applied too, and the leader may serve requests.
+    """
     lead = drillpb.PdLead(
         member_id=candidate.member_id,
         term=term,
@@ -78,27 +84,30 @@ def first_command(candidate: Candidate, term: int, now_ms: int) -> drillpb.PdCom
 
 
 def start_of(outcome: CommandOutcome, cluster: ClusterState) -> LeadershipStart:
-    """The results of the first entry, from the state to which it was just applied."""
+    """Return the timestamps and ids reserved by a leader's first command. Call right after that command is applied."""
     window = (cluster.ids_end - ID_WINDOW, cluster.ids_end)
     return LeadershipStart(outcome.value, outcome.value + TSO_WINDOW_MS, window, outcome.answer)
 
 
 class Proposal(Struct, frozen=True):
-    """A command for the log. Its driver says what became of it: `settle`, or `drop` if that is not known."""
+    """A command to propose to Raft.
+
+    The driver must report back by calling `settle` with the outcome, or `drop` if the outcome is unknown.
+    """
 
     command: drillpb.PdCommand
-    heartbeat: pdpb.RegionHeartbeatRequest | None = None  # the one that brought it, and waits for it
+    heartbeat: pdpb.RegionHeartbeatRequest | None = None  # the heartbeat to process once the command is applied
 
 
 class StoreResponse(Struct, frozen=True):
-    """An answer for the store that leads a region. A store whose stream is not there gets it later or never."""
+    """A heartbeat response for the store that leads a region. It is delayed or dropped if the store has no stream."""
 
     store_id: int
     response: pdpb.RegionHeartbeatResponse
 
 
 class CoordinatorNote(Struct, frozen=True):
-    """A line for the log."""
+    """A message for PD's log file."""
 
     message: str
     fields: dict[str, Any]
@@ -106,12 +115,12 @@ class CoordinatorNote(Struct, frozen=True):
 
 
 class CoordinatorOutput(Struct):
-    """The work that the coordinator asks for."""
+    """The actions that the coordinator's driver must perform."""
 
     proposals: list[Proposal] = field(default_factory=list)
     sends: list[StoreResponse] = field(default_factory=list)
     notes: list[CoordinatorNote] = field(default_factory=list)
-    wants_tick: bool = False  # now, rather than at the usual time
+    wants_tick: bool = False  # tick immediately instead of waiting for the timer
 
 
 class Coordinator:
@@ -120,7 +129,7 @@ class Coordinator:
         self.settings = settings
         self.reports = Reports()
         self.placement = Placement(cluster, self.reports, self._placing, self.take_id)
-        self.recovery: UnsafeRecovery | None = None  # the latest
+        self.recovery: UnsafeRecovery | None = None  # the current or most recent recovery
         self._stages_noted = 0
         self.departures = Departures()
         self.events = Events()
@@ -130,12 +139,12 @@ class Coordinator:
         self.placement.flows.watch(self.written, self.read)
         self._next_id, self._ids_end = ids
         self._is_widening = False
-        self._under_way: Counter[int] = Counter()  # region -> its heartbeats on their way through the log
-        self._beats: dict[int, int] = {}  # store -> the time of its heartbeat on its way into the log
+        self._under_way: Counter[int] = Counter()  # region id -> number of heartbeat proposals in flight
+        self._beats: dict[int, int] = {}  # store id -> last heartbeat time proposed to Raft
         self._output = CoordinatorOutput()
 
     def take_output(self) -> CoordinatorOutput:
-        """The pending output; to be taken after every call, also after one of `placement`."""
+        """Return and clear the pending output. Call this after every call to the coordinator or its `placement`."""
         self._take_operator_changes()
         self._take_scheduler_changes()
         self._take_recovery_stages()
@@ -145,7 +154,7 @@ class Coordinator:
     # ---- commands ----
 
     def settle(self, proposal: Proposal, outcome: CommandOutcome, now_ns: int) -> None:
-        """A command was applied, and this came of it."""
+        """Handle the outcome of a proposal that has been applied."""
         if proposal.command.HasField("allot_ids"):
             self._take_window(outcome.value)
         if proposal.command.HasField("forget_region"):
@@ -161,7 +170,7 @@ class Coordinator:
         self._apply_heartbeat(proposal.heartbeat, now_ns)
 
     def drop(self, proposal: Proposal) -> None:
-        """A command got lost, or nobody knows: its leadership is over or soon will be."""
+        """Clean up after a proposal that was lost, or whose outcome is unknown, because of a leader change."""
         if proposal.command.HasField("allot_ids"):
             self._is_widening = False
         if proposal.heartbeat is not None:
@@ -176,7 +185,7 @@ class Coordinator:
     # ---- ids ----
 
     def take_id(self) -> int:
-        """A fresh id if one is at hand, else 0. It was never given before and never will be again."""
+        """Allocate a cluster-unique id, or return 0 if the reserved ids have run out."""
         if self._ids_end - self._next_id <= ID_RESERVE:
             self.widen_ids()
         if self._next_id == self._ids_end:
@@ -192,7 +201,7 @@ class Coordinator:
     def _take_window(self, end: int) -> None:
         self._is_widening = False
         if self._ids_end != end - ID_WINDOW:
-            self._next_id = end - ID_WINDOW  # the windows do not meet: what is left of the old one is dropped
+            self._next_id = end - ID_WINDOW  # the windows are not contiguous, so skip the rest of the old window
         self._ids_end = end
 
     # ---- stores ----
@@ -202,7 +211,7 @@ class Coordinator:
         return state_name(with_heartbeat, now_ns, self.settings.down_after_ns())
 
     def on_store_heartbeat(self, stats: pdpb.StoreStats, now_ns: int) -> Refusal | None:
-        """Takes a store's heartbeat in; says why not, if not."""
+        """Process a store heartbeat. Return the error if the store is unknown or a tombstone."""
         store = self.cluster.stores.get(stats.store_id)
         if store is None:
             return Refusal(pdpb.UNKNOWN, f"store {stats.store_id} not found")
@@ -218,7 +227,7 @@ class Coordinator:
         return None
 
     def _keep_beats(self) -> None:
-        """Those of all stores at once, because it is rounds of the log that are dear."""
+        """Persist the heartbeat times of all stores in one batch, because Raft round trips are expensive."""
         for store in self.cluster.stores.values():
             heartbeat_ns = self.reports.last_heartbeat_ns(store)
             if heartbeat_ns - self._kept_beat_ns(store) > BEAT_ALONG_NS:
@@ -249,13 +258,17 @@ class Coordinator:
         return replace(placing, halt_scheduling=True) if self.is_recovering else placing
 
     def begin_recovery(self, failed: Set[int], timeout_s: int, now_ns: int) -> None:
-        """The failed stores are tombstones already. With none, all count as failed that PD has given up or lacks."""
+        """Start an unsafe recovery. The stores in `failed` must already be tombstones.
+
+        If `failed` is empty, every store that is a tombstone, physically destroyed or unknown to PD is treated as
+        failed.
+        """
         stores = self.cluster.stores.values()
         alive = [store.id for store in stores if store.state != metapb.Tombstone and not store.physically_destroyed]
         self.recovery, self._stages_noted = UnsafeRecovery(failed, alive, self.take_id, now_ns, timeout_s), 0
 
     def recovery_plan(self, request: pdpb.StoreHeartbeatRequest, now_ns: int) -> pdpb.RecoveryPlan | None:
-        """Takes the report in a store's heartbeat, and gives the plan for the answer."""
+        """Process the recovery report in a store heartbeat, and return the plan to send back, if any."""
         if self.recovery is None or not self.recovery.is_running:
             return None
         report = request.store_report if request.HasField("store_report") else None
@@ -274,9 +287,10 @@ class Coordinator:
     # ---- regions ----
 
     def on_region_heartbeat(self, request: pdpb.RegionHeartbeatRequest, now_ns: int) -> None:
-        """Takes a region's heartbeat in; a change of its meta goes through the log first.
+        """Process a region heartbeat, first replicating the region's metadata through Raft if it has changed.
 
-        None overtakes an earlier one of its region there: what that one says would be believed last.
+        While an earlier heartbeat for the region is in flight, later heartbeats also go through Raft. Otherwise the
+        older data would be applied last.
         """
         self.events.heartbeat(self.cluster.stores.get(request.leader.store_id), "recv")
         regions = self.cluster.regions
@@ -308,12 +322,12 @@ class Coordinator:
         fields = {"region_id": request.region.id, "error": message}
         self._output.notes.append(CoordinatorNote("region heartbeat refused", fields, is_warning=True))
 
-    # ---- the passing of time ----
+    # ---- periodic work ----
 
     def tick(self, now_ns: int) -> bool:
-        """Steps are sent again, regions checked, the cluster balanced, each when its time has come.
+        """Run the periodic work that is due: resending steps, checking regions and balancing the cluster.
 
-        One call does little. True means that the next call should be soon.
+        Each call does only a small amount of work. Return True if the caller should call again soon.
         """
         if now_ns - self._checked_ns >= CHECK_EVERY_NS:
             self._checked_ns = now_ns
@@ -321,7 +335,7 @@ class Coordinator:
         return self.placement.tick(now_ns)
 
     def _check_cluster(self, now_ns: int) -> None:
-        """Compare the reported regions with the known ones."""
+        """Drop stale region statistics, check the stores being removed and persist the initial settings."""
         if len(self.reports.regions) > len(self.cluster.regions):
             self.reports.keep_only(self.cluster)
         for hot in (self.written, self.read):
@@ -332,7 +346,7 @@ class Coordinator:
             self._keep_settings()
 
     def _keep_settings(self) -> None:
-        """As PD does: what the first leader's file said is the cluster's, whatever other files say later."""
+        """Persist the first leader's settings. As in the real PD, they override later configuration files."""
         self._has_kept_settings = True
         options, kept = self.settings.options, self.cluster.settings
         first = unkept(options.placing, kept) | {
@@ -371,7 +385,7 @@ class Coordinator:
 
     def _note_end(self, operator: PlacementOperator) -> None:
         if not operator.started_ns:
-            return  # it was never let in
+            return  # the operator was rejected before it started
         if operator.status is OperatorState.SUCCESS:
             spent_s = (operator.ended_ns - operator.started_ns) / 10**9
             self.events.operator_finished(operator.desc, spent_s)

@@ -1,9 +1,11 @@
-"""Stores that leave: which can become tombstones, how far the others have come, and which tombstones are old.
+"""Tracks store removal: reports progress, turns drained stores into tombstones and deletes old tombstones.
 
-Rules: PD checks every ten seconds. A store that is Offline and empty becomes a tombstone; the size of its regions at
-each check is its history, from which speed and remaining time are computed as PD does it: over the last ten minutes,
-and without end while nothing moves. The histories are the leader's own and begin again with each leadership. It moves
-no region.
+PD checks every ten seconds. An Offline store with no regions becomes a tombstone. Each check also samples the store's
+total region size. As in the real PD, the speed and remaining time are computed over the last ten minutes, and the
+remaining time is effectively infinite while nothing moves.
+
+The samples are kept in the leader's memory, so they restart after a leader change. The regions themselves are moved
+by `checkers`.
 """
 
 from __future__ import annotations
@@ -19,15 +21,15 @@ from drillyard.emulator.placement.stores import TOMBSTONE_KEPT_NS
 from drillyard.wire import drillpb, metapb
 
 CHECK_EVERY_NS = 10 * 10**9
-WINDOW = 61  # checks: ten minutes
+WINDOW = 61  # number of samples, covering ten minutes
 FOREVER_S = sys.float_info.max
 
 
 class RemovalProgress(Struct, frozen=True):
-    """How far a store has come. `fraction` is 1 when nothing is left."""
+    """Progress in draining a store. `fraction` reaches 1 when the store is empty."""
 
     fraction: float
-    speed: float  # MiB a second
+    speed: float  # MiB per second
     left_s: float
 
 
@@ -49,18 +51,18 @@ class Departures:
         self._check_at_ns = 0
 
     def progress(self) -> dict[int, RemovalProgress]:
-        """Of the stores that are leaving now."""
+        """Return the progress of each store that is being removed."""
         return {store_id: history.progress() for store_id, history in sorted(self._histories.items())}
 
     def check(self, cluster: ClusterState, reports: Reports, now_ns: int) -> list[drillpb.PdCommand]:
-        """The commands for leaving stores; between two checks, none."""
+        """Update the removal progress and, if a check is due, return commands that tombstone or delete empty stores."""
         leaving = {store.id for store in cluster.stores.values() if store.state == metapb.Offline}
         for store_id in self._histories.keys() - leaving:
             del self._histories[store_id]
         is_due = now_ns >= self._check_at_ns
         if not is_due and leaving <= self._histories.keys():
             return []
-        sizes = _sizes(cluster, reports) if leaving else {}  # a walk over all regions
+        sizes = _sizes(cluster, reports) if leaving else {}  # expensive: scans all regions
         for store_id in leaving:
             size = float(sizes.get(store_id, 0))
             if store_id not in self._histories:

@@ -1,21 +1,22 @@
-"""PURE: where PD keeps its own things in etcd's keys, and how they are written there: names and forms of the real PD.
+"""The etcd keys under which PD stores its own data.
 
-Tools and clients read some of these keys themselves.
+Key names and value formats match the real PD, because tools and clients read some of these keys directly.
 """
 
 from __future__ import annotations
 
-NO_KEYSPACE = 0xFFFFFFFF  # for clients that use none
+NO_KEYSPACE = 0xFFFFFFFF  # keyspace id for clients that do not use keyspaces
 MOST_KEYSPACES = 1 << 24
 TIDB_KEYSPACES = b"/keyspaces/tidb/"
-TEMPORARY = b"/config/ttl/"  # settings that were given with `ttlSecond`
+TEMPORARY = b"/config/ttl/"  # prefix for temporary settings, set with `ttlSecond`
 RESOURCE_GROUPS = b"resource_group/settings/"
-DEFAULT_RESOURCE_GROUP = (  # and its value: a resource_manager.ResourceGroup of the middle priority, without a limit
+# (key, value). The value is a serialised resource_manager.ResourceGroup with medium priority and no limit.
+DEFAULT_RESOURCE_GROUP = (
     RESOURCE_GROUPS + b"default",
     b"\n\x07default\x10\x01\x1a\x15\n\x13\n\x11\x08\xff\xff\xff\xff\x07\x10" + b"\xff" * 9 + b"\x01(\x08",
 )
 
-RESOURCE_CONTROLLER = (  # and what clients who count their use reckon with
+RESOURCE_CONTROLLER = (  # (key, value). Clients use these costs to compute their request unit consumption.
     b"resource_group/controller",
     b'{"degraded-mode-wait-duration":"0s","ltb-max-wait-duration":"30s","request-unit":{"read-base-cost":0.125,'
     b'"read-per-batch-base-cost":0.5,"read-cost-per-byte":0.0000152587890625,"write-base-cost":1,'
@@ -32,12 +33,12 @@ def root(cluster_id: int) -> str:
 
 
 def alloc_id(cluster_id: int) -> bytes:
-    """The highest id that may have been given away."""
+    """Return the key that holds the highest id that may have been allocated."""
     return f"{root(cluster_id)}/alloc_id".encode()
 
 
 def timestamp(cluster_id: int) -> bytes:
-    """The bound of timestamps, in nanoseconds."""
+    """Return the key that holds the upper bound for timestamps, in nanoseconds."""
     return f"{root(cluster_id)}/timestamp".encode()
 
 
@@ -50,17 +51,17 @@ def store(cluster_id: int, store_id: int) -> bytes:
 
 
 def leader(cluster_id: int) -> bytes:
-    """A pdpb.Member."""
+    """Return the key that holds the PD leader, as a serialised pdpb.Member."""
     return f"{root(cluster_id)}/leader".encode()
 
 
 def cluster(cluster_id: int) -> bytes:
-    """A metapb.Cluster."""
+    """Return the key that holds the cluster metadata, as a serialised metapb.Cluster."""
     return f"{root(cluster_id)}/raft".encode()
 
 
 def stores(cluster_id: int) -> bytes:
-    """A metapb.Store for each, under its number of twenty digits."""
+    """Return the key prefix for store metadata. Each key ends in a 20-digit store id and holds a metapb.Store."""
     return f"{root(cluster_id)}/raft/s/".encode()
 
 
@@ -84,7 +85,7 @@ def keyspace_id(cluster_id: int, name: str) -> bytes:
     return f"{root(cluster_id)}/keyspaces/id/{name}".encode()
 
 
-# ---- garbage collection, of a keyspace that manages its own or of all others together ----
+# ---- garbage collection (NO_KEYSPACE selects the keys shared by all keyspaces without their own GC) ----
 
 
 def gc_safe_point(cluster_id: int, keyspace_id: int) -> bytes:
@@ -98,7 +99,7 @@ def txn_safe_point(keyspace_id: int) -> bytes:
 
 
 def min_start_ts(keyspace_id: int) -> bytes:
-    """Below it, each TiDB of an older version writes the start of its oldest transaction."""
+    """Return the key prefix under which older TiDB versions record their oldest transaction's start timestamp."""
     return f"{_tidb(keyspace_id)}/server/minstartts/".encode()
 
 

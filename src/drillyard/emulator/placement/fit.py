@@ -1,11 +1,12 @@
-"""How well a region's peers fit a placement rule of PD, and which store would serve it best.
+"""Matches a region's peers against the placement rule, and selects the best store for a new peer.
 
-The rule: `max-replicas` voters on stores that meet its constraints, spread by `location-labels`, where two stores
-differ the more the earlier in the list is the first label in which they differ; a store without a label is nowhere
-apart. Several rules at once, and other roles, are not emulated.
+The rule requires `max-replicas` voters on stores that meet its label constraints, spread out according to
+`location-labels`. A difference in an earlier label gives better isolation than a difference in a later label. A
+missing label never counts as a difference. Multiple rules and other roles are not emulated.
 
-A store is chosen in two stages, as PD does: first by what lasts (its state, its space, its place), then by what passes
-(silence, load, the tokens of its limit). So a store that is busy now is waited for, rather than a worse place taken.
+As in PD, stores are filtered in two stages: first by long-term conditions (state, free space, location), then by
+temporary conditions (missed heartbeats, load, store limit). If the best store is temporarily busy, PD therefore waits
+instead of choosing a worse location.
 """
 
 from __future__ import annotations
@@ -26,7 +27,7 @@ LABEL_BASE = 100
 
 
 class Fit(Struct, frozen=True):
-    """Which peers the rule counts, and which are beyond it."""
+    """A region's peers, divided into those that match the placement rule and the surplus (orphans)."""
 
     count: int
     peers: tuple[metapb.Peer, ...]
@@ -38,12 +39,15 @@ class Fit(Struct, frozen=True):
 
     @property
     def loose(self) -> list[metapb.Peer]:
-        """Counted, though they do not vote yet."""
+        """The matched peers that are still learners and need to be promoted."""
         return [peer for peer in self.peers if peer.role == metapb.Learner]
 
 
 def fit(region: RegionView, cluster_view: ClusterView) -> Fit:
-    """The peers that serve the rule best: as many as it wants, voters first, well apart, healthy, and old."""
+    """Select up to `max-replicas` peers that best satisfy the placement rule, and mark the rest as orphans.
+
+    The selection prefers voters, then better isolation, then healthier peers, then older peers.
+    """
     count = cluster_view.placing.max_replicas
     known = [peer for peer in region.peers if _may_hold(cluster_view.store(peer.store_id), cluster_view.placing)]
     known.sort(key=lambda peer: (-_health(region, peer), peer.id))
@@ -62,7 +66,7 @@ def fit(region: RegionView, cluster_view: ClusterView) -> Fit:
 
 
 def _may_hold(store: StoreView | None, placing: PlacementSettings) -> bool:
-    """Whether the rule lets a store have peers."""
+    """True if the store exists and the placement rule allows peers on it."""
     if store is None or not placing.enable_placement_rules:
         return store is not None
     return matches(store.labels, placing.constraints)
@@ -77,11 +81,11 @@ def _health(region: RegionView, peer: metapb.Peer) -> int:
     return 0 if peer.id in region.down else 1 if peer.id in region.pending else 2
 
 
-# ---- places ----
+# ---- location isolation ----
 
 
 def difference(one: StoreView, other: StoreView, labels: Sequence[str]) -> int:
-    """At which label two stores are apart; -1 if at none."""
+    """Return the index of the first label on which the two stores differ, or -1 if there is no difference."""
     for place, label in enumerate(labels):
         mine, yours = one.labels.get(label, ""), other.labels.get(label, "")
         if mine and yours and mine.lower() != yours.lower():
@@ -90,7 +94,7 @@ def difference(one: StoreView, other: StoreView, labels: Sequence[str]) -> int:
 
 
 def distinctness(store: StoreView, others: Iterable[StoreView], labels: Sequence[str]) -> float:
-    """How far a store is from others; more is better."""
+    """Score how well `store` is isolated from `others`. Higher is better."""
     places = (difference(store, other, labels) for other in others if other.id != store.id)
     return sum(float(LABEL_BASE ** (len(labels) - place - 1)) for place in places if place >= 0)
 
@@ -106,16 +110,16 @@ def isolation(stores: Sequence[StoreView], cluster_view: ClusterView) -> float:
 
 
 class Chooser:
-    """Chooses stores for one region, by one picture."""
+    """Selects source and target stores for a region's peers, based on one cluster view."""
 
     def __init__(self, cluster_view: ClusterView, limits: StoreLimits, influence: Callable[[], Influence]) -> None:
         self.cluster_view = cluster_view
-        self.unled: frozenset[int] = frozenset()  # stores that take no leader because somebody said so
+        self.unled: frozenset[int] = frozenset()  # stores barred from receiving leaders by a scheduler or label
         self._limits = limits
         self._influence = influence
 
     def score(self, store: StoreView) -> tuple[float, int, int]:
-        """Less is a better place for one more peer; what is on its way there counts."""
+        """Return a sort key that ranks the best store for a new peer first, taking moves in flight into account."""
         coming = self._influence().stores.get(store.id)
         size, count = (coming.region_size, coming.regions) if coming is not None else (0, 0)
         placing = self.cluster_view.placing
@@ -125,7 +129,7 @@ class Chooser:
         return store.is_usable and store.id not in self.unled
 
     def may_stay(self, store: StoreView) -> bool:
-        """Whether peers may be put there at all: conditions that last."""
+        """True if the store meets the long-term conditions for holding peers: state, labels and free space."""
         return (
             store.is_up
             and _may_hold(store, self.cluster_view.placing)
@@ -135,7 +139,7 @@ class Chooser:
         )
 
     def may_take(self, store: StoreView) -> bool:
-        """Whether it can take a peer at this moment: conditions that pass."""
+        """True if the store's current load and store limit allow adding a peer."""
         placing = self.cluster_view.placing
         return (
             store.is_usable
@@ -145,7 +149,7 @@ class Chooser:
         )
 
     def may_give(self, store: StoreView) -> bool:
-        """Whether a peer can be moved away from it at this moment."""
+        """True if the store's current load and store limit allow removing a peer."""
         return (
             not store.is_busy
             and store.snapshots <= self.cluster_view.placing.max_snapshot_count
@@ -153,7 +157,10 @@ class Chooser:
         )
 
     def to_add(self, region: RegionView, others: Sequence[StoreView], better_than: float = -1.0) -> StoreView | None:
-        """The store for one more peer beside others; further from them than `better_than`, if that is given."""
+        """Return the best store for a new peer, or None if no store is available.
+
+        `others` are the stores of the remaining peers. The new store's isolation score must exceed `better_than`.
+        """
         placing = self.cluster_view.placing
         labels = placing.location_labels
         held = region.stores
@@ -173,7 +180,7 @@ class Chooser:
         return self.to_add(region, [store for store in self._stores(counted) if store.id != peer.store_id])
 
     def to_improve(self, region: RegionView, counted: Fit) -> tuple[StoreView, StoreView] | None:
-        """From which store to which a peer should move so that the region is better spread, if it can be."""
+        """Return the (source, target) stores of a move that improves the region's isolation, or None."""
         labels = self.cluster_view.placing.location_labels
         stores = self._stores(counted) if labels else []
         giving = [store for store in stores if self.may_give(store)]
@@ -187,7 +194,7 @@ class Chooser:
         return None if better is None else (worst, better)
 
     def keeps_place(self, region: RegionView, source: StoreView, target: StoreView) -> bool:
-        """Whether a region is spread no worse with a peer on the target rather than on the source."""
+        """True if moving a peer from `source` to `target` does not reduce the region's isolation."""
         labels = self.cluster_view.placing.location_labels
         known = (self.cluster_view.store(store_id) for store_id in region.stores)
         others = [store for store in known if store is not None and store.id != source.id]
@@ -195,7 +202,7 @@ class Chooser:
         return is_far and self._is_isolated(target, others)
 
     def _is_isolated(self, store: StoreView, others: Sequence[StoreView]) -> bool:
-        """The isolation level, if there is one, may not be given up for any peer."""
+        """True if `store` is isolated from all `others` at the configured `isolation-level`, or no level is set."""
         placing = self.cluster_view.placing
         labels, level = placing.location_labels, placing.isolation_level
         if level not in labels:

@@ -1,4 +1,4 @@
-"""PURE: protobuf messages as a Go program prints them, such as id:1 address:"tikv0:20160". Errors of PD have them."""
+"""Formats protobuf messages as Go does (`id:1 address:"tikv0:20160"`), for use in PD's error messages."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from google.protobuf.message import Message
 
 
 def go_text(message: Message | None) -> str:
-    """Each field that is set, and a space after each."""
+    """Format the populated fields of a message as `name:value`, each followed by a space."""
     if message is None:
         return "<nil>"
     shown = []

@@ -1,9 +1,10 @@
-"""Where the load of hot peers should go: one leader or one peer at a time, from the store that carries most.
+"""Hot region balancing: moves one leader or peer at a time away from the most loaded store.
 
-Rules: flow is reported a minute late, so what was moved lately is left alone for three samples, and its flow is counted
-where it went. A move must help: afterwards its target carries clearly less than its source did before. Leaders are
-transferred where that is enough, because that is cheap; peers are moved otherwise. Bytes decide, keys do not: a
-simplification of the real one, which ranks moves by several dimensions at once.
+Traffic is reported up to a minute late, so a moved region is left alone for three sample periods, and its traffic is
+attributed to the target store in the meantime. A move is made only if it leaves the target clearly less loaded than
+the source was. Leader transfers are cheap, so they are tried before peer moves.
+
+Only byte rates are compared. The real PD ranks moves by several dimensions.
 """
 
 from __future__ import annotations
@@ -15,8 +16,8 @@ from msgspec import Struct
 from drillyard.emulator.placement.cluster_view import ClusterView, RegionView, StoreView
 from drillyard.emulator.placement.hotspots import READ, WRITE, HotPeer, HotPeers
 
-TOLERANCE = 1.05  # how much more than the mean a store may carry
-GAIN = 0.95  # what a target carries afterwards, at most, of what the source carried
+TOLERANCE = 1.05  # a store is overloaded above this multiple of the mean load
+GAIN = 0.95  # after a move, the target's load must be below this fraction of the source's original load
 QUIET_NS = 3 * WRITE.sample_s * 10**9
 
 
@@ -33,24 +34,24 @@ MayGo = Callable[[RegionView, StoreView, StoreView], bool]
 
 
 class AllowedMoves(Struct, frozen=True):
-    """Whether a region's leadership, or its peer, may go from one store to another."""
+    """Predicates that decide whether a leader transfer or a peer move between two stores is allowed."""
 
     transfer: MayGo
     move: MayGo
 
 
 class Flows:
-    """The traffic of regions, and the latest moves because of it."""
+    """Plans hot region moves from the traffic statistics, and tracks recent moves."""
 
     def __init__(self) -> None:
         self._kinds = {"write": HotPeers(WRITE), "read": HotPeers(READ)}
-        self._recent: dict[int, tuple[int, HotRegionMove]] = {}  # by region
+        self._recent: dict[int, tuple[int, HotRegionMove]] = {}  # region id -> (time, move)
 
     def watch(self, written: HotPeers, read: HotPeers) -> None:
         self._kinds = {"write": written, "read": read}
 
     def regions(self, hits: int) -> frozenset[int]:
-        """The regions that have a hot peer."""
+        """Return the ids of the regions that have a hot peer."""
         peers = (each for kind in self._kinds.values() for hot in kind.hot(hits).values() for each in hot)
         return frozenset(peer.region_id for peer in peers)
 
@@ -58,7 +59,7 @@ class Flows:
         self._recent[move.region_id] = (now_ns, move)
 
     def relief(self, kind: str, cluster_view: ClusterView, freedom: AllowedMoves) -> HotRegionMove | None:
-        """The move that relieves the most loaded store, if there is one that helps. The hottest peers come first."""
+        """Return a move that relieves the most loaded store, or None. The hottest peers are tried first."""
         now_ns = cluster_view.now_ns
         self._recent = {each: made for each, made in self._recent.items() if now_ns - made[0] < QUIET_NS}
         hot = self._kinds[kind].hot(cluster_view.placing.hot_region_cache_hits_threshold)
@@ -79,7 +80,7 @@ class Flows:
     def _loads(
         self, kind: str, hot: dict[int, list[HotPeer]], cluster_view: ClusterView, *, is_transfer: bool
     ) -> dict[int, float]:
-        """The load of each store, with pending moves. A transfer shifts the load of leaders, a move all of it."""
+        """Return each store's byte rate, adjusted for recent moves. With `is_transfer`, only leaders are counted."""
         loads = {
             store_id: sum(peer.byte_rate for peer in hot.get(store_id, []) if peer.is_leader or not is_transfer)
             for store_id, store in cluster_view.stores.items()

@@ -1,12 +1,14 @@
-"""Which peers are hot: those through which much is written or read for some time, as PD determines it.
+"""Detects hot peers (peers with sustained heavy read or write traffic) in the same way as PD.
 
-Rules: what is written is reported for each region by its leader, and counts for every peer; what is read, for each peer
-by its store. Reports add up to a sample: a minute for writes, ten seconds for reads. A peer is taken in when one report
-reaches a threshold, becomes hotter with each sample that does and colder with each that does not, and is forgotten
-after some cold samples or when it is not reported. What it is said to carry is the median of its last five samples, so
-that one burst makes nobody hot. It remembers for one leadership only, and moves nothing.
+A region's leader reports write traffic, which is attributed to all its peers. Stores report read traffic per peer.
+Reports are aggregated into samples of one minute for writes and ten seconds for reads.
 
-Requests are not counted here: no store of the emulator reports them.
+A peer is tracked once a report reaches a threshold. Its hot degree rises with each sample that reaches the threshold
+and falls with each sample that does not. The peer is dropped after several cold samples, or when its reports stop.
+Its rate is the median of the last five samples, so a single burst does not make it hot.
+
+The statistics are lost on a PD leader change. Query rates are not tracked, because emulated stores do not report
+them. Moves are planned in `hot_balance`.
 """
 
 from __future__ import annotations
@@ -19,22 +21,23 @@ from msgspec import Struct, field
 
 from drillyard.wire import metapb
 
-TOP = 60  # peers of a store, above which the threshold follows the least of them
+TOP = 60  # once a store has this many hot peers, its thresholds follow the coldest of its top N peers
 TOP_RATIO = 0.8
 SAMPLES = 5
 SHORTEST_REPORT_S = 3
 SAMPLES_MISSED = 3
-THRESHOLD_NS = 8 * 10**9  # so long a threshold counts, as in PD: to make one is a walk over a store's peers
+# As in PD, thresholds are cached for this long, because computing them scans all of a store's hot peers.
+THRESHOLD_NS = 8 * 10**9
 
 
 class HotspotKind(Struct, frozen=True):
-    """Writes or reads: when a peer counts as hot. Rates are of a second."""
+    """Hot peer detection parameters for reads or for writes. `bytes` and `keys` are thresholds per second."""
 
     name: str
     sample_s: int
     bytes: float
     keys: float
-    patience: int  # cold samples until a peer is forgotten
+    patience: int  # number of cold samples after which a peer is no longer tracked
 
 
 WRITE = HotspotKind("write", 60, 1 << 10, 32, 2)
@@ -42,7 +45,7 @@ READ = HotspotKind("read", 10, 8 << 10, 128, 12)
 
 
 class Flow(Struct, frozen=True):
-    """The traffic of one report."""
+    """The traffic reported in one heartbeat."""
 
     bytes: int
     keys: int
@@ -72,7 +75,7 @@ class HotPeer(Struct):
         return median(sample[1] for sample in self._samples) if self._samples else 0.0
 
     def add(self, flow: Flow, sample_s: int) -> tuple[float, float] | None:
-        """Takes a report in; the rates of the sample that it completes, if it does."""
+        """Add reported traffic to the current sample. Return (byte rate, key rate) if the sample is now complete."""
         self.last_report_ns = flow.now_ns
         self._bytes += flow.bytes
         self._keys += flow.keys
@@ -86,15 +89,15 @@ class HotPeer(Struct):
 
 
 class HotPeers:
-    """The hot peers of one kind."""
+    """Tracks hot peers for either reads or writes."""
 
     def __init__(self, kind: HotspotKind) -> None:
         self.kind = kind
-        self._peers: dict[int, dict[int, HotPeer]] = {}  # store -> region -> peer
-        self._made: dict[int, tuple[int, tuple[float, float]]] = {}  # store -> when its thresholds were made, and they
+        self._peers: dict[int, dict[int, HotPeer]] = {}  # store id -> region id -> peer
+        self._made: dict[int, tuple[int, tuple[float, float]]] = {}  # store id -> (time computed, thresholds)
 
     def on_heartbeat(self, region: metapb.Region, leader: metapb.Peer, store_id: int, flow: Flow) -> None:
-        """Records the traffic through the peer of a region on a store."""
+        """Record the traffic of the region's peer on the given store."""
         if flow.seconds < SHORTEST_REPORT_S:
             return
         peers = self._peers.setdefault(store_id, {})
@@ -120,7 +123,7 @@ class HotPeers:
                 del peers[region.id]
 
     def keep(self, region_of: Callable[[int], metapb.Region | None], now_ns: int) -> None:
-        """Forgets peers that are no more, and those that were not reported for long."""
+        """Drop peers that no longer exist or have not been reported for `SAMPLES_MISSED` sample periods."""
         oldest_ns = now_ns - SAMPLES_MISSED * self.kind.sample_s * 10**9
         for store_id, peers in self._peers.items():
             for region_id, peer in list(peers.items()):
@@ -130,7 +133,7 @@ class HotPeers:
                     del peers[region_id]
 
     def hot(self, hits: int) -> dict[int, list[HotPeer]]:
-        """Of each store, the peers that were hot often enough and are so now; the hottest first."""
+        """Return each store's currently hot peers, hottest first. A peer must have been hot for `hits` minutes."""
         least = hits * (WRITE.sample_s // self.kind.sample_s)
         return {
             store_id: sorted(

@@ -1,7 +1,7 @@
-"""PURE: the keyspaces of a cluster. Clients of API v2 live in one each; all others need none.
+"""Keyspace management. Each API v2 client works within one keyspace, and other clients do not use keyspaces.
 
-Rules: a keyspace is a record in etcd's keys, under its number and under its name, as in the real PD. The first one is
-always there and stays as it is. Who calls ends the revision.
+As in the real PD, a keyspace is stored in etcd and indexed by both id and name. The default keyspace always exists,
+and its state cannot be changed. The caller commits the etcd revision.
 """
 
 from __future__ import annotations
@@ -20,12 +20,12 @@ LAST_ID = etcd_keys.MOST_KEYSPACES - 1
 STATES = ("ENABLED", "DISABLED", "ARCHIVED", "TOMBSTONE")
 NOT_FOUND = "keyspace does not exist"
 EXISTS = "keyspace already exists"
-_NEXT = {0: (0, 1), 1: (0, 1, 2), 2: (2, 3), 3: (3,)}  # the states that may follow a state
+_NEXT = {0: (0, 1), 1: (0, 1, 2), 2: (2, 3), 3: (3,)}  # allowed state transitions, as indexes into STATES
 _NAME = re.compile(r"[-A-Za-z0-9_]+")
 
 
 class KeyspaceRefused(Exception):
-    """In PD's words."""
+    """A keyspace request was rejected. The message matches the real PD's."""
 
 
 class Keyspaces:
@@ -63,7 +63,7 @@ class Keyspaces:
         return self.get(int(kept.value))
 
     def range(self, start_id: int = 0, limit: int = 0) -> list[drillpb.PdKeyspace]:
-        """In the order of their numbers; no limit if it is 0."""
+        """Return the keyspaces in id order, starting at `start_id`. A `limit` of 0 means no limit."""
         if start_id > LAST_ID:
             raise KeyspaceRefused(f"startID of the scan {start_id} exceeds spaceID Max {LAST_ID}")
         end = etcd_keys.keyspaces(self._cluster_id)[:-1] + b"0"
@@ -73,7 +73,7 @@ class Keyspaces:
     # ---- writing ----
 
     def add_default(self, now_s: int) -> None:
-        """Every cluster has it."""
+        """Create the default keyspace if it does not exist."""
         if self._store.get(etcd_keys.keyspace(self._cluster_id, 0)) is None:
             self._put(drillpb.PdKeyspace(name=DEFAULT, created_at=now_s, state_changed_at=now_s))
 
@@ -110,13 +110,13 @@ class Keyspaces:
 
 
 def key_ranges(keyspace_id: int) -> list[tuple[bytes, bytes]]:
-    """Where the keys of a keyspace are in the order of all: raw ones, and those of transactions."""
+    """Return the keyspace's two encoded key ranges: raw and transactional."""
     firsts = [(ord(mode) << 24) + keyspace_id for mode in "rx"]
     return [(encode(first.to_bytes(4, "big")), encode((first + 1).to_bytes(4, "big"))) for first in firsts]
 
 
 def _decoded(kept: KeyValue) -> drillpb.PdKeyspace | None:
-    """None for what is no keyspace: clients can write anything."""
+    """Decode a keyspace record, or return None if it is malformed (etcd clients can write arbitrary values)."""
     try:
         return drillpb.PdKeyspace.FromString(kept.value)
     except DecodeError:

@@ -1,8 +1,8 @@
-"""Rules for PD's own group: which members may join and leave, and which should lead. Values only.
+"""Membership rules for PD's own Raft group: which members may join or leave, and which should lead.
 
-Rules: a group is changed only while it would still have a quorum of members that answer, as etcd protects it; a member
-that is away may always be removed. One comes in under a name and an address that nobody has, and never again under an
-id that was removed: without its old data it is a new member. Refusals are in the words of the real PD.
+As in etcd, a membership change must leave a quorum of active members. An unreachable member can always be removed. A
+new member needs a unique name and peer URL. A removed id is never reused, and a member that has lost its data must
+join as a new member. Error messages follow the real PD.
 """
 
 from __future__ import annotations
@@ -20,11 +20,11 @@ NO_MEMBER = "etcdserver: member not found"
 SAME_ADDRESS = "etcdserver: Peer URLs already exists"
 SAME_NAME = "missing data or join a duplicated pd"
 REMOVED = "this member was removed from the cluster"
-INCOMPLETE = "a member that joins has an id, a name, and peer URLs with scheme, host and port"
+INCOMPLETE = "a joining member needs an id, a name, and peer URLs with a scheme, host and port"
 
 
 class Membership(Struct, frozen=True):
-    """The group as its leader sees it. `active` are the voters that answer, the leader among them."""
+    """The leader's view of PD's Raft group. `active` holds the responsive voters, including the leader."""
 
     voters: frozenset[int]
     active: frozenset[int]
@@ -36,7 +36,7 @@ class Membership(Struct, frozen=True):
 
 
 def removal_mistake(membership: Membership, member_id: int) -> str:
-    """Why a member may not be removed now; nothing if it may."""
+    """Return an error message if the member cannot be removed now, or an empty string if it can."""
     if member_id not in membership.voters:
         return NO_MEMBER
     if len(membership.voters) == 1:
@@ -47,9 +47,9 @@ def removal_mistake(membership: Membership, member_id: int) -> str:
 
 
 def join_mistake(membership: Membership, new: drillpb.PdMember, known: Iterable[drillpb.PdMember]) -> str:
-    """Why a member may not come in now; nothing if it may, or has done so already."""
+    """Return an error message if the member cannot join now, or an empty string if it can or already has."""
     if not (new.id and new.name and new.peer_urls and all(map(_is_url, new.peer_urls))):
-        return INCOMPLETE  # it could never answer, and would count for the quorum from now on
+        return INCOMPLETE  # such a member could never respond, but would still count towards the quorum
     for member in known:
         if member.id == new.id and member.incarnation == new.incarnation:
             return ""
@@ -69,6 +69,6 @@ def _is_url(text: str) -> bool:
 
 
 def successor(priorities: Mapping[int, int], membership: Membership) -> int:
-    """The member that should lead instead of the one that does: of a higher priority, and answering; else 0."""
+    """Return the active member with the highest leader priority if it outranks the current leader, or else 0."""
     best = max(sorted(membership.active), key=lambda member_id: priorities.get(member_id, 0))
     return best if priorities.get(best, 0) > priorities.get(membership.leader, 0) else 0

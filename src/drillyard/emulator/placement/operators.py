@@ -1,8 +1,9 @@
-"""PD's operators: what is being done to one region, step by step, and what became of it.
+"""PD scheduling operators. An operator is a sequence of steps that changes one region.
 
-Rules: an operator is made for a region at one epoch, runs while it is the region's only one, and ends exactly once:
-finished, cancelled with a reason, replaced by one of a higher level, or out of time. Names, kinds and order are PD's,
-because people and tools read them. Whether it may run, and when a step is sent, is decided by `controller`.
+An operator is built for a specific region epoch, and a region runs only one operator at a time. Each operator ends
+exactly once: it succeeds, is cancelled with a reason, is replaced by an operator of higher priority, or times out.
+Names, kinds and their order match PD, because users and tools read them. The `controller` module admits operators and
+sends their steps.
 """
 
 from __future__ import annotations
@@ -20,7 +21,7 @@ SECOND_NS = 10**9
 
 
 class OperatorKind(IntFlag):
-    """The origin of an operator and its parts. The lowest flag decides which limit counts it."""
+    """Flags for a scheduling operator's origin and step types. The lowest set flag selects the schedule limit."""
 
     NONE = 0
     ADMIN = 1
@@ -44,7 +45,7 @@ class OperatorKind(IntFlag):
 
 
 class OperatorPriority(IntEnum):
-    """Of two operators for one region the higher one stays."""
+    """A scheduling operator's priority. A higher-priority operator replaces a running one on the same region."""
 
     LOW = 0
     MEDIUM = 1
@@ -77,7 +78,7 @@ _ON_THE_WIRE = {
 
 
 class CancelReason(StrEnum):
-    """Why an operator was cancelled."""
+    """The reason why a scheduling operator was cancelled."""
 
     REGION_NOT_FOUND = "region not found"
     EPOCH_NOT_MATCH = "epoch not match"
@@ -93,7 +94,7 @@ class PlacementOperator(Struct, eq=False):
     desc: str
     brief: str
     region_id: int
-    epoch: tuple[int, int]  # version and conf_ver when it was made
+    epoch: tuple[int, int]  # the region's (version, conf_ver) when the operator was built
     kind: OperatorKind
     size: int
     steps: tuple[OperatorStep, ...]
@@ -104,11 +105,11 @@ class PlacementOperator(Struct, eq=False):
     current: int = 0
     status: OperatorState = OperatorState.CREATED
     reason: str = ""
-    related: int = 0  # the other region of a merge
+    related: int = 0  # for a merge, the id of the other region
     timeout_ns: int = 0
     counted_as: OperatorKind = OperatorKind.NONE
     next_push_ns: int = 0
-    finished_ns: list[int] = field(default_factory=list)  # of each step done
+    finished_ns: list[int] = field(default_factory=list)  # completion time of each finished step
 
     def __post_init__(self) -> None:
         if OperatorKind.ADMIN in self.kind:
@@ -126,21 +127,21 @@ class PlacementOperator(Struct, eq=False):
 
     @property
     def age_ns(self) -> int:
-        """How long it ran; for one that did not succeed, since its last step was done."""
+        """The operator's running time. If it did not succeed, this is measured from its last finished step."""
         since = self.started_ns or self.created_ns
         if self.status is not OperatorState.SUCCESS and self.finished_ns:
             since = self.finished_ns[-1]
         return self.ended_ns - since
 
     def advance(self, region: RegionView, now_ns: int) -> OperatorStep | None:
-        """Counts off the steps that are done; the one to take next, if there is one."""
+        """Move past the finished steps and return the current step, or None if all steps are done."""
         while (step := self.step) is not None and step.is_finished(region):
             self.finished_ns.append(now_ns)
             self.current += 1
         return self.step
 
     def conf_changes(self, region: RegionView) -> int:
-        """How far its steps have moved the region's conf_ver; the current one may just have been taken."""
+        """Return how much this operator's steps, including the current step, have increased the region's conf_ver."""
         return sum(step.conf_changes(region) for step in self.steps[: self.current + 1])
 
     def is_late(self, now_ns: int) -> bool:
@@ -157,7 +158,7 @@ class PlacementOperator(Struct, eq=False):
 
 
 class CannotBuild(Exception):
-    """There is no operator for what was asked; why, in PD's words."""
+    """The requested scheduling operator cannot be built. The message follows the real PD's."""
 
 
 def split_operator(
@@ -175,7 +176,10 @@ def split_operator(
 def merge_operators(
     desc: str, source: RegionView, target: RegionView, kind: OperatorKind, align: Sequence[OperatorStep]
 ) -> tuple[PlacementOperator, PlacementOperator]:
-    """Both operators of a merge: `align` brings the source's peers to the target's stores first."""
+    """Build the source and target operators for a merge.
+
+    The steps in `align` run first, and move the source region's peers to the target region's stores.
+    """
     if source.is_joint or target.is_joint:
         raise CannotBuild("cannot merge regions which are in joint state")
     brief = f"merge: region {source.id} to {target.id}"

@@ -1,4 +1,4 @@
-"""The outcome of a command on PD's replicated state: a value, or a refusal in PD's words."""
+"""Result types for commands applied to PD's replicated state."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from drillyard.wire import pdpb
 
 
 class Refusal(Struct, frozen=True):
-    """Why a command was not carried out, in the words that PD's clients get."""
+    """The error that PD returns to a client for a rejected command."""
 
     type: pdpb.ErrorType
     message: str
@@ -23,10 +23,11 @@ class CommandRefused(Exception):
 
 
 class CommandOutcome(Struct, frozen=True):
-    """The outcome of a command. `value` is the end of an id window, a first timestamp, or a safe point.
+    """The result of applying a command to PD's replicated state.
 
-    `covered` are the regions that a new meta took the place of, beside its own. `answer` is that of an etcd command.
-    `ticket` is the command's, if it has one.
+    Depending on the command, `value` is the end of an id window, a timestamp or a safe point. `covered` lists the
+    other regions that a region update overlapped and replaced. `answer` holds any other result, such as an etcd
+    response. `ticket` is copied from the command.
     """
 
     value: int = 0

@@ -1,18 +1,19 @@
-"""PD's placement: where the peers and leaders of all regions should be, and how they get there.
+"""Entry point of PD's scheduling, which decides where region peers and leaders belong and moves them there.
 
-This is the way in; the parts read in this order:
+Read the related modules in this order:
 
-- `cluster_view`: the cluster as one decision sees it: what was agreed on, and what heartbeats reported.
-- `checkers`, with `fit`: what one region needs. They check a region whenever its leader reports it, and all of
-  them in a round, the patrol, because a region may need something since a *store* changed.
-- `schedulers`, with `hot_balance`: what is better for the cluster as a whole: balance, and what people ask for.
-- `builder`, `steps`, `operators`: a change of a region as steps that are safe in every order of events.
-- `controller`: which operators run, when a step is sent, how they end.
-- `scatter` and `requests`: what clients and people ask for.
+- `cluster_view` combines the replicated state and the heartbeat data into a read-only view.
+- `checkers` and `fit` repair individual regions. A region is checked on each of its heartbeats. A periodic patrol
+  also checks all regions, because a change to a store can affect them.
+- `schedulers` and `hot_balance` balance the whole cluster and run the schedulers that users add.
+- `builder`, `steps` and `operators` express a change to a region as a safe sequence of steps, called an operator.
+- `controller` admits operators, sends their steps and ends them.
+- `scatter` and `requests` handle explicit requests from clients and administrators.
 
-Rules: nothing is decided before the leaders of most regions have reported, because a new leader of PD knows little, or
-five minutes have passed. One operator a region. When leadership is lost, its operators are forgotten; the regions show
-the next leader what is left to do, and a step that was on its way is carried out or dropped by its epoch.
+A new PD leader has no heartbeat data, so it does not schedule until most regions have reported or five minutes have
+passed. A region has at most one operator. Operators are discarded on a leader change, and the next leader works out
+the remaining work from the regions' state. A store executes a step that was in flight only if its epoch still
+matches.
 """
 
 from __future__ import annotations
@@ -36,14 +37,14 @@ from drillyard.emulator.placement.settings import PlacementSettings
 from drillyard.emulator.placement.steps import SECOND_NS, Influence
 from drillyard.emulator.random_numbers import RandomNumbers
 
-PATROL_BATCH = 20  # regions that one round checks
+PATROL_BATCH = 20  # regions checked per patrol round
 REPORTED_PART = 0.8
 COLLECT_NS = 300 * SECOND_NS
 CHECKERS = ("learner", "replica", "rule", "split", "merge", "joint-state")
 
 
 class Placement:
-    """The placement of one leadership."""
+    """Runs the checkers, the schedulers and the operator controller during one PD leader's term."""
 
     def __init__(
         self,
@@ -65,15 +66,15 @@ class Placement:
         self._merges: MergeChecker | None = None
         self._began_ns = 0
         self._is_prepared = False
-        self._duties: deque[str] = deque()  # what is left of a round: two of its own, then a turn of each scheduler
+        self._duties: deque[str] = deque()  # tasks left in this round: "push", "patrol", then each scheduler
         self._cursor = b""
         self._patrolled_ns = 0
-        self._paused: dict[str, int] = {}  # checker -> until when
+        self._paused: dict[str, int] = {}  # checker name -> end of the pause
 
-    # ---- what happens ----
+    # ---- events ----
 
     def on_heartbeat(self, region_id: int, now_ns: int) -> None:
-        """A region's leader has reported it."""
+        """Advance the region's scheduling operator and run the checkers after a region heartbeat."""
         cluster_view = self.cluster_view(now_ns)
         region = cluster_view.region(region_id)
         if region is not None:
@@ -81,7 +82,7 @@ class Placement:
             self._check(region, cluster_view)
 
     def tick(self, now_ns: int) -> bool:
-        """Time passes: one duty of a round is done. True means that the round has more of them, due at once."""
+        """Run the next task of the scheduling round. Return True if more tasks are ready to run."""
         if not self._duties:
             self.schedulers.follow(self._cluster.settings)
             self._duties.extend(("push", "patrol", *self.schedulers.all))
@@ -99,20 +100,20 @@ class Placement:
         return bool(self._duties)
 
     def record_split(self, region_ids: list[int], now_ns: int) -> None:
-        """Ids were given out for splitting the first of these into itself and the others."""
+        """Record a split so that these regions (the original and the new ones) are not merged again too soon."""
         self._merge_checker(now_ns).record_split(region_ids, now_ns, self._placing().split_merge_interval)
 
     def pause_checker(self, name: str, now_ns: int, delay_s: int) -> None:
-        """For so many seconds; none ends a pause."""
+        """Pause a checker for `delay_s` seconds. A delay of 0 resumes it."""
         self._paused[name] = now_ns + delay_s * SECOND_NS
 
     def is_checker_paused(self, name: str, now_ns: int) -> bool:
         return now_ns < self._paused.get(name, 0)
 
-    # ---- tools, for those who ask for something ----
+    # ---- queries for the API handlers ----
 
     def condition_of(self, name: str, now_ns: int) -> SchedulerStatus | None:
-        """The state of a scheduler; None if it has not run yet."""
+        """Return a scheduler's diagnostic status, or None if it has not run yet."""
         scheduler = self.schedulers.all.get(name)
         if scheduler is None:
             return SchedulerStatus.DISABLED
@@ -141,7 +142,7 @@ class Placement:
             self._is_prepared = has_reported or now_ns - self._began_ns > COLLECT_NS
         return self._is_prepared
 
-    # ---- parts ----
+    # ---- internals ----
 
     def _merge_checker(self, now_ns: int) -> MergeChecker:
         if self._merges is None:
@@ -174,7 +175,7 @@ class Placement:
         self._cursor = batch[-1].end_key if len(batch) == PATROL_BATCH else b""
 
     def _check(self, region: RegionView, cluster_view: ClusterView) -> None:
-        """Gives a region the operator that it needs, if it has none and needs one."""
+        """Run the checkers on a region that has no running operator, and start any operators that they create."""
         if region.id in self.controller.running or not self.is_prepared(cluster_view.now_ns):
             return
         if cluster_view.placing.halt_scheduling:

@@ -1,7 +1,8 @@
-"""PURE: what PD writes into etcd's keys for others to read: who leads, and which stores there are.
+"""Mirrors PD's state, such as its leader and stores, into etcd keys for external tools to read.
 
-Rules: the keys and forms are those of the real PD. They follow the replicated state, in the same revision. Regions are
-left out, and so are settings, which have another form here. Numbers have eight bytes; other values say nothing.
+Keys and formats match the real PD. The keys are updated by the same command that changes the replicated state.
+Regions are not mirrored, and neither are settings, which the emulator stores in its own format. Numbers are eight
+bytes, big-endian, and values of any other length are ignored.
 """
 
 from __future__ import annotations
@@ -12,7 +13,7 @@ from drillyard.emulator.placement import etcd_keys
 from drillyard.emulator.placement.etcd.store import EtcdRange, EtcdStore
 from drillyard.wire import drillpb, metapb, pdpb
 
-# The commands after which something else may have to be there.
+# Commands after which the mirrored etcd keys may need updating.
 CHANGING = frozenset(
     (
         "lead",
@@ -32,7 +33,7 @@ CHANGING = frozenset(
 
 
 def publish(store: EtcdStore, cluster_id: int, wanted: Mapping[bytes, bytes]) -> None:
-    """Writes what is not there yet, and deletes the stores that are gone."""
+    """Write the new and changed records in `wanted`, and delete the keys of stores that it does not include."""
     for key, value in wanted.items():
         known = store.get(key)
         if known is None or known.value != value:
@@ -67,7 +68,7 @@ def records_of(
 
 
 def first_records_of(store: EtcdStore, cluster_id: int, is_bootstrapped: bool) -> dict[bytes, bytes]:
-    """The keys that PD writes only where they are missing, with what they hold."""
+    """Return the records that PD creates but never overwrites, using the existing value where there is one."""
     records = {etcd_keys.CLUSTER_ID: _number(cluster_id)}
     if is_bootstrapped:
         records[etcd_keys.cluster(cluster_id)] = metapb.Cluster(id=cluster_id).SerializeToString()
@@ -79,7 +80,7 @@ def publish_bound(store: EtcdStore, cluster_id: int, bound_ms: int) -> None:
 
 
 def number_at(store: EtcdStore, key: bytes) -> int | None:
-    """0 if the key is not there; None if its value is no number that PD could go on from."""
+    """Read an eight-byte integer from etcd. Return 0 if the key is missing, or None if the value is invalid."""
     known = store.get(key)
     if known is None:
         return 0

@@ -1,8 +1,8 @@
-"""PURE: labels of regions: the rules that give them, and what the labels of a region are.
+"""Region label rules: validation, storage and lookup.
 
-Rules: forms and messages are those of PD 8.1. Every keyspace has a rule of its own until somebody changes or deletes
-it. A region has a label if it lies wholly within the rule's ranges. The label `schedule` with the value `deny` keeps
-schedulers and merges away from a region, as clients want it that import data.
+Formats and messages match PD 8.1. Each keyspace has an implicit rule, which clients can change or delete. A rule
+labels a region only if the region lies entirely within one of its key ranges. Import tools use the label
+`schedule=deny` to exempt regions from schedulers and merges.
 """
 
 from __future__ import annotations
@@ -19,14 +19,15 @@ from drillyard.emulator.placement.sections import SettingLocation, SettingRefuse
 from drillyard.wire import metapb
 
 Json = Any
-KEPT_AS = "region-labels"  # in the replicated settings: rules by id, none where one was deleted
+# Key in the replicated settings. The value maps rule ids to rules, with null for a deleted keyspace rule.
+KEPT_AS = "region-labels"
 CONTENT = "[PD:region:ErrRegionRuleContent]invalid region rule content,"
 RANGE = ("start_key", "end_key")
-START = "%a %b %d %H:%M:%S UTC %Y"  # of a label that ends
+START = "%a %b %d %H:%M:%S UTC %Y"  # format of `start_at` in a label with a TTL
 
 
 def rules_of(settings: Mapping[str, str], keyspaces: Iterable[int], now_s: int) -> dict[str, Json]:
-    """The rules by id, without labels that have ended."""
+    """Return the label rules by id, omitting expired labels."""
     usual: dict[str, Json] = {f"keyspaces/{each}": _of_keyspace(each) for each in keyspaces}
     rules: dict[str, Json] = usual | json.loads(settings.get(KEPT_AS, "{}"))
     living = {}
@@ -38,7 +39,7 @@ def rules_of(settings: Mapping[str, str], keyspaces: Iterable[int], now_s: int) 
 
 
 def changed(settings: Mapping[str, str], sets: Sequence[Json], deletes: Sequence[str]) -> str:
-    """The rules as they are to be kept after a change."""
+    """Return the JSON to store after setting the rules in `sets` and deleting the ids in `deletes`."""
     kept: dict[str, Json] = json.loads(settings.get(KEPT_AS, "{}"))
     kept |= dict.fromkeys(deletes) | {rule["id"]: rule for rule in sets}
     return json.dumps({name: rule for name, rule in kept.items() if rule is not None or name.startswith("keyspaces/")})
@@ -50,11 +51,11 @@ def _of_keyspace(keyspace_id: int) -> Json:
     return {"id": f"keyspaces/{keyspace_id}", "index": 0, "labels": labels, "rule_type": "key-range", "data": ranges}
 
 
-# ---- what clients give ----
+# ---- parsing client input ----
 
 
 def read_rule(given: Mapping[str, Json], now_s: int) -> Json:
-    """A rule from JSON, checked; `SettingRefused` with PD's message."""
+    """Parse and validate a label rule. Raise `SettingRefused` with PD's message if it is invalid."""
     rule: Json = {"id": "", "index": 0, "labels": None, "rule_type": "", "data": None}
     for name, kind in (("id", "string"), ("index", "int"), ("rule_type", "string")):
         if given.get(name) is not None:
@@ -122,11 +123,11 @@ def _end_of(label: Mapping[str, str]) -> float:
     return began.timestamp() + read_duration(label["ttl"]) / 10**9
 
 
-# ---- the labels of a region ----
+# ---- label lookup ----
 
 
 def labels_of(rules: Mapping[str, Json], region: metapb.Region) -> dict[str, str]:
-    """Of several rules for one label that with the highest index counts."""
+    """Return a region's labels. If several rules set the same label, the rule with the highest index wins."""
     cuts = {bytes.fromhex(part[name]) for rule in rules.values() for part in rule["data"] for name in RANGE}
     if any(region.start_key < cut and (not region.end_key or cut < region.end_key) for cut in cuts):
         return {}
@@ -146,7 +147,7 @@ def _holds(part: Mapping[str, str], key: bytes) -> bool:
 
 
 def is_fixed(settings: Mapping[str, str], region: metapb.Region, now_s: int) -> bool:
-    """Whether schedulers and merges leave a region alone."""
+    """True if the region has the label `schedule=deny`, which exempts it from schedulers and merges."""
     kept = settings.get(KEPT_AS)
     if kept is None or "schedule" not in kept:
         return False

@@ -1,11 +1,12 @@
-"""How a PD member takes part in its Raft group: the order of writing, sending, applying and answering.
+"""Drives a PD member's Raft node: persists entries, sends messages, applies commands and responds, in a safe order.
 
-Pure; the server (`consensus`) and the simulation share it.
+This module does no I/O, so the server (`consensus`) and the simulation can share it.
 
-Rules: a command is answered after it was applied here, which is after a quorum has it on disk. A command whose fate is
-not known, because leadership was lost in between, is answered with `Undetermined`, never with success. A confirmation
-proves by a round of messages that this member still led after it was asked for. The whole state is in memory; on disk
-are the log and now and then a snapshot, from which a restart replays.
+A command succeeds only after a quorum has persisted it and this member has applied it. If the member loses leadership
+before the outcome is known, the command fails with `Undetermined`. Leadership is confirmed with a read index round,
+which shows that the member was still the leader after the request arrived.
+
+The whole state is held in memory. A restart rebuilds it from the latest snapshot and the log on disk.
 """
 
 from __future__ import annotations
@@ -35,7 +36,7 @@ from drillyard.wire import drillpb
 
 
 class Undetermined(Exception):
-    """The command may or may not have been carried out: leadership was lost before its place in the log was settled."""
+    """The command may or may not take effect, because leadership was lost while it was in flight."""
 
 
 Settled = Callable[[CommandOutcome | RaftNotLeader | Undetermined], None]
@@ -43,38 +44,38 @@ Confirmed = Callable[[bool], None]
 
 
 class ReplicationHost(Protocol):
-    """Disk, network and time around the replication: real in a server, simulated in tests."""
+    """The disk, network and event loop interface that `Replication` uses. Tests provide a simulated implementation."""
 
     def wake(self) -> None:
-        """Call `pump` soon."""
+        """Schedule a call to `pump`."""
 
-    # The open batch, and the disk:
+    # Disk writes, which are batched until `end_batch`:
     def put_log(self, ready: Ready) -> None: ...
     def compact_log(self, upto: int) -> None: ...
     def put_snapshot(self, meta: SnapshotMeta, cluster: ClusterState, *, is_installed: bool) -> None:
-        """`is_installed`: the state is another member's, and not what the last snapshot here has become."""
+        """Add a snapshot to the write batch. `is_installed` is True if the snapshot came from another member."""
 
     def end_batch(self) -> None: ...
     def when_durable(self, call: Callable[[], None]) -> None: ...
 
     def send(self, message: Message) -> None: ...
     def send_snapshot(self, message: Message, state: bytes) -> None:
-        """`Replication.report_snapshot` is to be called when it has arrived or is lost."""
+        """Send a snapshot. The host must call `Replication.report_snapshot` when the transfer succeeds or fails."""
 
-    # For those who watch:
+    # Notifications:
     def entry_applied(self, entry: LogEntry, outcome: CommandOutcome) -> None: ...
     def advanced(self) -> None:
-        """Some entries were applied, or a snapshot was installed."""
+        """Called after entries have been applied or a snapshot has been installed."""
 
     def installed(self, meta: SnapshotMeta) -> None: ...
     def role_changed(self) -> None:
-        """This member's role, the leader or the term."""
+        """Called when this member's role, the leader or the term changes."""
 
 
 class SnapshotPolicy(Struct, frozen=True):
-    snapshot_every: int  # applied entries
-    log_kept: int  # entries kept behind a snapshot, for members that lag a little
-    log_bytes: int = 64 << 20  # the log is in memory: a larger one is forgotten at once
+    snapshot_every: int  # number of applied entries between snapshots
+    log_kept: int  # number of entries kept before a snapshot, so that slightly lagging members can catch up
+    log_bytes: int = 64 << 20  # the in-memory log is compacted as soon as it exceeds this size
 
 
 class Replication:
@@ -90,11 +91,11 @@ class Replication:
         self._snapshot = state[0]
         self.policy = policy
         self._surroundings = surroundings
-        self._proposals: dict[int, tuple[int, Settled]] = {}  # by index, with the term
+        self._proposals: dict[int, tuple[int, Settled]] = {}  # log index -> (term, callback)
         self._confirmations: dict[bytes, Confirmed] = {}
-        self._confirmed: list[tuple[int, bytes]] = []  # waiting for their index to be applied
+        self._confirmed: list[tuple[int, bytes]] = []  # confirmed reads waiting for their read index to be applied
         self._rounds = 0
-        self._incoming: dict[tuple[int, int], bytes] = {}  # states that came with snapshots
+        self._incoming: dict[tuple[int, int], bytes] = {}  # (index, term) -> received snapshot data
         self._seen = (raft.role, raft.leader, raft.term)
         self._is_closed = False
 
@@ -102,16 +103,22 @@ class Replication:
     def leads(self) -> bool:
         return self.raft.role is RaftRole.LEADER
 
-    # ---- what comes in ----
+    # ---- inputs ----
 
     def propose(self, data: bytes, change: ConfigurationChange | None, settled: Settled) -> None:
-        """Raises ProposalDropped if it did not get into the log."""
+        """Propose a command, and call `settled` with its outcome.
+
+        Raise `ProposalDropped` if Raft does not accept it.
+        """
         term, index = self.raft.propose(data) if change is None else self.raft.propose_change(change, data)
         self._proposals[index] = (term, settled)
         self._surroundings.wake()
 
     def confirm(self, confirmed: Confirmed) -> None:
-        """Reports whether this member led at some moment after this call."""
+        """Confirm leadership with a read index round, then call `confirmed` with the result.
+
+        True means that this member was the leader at some point after this call.
+        """
         self._rounds += 1
         context = self._rounds.to_bytes(8, "big")
         try:
@@ -123,7 +130,7 @@ class Replication:
         self._surroundings.wake()
 
     def step(self, message: Message, state: bytes = b"") -> None:
-        """A message of another member; with a snapshot comes the state that it stands for."""
+        """Handle a Raft message from another member. For a snapshot message, `state` is the serialised state."""
         if message.snapshot is not None:
             self._incoming[message.snapshot.index, message.snapshot.term] = state
         self.raft.step(message)
@@ -134,17 +141,17 @@ class Replication:
         self._surroundings.wake()
 
     def close(self) -> None:
-        """This member neither speaks nor listens any more. What it knows can be read."""
+        """Stop taking part in Raft and fail all pending requests. The state remains readable."""
         self._is_closed = True
         self._fail_all()
 
-    # ---- the cycle of Readys ----
+    # ---- the Raft Ready loop ----
 
     def pump(self) -> None:
-        """Carries out all that is due."""
+        """Process all pending Raft `Ready` batches, and notify the host of any role change."""
         while not self._is_closed and self.raft.has_ready():
             self._carry_out(self.raft.ready())
-        self._incoming.clear()  # of snapshots that were not wanted any more
+        self._incoming.clear()  # discard the data of snapshots that Raft ignored
         seen = (self.raft.role, self.raft.leader, self.raft.term)
         if seen != self._seen:
             if not self.leads or seen[2] != self._seen[2]:
@@ -189,7 +196,7 @@ class Replication:
         self._surroundings.entry_applied(entry, outcome)
         term, settled = self._proposals.pop(entry.index, (0, None))
         if settled is not None:
-            # Another leader's entry took its place: then it never happened.
+            # A different term means that another leader overwrote the entry, so the command was never applied.
             settled(outcome if term == entry.term else RaftNotLeader(self.raft.leader))
 
     def _answer_confirmed(self) -> None:
@@ -207,7 +214,7 @@ class Replication:
     def _fail_all(self) -> None:
         proposals, self._proposals = self._proposals, {}
         for _, settled in proposals.values():
-            settled(Undetermined("leadership was lost before the command was settled"))
+            settled(Undetermined("leadership was lost before the command's outcome was known"))
         confirmations, self._confirmations, self._confirmed = self._confirmations, {}, []
         for confirmed in confirmations.values():
             confirmed(False)
@@ -218,7 +225,7 @@ class Replication:
         if message.kind is not MessageKind.SNAPSHOT:
             self._surroundings.send(message)
             return
-        # Both now, so that state and meta are of the same entry.
+        # Capture the metadata and the state together, so that both refer to the same log index.
         complete = replace(message, snapshot=self.raft.snapshot_meta())
         self._surroundings.send_snapshot(complete, self.cluster.to_message().SerializeToString())
 
@@ -230,10 +237,10 @@ class Replication:
         self._surroundings.advanced()
 
     def _compact(self, *, is_due: bool) -> None:
-        """Now and then writes the state down and forgets the log that led to it: both in one batch.
+        """Write a snapshot and truncate the log in one batch, if the policy or `is_due` requires it.
 
-        It is due after a change of members: a removed member would still count for the quorum after a restart, as long
-        as only the log shows its removal.
+        `is_due` is set after a membership change. If a member's removal were recorded only in the log, that member
+        would count towards the quorum again after a restart.
         """
         is_large = self.raft.log_bytes > self.policy.log_bytes
         if not (is_due or is_large) and self.raft.applied - self._snapshot.index < self.policy.snapshot_every:

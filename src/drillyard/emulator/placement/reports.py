@@ -1,8 +1,8 @@
-"""The latest heartbeats that PD's leader received: the live side of stores and regions.
+"""Cache of the latest store and region heartbeats received by the PD leader.
 
-Rules: nothing here is replicated; a new leader starts empty and receives it all again, because stores report everything
-to a new leader. A report about a region counts only while the replicated meta has the epoch of the report, and never
-from an older term than an earlier one. It decides nothing.
+The cache is not replicated. A new leader starts empty, and the stores report everything again. A region heartbeat is
+accepted only if its epoch matches the replicated metadata and its term is not older than the previous heartbeat's.
+This module makes no scheduling decisions.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ class StoreReport(Struct, frozen=True):
 
 
 class RegionHeartbeat(Struct, frozen=True):
-    """The last heartbeat of a region. `size_mib` is at least 1: PD calls no region smaller."""
+    """A region's latest heartbeat. As in PD, `size_mib` is at least 1."""
 
     request: pdpb.RegionHeartbeatRequest
     size_mib: int
@@ -34,7 +34,7 @@ class RegionHeartbeat(Struct, frozen=True):
 
 
 class StoreTotals(Struct):
-    """The totals of one store, summed over the regions known now."""
+    """Region counts, sizes and key counts for one store."""
 
     regions: int = 0
     leaders: int = 0
@@ -46,7 +46,7 @@ class StoreTotals(Struct):
 
 
 class StoreRegions(Struct):
-    """The regions of one store that were reported: their ids, in the order of the last heartbeats."""
+    """The ids and total sizes of a store's reported regions. The dicts serve as sets ordered by last heartbeat."""
 
     led: dict[int, None] = field(default_factory=dict)
     followed: dict[int, None] = field(default_factory=dict)
@@ -58,22 +58,22 @@ class StoreRegions(Struct):
 class Reports:
     def __init__(self) -> None:
         self.stores: dict[int, StoreReport] = {}
-        self.min_resolved_ts = 0  # of the cluster: it never goes back under one leader
-        self.resolved_ts: dict[int, int] = {}  # of each store that says up to when it knows what was committed
+        self.min_resolved_ts = 0  # cluster-wide minimum; never decreases during a leader's term
+        self.resolved_ts: dict[int, int] = {}  # store id -> resolved timestamp, for the stores that report one
         self.regions: dict[int, RegionHeartbeat] = {}
-        self.held: dict[int, StoreRegions] = {}  # by store; kept up with every heartbeat, for placement
+        self.held: dict[int, StoreRegions] = {}  # keyed by store id; updated on every region heartbeat
         self._size = 0
 
     def on_store_heartbeat(self, stats: pdpb.StoreStats, now_ns: int) -> None:
         self.stores[stats.store_id] = StoreReport(stats, now_ns)
 
     def is_outdated(self, request: pdpb.RegionHeartbeatRequest) -> bool:
-        """Whether a leader of an earlier term sent it: a later one has reported already."""
+        """True if a heartbeat with a later Raft term has already been received for this region."""
         known = self.regions.get(request.region.id)
         return known is not None and request.term < known.request.term
 
     def average_size(self) -> float:
-        """Of the reported regions, in MiB; 0 if there are none."""
+        """Return the mean size of the reported regions in MiB, or 0 if there are none."""
         return self._size / len(self.regions) if self.regions else 0.0
 
     def on_region_heartbeat(self, request: pdpb.RegionHeartbeatRequest) -> None:
@@ -86,17 +86,17 @@ class Reports:
         self._count(self.regions[request.region.id], 1)
 
     def forget(self, region_id: int) -> None:
-        """A region is not there any more."""
+        """Remove a region's heartbeat from the cache and from the per-store totals."""
         if (report := self.regions.pop(region_id, None)) is not None:
             self._count(report, -1)
 
     def keep_only(self, cluster: ClusterState) -> None:
-        """Forgets regions that the replicated state no longer has."""
+        """Drop the heartbeats of regions that are no longer in the replicated state."""
         for region_id in [each for each in self.regions if cluster.regions.get(each) is None]:
             self.forget(region_id)
 
     def _count(self, report: RegionHeartbeat, sign: int) -> None:
-        """Adds what a report says to its stores' holdings, or takes it away again."""
+        """Add a region to its stores' totals (`sign` is 1), or subtract it (`sign` is -1)."""
         region_id, size = report.request.region.id, sign * report.size_mib
         self._size += size
         pending = {peer.id for peer in report.request.pending_peers}
@@ -117,14 +117,14 @@ class Reports:
         return max(store.last_heartbeat, report.at_ns if report is not None else 0)
 
     def leader_of(self, region: metapb.Region) -> metapb.Peer | None:
-        """The region's leader, if it has reported and is still one of the peers."""
+        """Return the region's last reported leader, or None if there is none or it is no longer a peer."""
         report = self.regions.get(region.id)
         if report is None or all(peer.id != report.leader.id for peer in region.peers):
             return None
         return report.leader
 
     def totals(self, cluster: ClusterState, regions: Iterable[metapb.Region] | None = None) -> dict[int, StoreTotals]:
-        """Totals of every store, for views; a walk over these regions, or over all."""
+        """Compute each store's totals by scanning `regions` (by default, all regions)."""
         totals = {store_id: StoreTotals() for store_id in cluster.stores}
         for region in cluster.regions if regions is None else regions:
             report = self.regions.get(region.id)

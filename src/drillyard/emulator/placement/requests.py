@@ -1,9 +1,8 @@
-"""Operators that people ask for: `pd-ctl operator add …`, and what clients ask to scatter and to split.
+"""Handles explicit scheduling requests: `pd-ctl operator add`, and scatter and split requests from clients.
 
-Rules: what is asked is checked as the real PD checks it, in its order and its words; what cannot be done is
-`OperatorRefused` with the HTTP status that goes with it. What is asked for takes precedence over what PD does by
-itself, and is not held up by store limits. Names and forms are those of the HTTP interface; gRPC uses the parts that it
-needs.
+Requests are validated in the same order and with the same messages as in the real PD. A rejected request raises
+`OperatorRefused` with the matching HTTP status. Admin operators take precedence over automatic scheduling and bypass
+the store limits. Names and formats follow the HTTP API, and the gRPC service reuses some of the methods.
 """
 
 from __future__ import annotations
@@ -35,7 +34,7 @@ Json = Any
 
 
 class OperatorRefused(Exception):
-    """It is not done, and why, in PD's words; `status` is HTTP's."""
+    """A scheduling request was rejected. Carries PD's error message and the HTTP status."""
 
     def __init__(self, message: str, status: int = 500) -> None:
         super().__init__(message)
@@ -44,7 +43,7 @@ class OperatorRefused(Exception):
 
 
 class OperatorApi(Struct, frozen=True):
-    """Takes requests for one placement at one instant."""
+    """Creates scheduling operators on request, based on one cluster view."""
 
     placement: Placement
     cluster_view: ClusterView
@@ -54,7 +53,7 @@ class OperatorApi(Struct, frozen=True):
         return cls(placement, placement.cluster_view(now_ns))
 
     def add(self, wanted: Mapping[str, Json]) -> Json:
-        """Does what a body of POST operators asks for; what is answered beside that it was done, if anything."""
+        """Handle the body of a `POST /operators` request. Return any response data, or None for plain success."""
         name = wanted.get("name")
         if not isinstance(name, str):
             raise OperatorRefused("missing operator name", 400)
@@ -66,7 +65,7 @@ class OperatorApi(Struct, frozen=True):
         except CannotBuild as error:
             raise OperatorRefused(str(error)) from error
 
-    # ---- what they have in common ----
+    # ---- shared validation and lookups ----
 
     def region(self, region_id: int) -> RegionView:
         region = self.cluster_view.region(region_id)
@@ -85,7 +84,7 @@ class OperatorApi(Struct, frozen=True):
             raise OperatorRefused(CANNOT_ADD)
 
     def see_to_store(self, store_id: int) -> None:
-        """Whether a store can be given a peer by hand."""
+        """Raise `OperatorRefused` if the target store is a tombstone, unknown or unhealthy."""
         if self.cluster_view.is_tombstone(store_id):
             raise OperatorRefused(f"[PD:core:ErrStoreRemoved]store {store_id} has been removed")
         store = self.cluster_view.store(store_id)
@@ -170,7 +169,7 @@ class OperatorApi(Struct, frozen=True):
             raise OperatorRefused(f"region has no peer in store {store_id}")
         self.start(self.build("admin-remove-peer", region).remove(store_id).build(OperatorKind.ADMIN))
 
-    # ---- ranges ----
+    # ---- merge, split and scatter ----
 
     def merge_region(self, wanted: Mapping[str, Json]) -> None:
         source = self.region(_whole(wanted, "source_region_id", "missing region id"))
@@ -233,14 +232,14 @@ class OperatorApi(Struct, frozen=True):
             self.start(operator)
 
     def check_scatter(self, region_ids: Sequence[int]) -> None:
-        """Raises `OperatorRefused` for what the real one does not even try."""
+        """Raise `OperatorRefused` if the list is empty or holds just one unknown region, as the real PD does."""
         if not region_ids:
             raise OperatorRefused("empty region")
         if len(region_ids) == 1 and self.cluster_view.region(region_ids[0]) is None:
             raise OperatorRefused("region not found")
 
     def scatter_all(self, region_ids: Sequence[int], group: str) -> list[int]:
-        """Scatters regions; which of them could not be. Nobody tries again here: who asks may."""
+        """Scatter the regions and return the ids of those that failed. Retrying is left to the caller."""
         failed: list[int] = []
         for region_id in region_ids:
             region = self.cluster_view.region(region_id)
@@ -253,7 +252,7 @@ class OperatorApi(Struct, frozen=True):
         return failed
 
     def split_at(self, keys: Sequence[bytes]) -> dict[int, list[bytes]]:
-        """Begins to split regions at keys; the keys of each region that it was begun for."""
+        """Start splitting regions at `keys`. Return the keys of the splits that were started, grouped by region id."""
         by_region: dict[int, list[bytes]] = {}
         for key in sorted(set(keys)):
             found = self.cluster_view.find(key)
@@ -285,7 +284,7 @@ HANDLERS: dict[str, Callable[[OperatorApi, Mapping[str, Json]], Json]] = {
 
 
 def _whole(wanted: Mapping[str, Json], key: str, missing: str) -> int:
-    """A number, as JSON has it: without a fraction, or with one that is dropped."""
+    """Read an unsigned 64-bit integer from a request body, truncating any fraction."""
     value = wanted.get(key)
     if isinstance(value, bool) or not isinstance(value, int | float) or not 0 <= value < 1 << 64:
         raise OperatorRefused(missing, 400)

@@ -1,9 +1,10 @@
-"""PURE: PD's placement rules and their groups: how they are checked, ordered, changed and shown.
+"""PD's placement rules and rule groups: validation, ordering, updates and output.
 
-Rules: forms, order and messages are those of PD 8.1. Until somebody changes a rule there is one, made of
-`max-replicas` and the location labels. The emulator places regions by a rule that is alone, for voters and for the
-whole key space: by its count, its labels and its constraints on stores. Rules of other shapes are kept and shown, and
-regions are placed by `max-replicas` then.
+Formats, ordering and messages match PD 8.1. Initially there is one default rule, derived from `max-replicas` and
+`location-labels`.
+
+The emulator follows a rule's count, labels and store constraints only if it is the sole rule, has the voter role and
+covers all keys. Other rule sets are stored and displayed, but regions are then placed according to `max-replicas`.
 """
 
 from __future__ import annotations
@@ -20,14 +21,15 @@ from drillyard.emulator.placement.settings import PlacementSettings
 from drillyard.wire import keys
 
 Json = Any
-KEPT_AS = "placement-rules"  # in the replicated settings
+KEPT_AS = "placement-rules"  # key in the replicated settings
 GROUP, RULE = "pd", "default"
 OPERATIONS = ("in", "notIn", "exists", "notExists")
-EXCLUSIVE = ("engine", "exclusive")  # a store with such a label is chosen only by rules that name it
+EXCLUSIVE = ("engine", "exclusive")  # a store with one of these labels matches only rules that mention the label
 CONTENT = "[PD:placement:ErrRuleContent]invalid rule content,"
 BUILD = "[PD:placement:ErrBuildRuleList]build rule list failed,"
-ROLES = ("leader", "voter")  # one of them has to lead
-MADE = ("count", "location_labels", "isolation_level")  # of the default rule, by the replication settings
+ROLES = ("leader", "voter")  # roles that can lead; every key range needs at least one
+# Fields of the default rule that are derived from the replication settings.
+MADE = ("count", "location_labels", "isolation_level")
 NOT_ONLY_DEFAULT = (
     "cannot update MaxReplicas, LocationLabels or IsolationLevel when placement rules feature is enabled and not only "
     "default rule exists, please update rule instead"
@@ -36,18 +38,18 @@ NOT_CONSISTENT = (
     "cannot to update replication config, the default rules do not consistent with replication config, please update "
     "rule instead"
 )
-Name = tuple[str, str]  # of a group, and in it
+Name = tuple[str, str]  # (group id, rule id)
 
 
 class RuleRefused(Exception):
-    """A change that PD does not make. `status` is HTTP's."""
+    """A placement rule change was rejected. `status` is the HTTP status code."""
 
     def __init__(self, message: str, status: int = 400) -> None:
         super().__init__(message)
         self.status = status
 
 
-# ---- one rule ----
+# ---- individual rules ----
 
 FIELDS = {
     "group_id": "string",
@@ -67,7 +69,7 @@ ORDER = (*list(FIELDS)[:9], "label_constraints", "location_labels", "isolation_l
 
 
 def read_rule(given: Mapping[str, Json]) -> Json:
-    """A rule from JSON, as it is shown; `SettingRefused` if a value has another type."""
+    """Parse a placement rule into PD's output format. Raise `SettingRefused` if a field has the wrong type."""
     rule = dict(USUAL)
     for name, kind in FIELDS.items():
         if given.get(name) is not None:
@@ -84,12 +86,12 @@ def read_rule(given: Mapping[str, Json]) -> Json:
 
 
 def _ordered(rule: Json) -> Json:
-    """In PD's order, without what is empty and left out then."""
+    """Return the rule with its fields in PD's order and empty optional fields omitted."""
     return {name: rule[name] for name in ORDER if name in rule and (name in USUAL or rule[name])}
 
 
 def mistake_in(rule: Json, key_type: str, stores: Sequence[Mapping[str, str]], replicas: int) -> str:
-    """PD's objection to a rule; empty if there is none. `stores`: the labels of each."""
+    """Return PD's error message for an invalid rule, or an empty string. `stores` holds each store's labels."""
     for name in ("start_key", "end_key"):
         if not re.fullmatch("([0-9a-fA-F]{2})*", rule[name]):
             return f"[PD:hex:ErrHexDecodingString]decode string {rule[name]} error"
@@ -129,7 +131,7 @@ def _encoding_mistake(key: bytes) -> str:
 
 
 def matches(labels: Mapping[str, str], constraints: Iterable[Json]) -> bool:
-    """Whether a store may have a peer of a rule with these constraints."""
+    """True if a store with these labels satisfies a rule's label constraints."""
     wanted = list(constraints)
     named = {each.get("key") for each in wanted}
     if any((key.startswith("$") or key in EXCLUSIVE) and key not in named for key in labels):
@@ -147,14 +149,14 @@ def _matches(value: str, constraint: Json) -> bool:
     }.get(constraint.get("op", ""), False)
 
 
-# ---- all of them ----
+# ---- the rule set ----
 
 
 class RuleBook(Struct):
-    """All rules and groups at one instant. Changes are made on it, checked as a whole, and kept as JSON."""
+    """All placement rules and rule groups. The set is validated as a whole after each change and stored as JSON."""
 
     rules: dict[Name, Json]
-    groups: dict[str, Json]  # those whose index or override is set, and those that have rules
+    groups: dict[str, Json]  # only groups that have rules or that set `index` or `override`
 
     @classmethod
     def of(cls, settings: Mapping[str, str], placing: PlacementSettings) -> RuleBook:
@@ -168,7 +170,7 @@ class RuleBook(Struct):
     def to_json(self) -> str:
         return json.dumps({"rules": list(self.rules.values()), "groups": list(self.groups.values())})
 
-    # ---- views ----
+    # ---- queries ----
 
     def _place(self, rule: Json) -> tuple[int, str, int, str]:
         group = self.groups.get(rule["group_id"], {})
@@ -184,7 +186,7 @@ class RuleBook(Struct):
         return sorted(self.groups.values(), key=lambda group: (group.get("index", 0), group["id"]))
 
     def bundle(self, name: str) -> Json:
-        """A group with its rules."""
+        """Return a group and its rules in PD's rule bundle format."""
         group = self.groups.get(name, {})
         return {
             "group_id": name,
@@ -197,7 +199,7 @@ class RuleBook(Struct):
         return self.sorted(rule for rule in self.rules.values() if _covers(rule, key))
 
     def applied(self, rules: Sequence[Json]) -> list[Json]:
-        """Those of the rules of one place that count: a rule or a group can put those before it out of force."""
+        """Filter a sorted list of rules, dropping any that a later rule or group overrides."""
         counted: list[Json] = []
         first = 0
         for place in range(1, len(rules)):
@@ -210,7 +212,7 @@ class RuleBook(Struct):
         return [*counted, *rules[first:]]
 
     def applied_to(self, start: bytes, end: bytes) -> list[Json] | None:
-        """The rules of a region; none if it lies on both sides of a border."""
+        """Return the effective rules for a key range, or None if the range crosses a rule boundary."""
         if any(start < cut and (not end or cut < end) for cut in self._cuts()):
             return None
         return self.applied(self.at(start))
@@ -221,7 +223,7 @@ class RuleBook(Struct):
 
     @property
     def alone(self) -> Json:
-        """The only rule, if regions are placed by it."""
+        """The rule that the emulator schedules by, or None unless there is exactly one rule, for voters on all keys."""
         rule = next(iter(self.rules.values())) if len(self.rules) == 1 else None
         is_plain = rule is not None and rule["role"] == "voter" and not rule["start_key"] and not rule["end_key"]
         return rule if is_plain else None
@@ -229,7 +231,7 @@ class RuleBook(Struct):
     # ---- changes ----
 
     def changed(self, change: Callable[[RuleBook], None], now_s: int) -> RuleBook:
-        """The book after a change; `RuleRefused` if some key would have no rule, or no voter."""
+        """Return a copy with `change` applied. Raise `RuleRefused` if a key range would have no rule or no voter."""
         wanted = RuleBook(dict(self.rules), dict(self.groups))
         change(wanted)
         rules: dict[Name, Json] = {}
@@ -274,7 +276,7 @@ class RuleBook(Struct):
         self.rules = {name: rule for name, rule in self.rules.items() if not is_dropped(*name)}
 
     def drop_groups(self, is_dropped: Callable[[str], bool]) -> None:
-        """With their rules."""
+        """Delete the matching groups and their rules."""
         self.drop(lambda group, _: is_dropped(group))
         self.groups = {name: group for name, group in self.groups.items() if not is_dropped(name)}
 
@@ -285,7 +287,7 @@ def _covers(rule: Json, key: bytes) -> bool:
 
 
 def default_rule(placing: PlacementSettings) -> Json:
-    """What PD makes of the replication settings."""
+    """Build the default placement rule from the replication settings."""
     return _ordered(
         USUAL
         | {"group_id": GROUP, "id": RULE, "role": "voter", "count": placing.max_replicas}
@@ -293,11 +295,14 @@ def default_rule(placing: PlacementSettings) -> Json:
     )
 
 
-# ---- the default rule and the settings that it is made of ----
+# ---- keeping the default rule in sync with the replication settings ----
 
 
 def replication_mistake(book: RuleBook, before: PlacementSettings, after: PlacementSettings) -> str:
-    """PD's objection to other settings: they count only as long as the default rule is made of them."""
+    """Return PD's error message if the replication settings cannot be changed, or an empty string if they can.
+
+    A change that affects the default rule is allowed only while that rule still matches the old settings.
+    """
     if not after.enable_placement_rules or default_rule(before) == default_rule(after):
         return ""
     rule = book.rules.get((GROUP, RULE))
@@ -308,7 +313,7 @@ def replication_mistake(book: RuleBook, before: PlacementSettings, after: Placem
 
 
 def following(book: RuleBook, after: PlacementSettings) -> RuleBook:
-    """The book with the default rule as the settings are now."""
+    """Return a copy of the rule set with the default rule updated to match the new settings."""
     made = default_rule(after)
     rule = book.rules[GROUP, RULE] | {field: made.get(field) for field in MADE}
     return book.changed(lambda wanted: wanted.put(rule), now_s=0)

@@ -1,14 +1,16 @@
-"""PURE: which old versions may be collected, and who keeps them from it.
+"""GC safe points and barriers, which determine when old MVCC versions may be garbage-collected.
 
-Three kinds of points in time, each for one keyspace with its own collection or for all others together:
+There are three kinds of timestamp. A keyspace that runs its own GC has its own set, and all other keyspaces share
+one.
 
-- the *transactions' safe point*: no transaction may start before it any more. Clients read it as a key of etcd.
-- the *GC safe point*: versions that only earlier reads need may be removed. It never passes the one above.
-- *barriers*: a service needs what was there at some moment, for a while. They stop the transactions' safe point. Older
-  clients call them service safe points, and the collector itself is one of those ("gc_worker").
+- The *transaction safe point* is the earliest timestamp at which a transaction may start. Clients read it from etcd.
+- The *GC safe point* allows versions needed only by earlier reads to be removed. It never exceeds the transaction
+  safe point.
+- A *barrier* temporarily holds back the transaction safe point for a service that needs old data. Older clients call
+  barriers service safe points, and the garbage collector registers one itself ("gc_worker").
 
-Rules: all of it is in etcd's keys, as in the real PD; who calls ends the revision. Two generations of methods work on
-the same points: the older one (`raise_gc`, `update_service`) as PD 8.1, the newer one as PD 9.0.
+As in the real PD, everything is stored in etcd. The caller commits the revision. Two APIs share this data: `raise_gc`
+and `update_service` follow PD 8.1, and the newer methods follow PD 9.0.
 """
 
 from __future__ import annotations
@@ -31,7 +33,7 @@ Kept = TypeVar("Kept")
 
 
 class ServiceSafePoint(Struct, frozen=True):
-    """A service safe point or barrier, with the names that it has in its key."""
+    """A service safe point or GC barrier. The field names match the JSON that PD stores in etcd."""
 
     service_id: str
     expired_at: int = FOREVER_S
@@ -43,7 +45,7 @@ class ServiceSafePoint(Struct, frozen=True):
 
     @property
     def text(self) -> str:
-        """As PD describes what stops it."""
+        """The description that PD reports when this barrier blocks the transaction safe point."""
         at = self.expired_at
         until = "<nil>" if at == FOREVER_S else f"{datetime.fromtimestamp(at, UTC):%Y-%m-%d %H:%M:%S} +0000 UTC"
         return (
@@ -55,11 +57,11 @@ class ServiceSafePoint(Struct, frozen=True):
 class SafePointAdvance(Struct, frozen=True):
     old: int
     new: int
-    blocker: str = ""  # what stopped it before it was as far as asked
+    blocker: str = ""  # describes the barrier or transaction that held the safe point back, if any
 
 
 class BadSafePoint(Exception):
-    """A change that the rules between the points do not allow, in PD's words."""
+    """An update would move a safe point backwards or past its limit. The message matches the real PD's."""
 
 
 class SafePoints:
@@ -72,7 +74,7 @@ class SafePoints:
         self._services = etcd_keys.barriers(cluster_id, keyspace_id)
 
     def apply(self, command: drillpb.PdGcCommand) -> SafePointAdvance | ServiceSafePoint | None:
-        """Raises `BadSafePoint` before anything was changed."""
+        """Apply a GC command. If it is invalid, raise `BadSafePoint` without changing anything."""
         match command.WhichOneof("kind"):
             case "advance_txn":
                 return self.advance_txn(command.advance_txn, command.now_s)
@@ -108,12 +110,12 @@ class SafePoints:
 
     @property
     def txn(self) -> int:
-        """The transaction safe point, at least the GC safe point: collected versions cannot be read."""
+        """The transaction safe point. It is never below the GC safe point, since collected versions cannot be read."""
         return max(_number(self._value(self._txn_key)), self.gc)
 
     @property
     def services(self) -> list[ServiceSafePoint]:
-        """In the order of their names, also those that have expired."""
+        """All service safe points, including expired ones, sorted by service id."""
         found = [_decoded(each.value, ServiceSafePoint) for each in self._store.range(_below(self._services))]
         return [each for each in found if each is not None]
 
@@ -125,7 +127,7 @@ class SafePoints:
         kept = self._store.get(key)
         return b"" if kept is None else kept.value
 
-    # ---- as PD 8.1 ----
+    # ---- PD 8.1 API ----
 
     def raise_gc(self, target: int) -> int:
         known = self.gc
@@ -134,9 +136,10 @@ class SafePoints:
         return max(target, known)
 
     def update_service(self, wanted: ServiceSafePoint, now_s: int) -> ServiceSafePoint:
-        """Keeps what a service still needs; one that would fall behind the lowest is not taken in. The lowest of all.
+        """Set or remove a service safe point, and return the minimum across all services.
 
-        The collector itself is such a service from the first time on: without it nothing may be collected.
+        A safe point below the current minimum is ignored. The first call also registers "gc_worker" at 0, so nothing
+        is collected until the garbage collector advances it.
         """
         if self._store.get(self._services + GC_WORKER.encode()) is None:
             self.put_service(ServiceSafePoint(GC_WORKER))
@@ -155,10 +158,10 @@ class SafePoints:
     def _lowest(self) -> ServiceSafePoint:
         return min(self.services, key=lambda each: each.safe_point, default=ServiceSafePoint(GC_WORKER))
 
-    # ---- as PD 9.0 ----
+    # ---- PD 9.0 API ----
 
     def advance_txn(self, target: int, now_s: int) -> SafePointAdvance:
-        """As far as the target, or as what stops it."""
+        """Advance the transaction safe point to `target`, or as far as barriers and running transactions allow."""
         known = self.txn
         if target < known:
             raise BadSafePoint(
@@ -225,7 +228,7 @@ class SafePoints:
     def put_service(self, service: ServiceSafePoint) -> None:
         self._store.put(self._services + service.service_id.encode(), msgspec.json.encode(service))
 
-    # ---- barriers that stop all keyspaces ----
+    # ---- global barriers, which apply to all keyspaces ----
 
     @property
     def global_barriers(self) -> list[ServiceSafePoint]:
@@ -258,7 +261,7 @@ class SafePoints:
         return etcd_keys.global_barriers(self._cluster_id) + barrier_id.encode()
 
     def _txn_safe_points(self) -> Iterator[tuple[str, int]]:
-        """Of all keyspaces that have their own, and of the others together."""
+        """Yield (keyspace description, transaction safe point) for the shared and per-keyspace safe points."""
         yield "<null_keyspace>", SafePoints(self._store, self._cluster_id).txn
         for each in self._store.range(_below(etcd_keys.TIDB_KEYSPACES)):
             keyspace_id = _number(each.key[len(etcd_keys.TIDB_KEYSPACES) :].partition(b"/")[0])
@@ -272,7 +275,7 @@ class _KeyspaceSafePoint(Struct, frozen=True):
 
 
 class _GlobalBarrier(Struct, frozen=True):
-    """Forever is 0 here."""
+    """A global GC barrier as stored in etcd. An `expiration_time` of 0 means that it never expires."""
 
     barrier_id: str
     barrier_ts: int
@@ -292,7 +295,7 @@ def _number(text: bytes) -> int:
 
 
 def _decoded(value: bytes, kind: type[Kept]) -> Kept | None:
-    """None for what is not of this kind: clients can write anything."""
+    """Decode JSON as `kind`, or return None if it is malformed (etcd clients can write arbitrary values)."""
     try:
         return msgspec.json.decode(value, type=kind)
     except msgspec.DecodeError:

@@ -1,8 +1,8 @@
-"""Scattering: spreading regions, and who leads them, evenly over the stores, group by group.
+"""Region scattering: spreads the peers and leaders of a group of regions evenly across the stores.
 
-Rules: within a group every store is to be picked equally often; what was picked is remembered for some minutes, so that
-regions scattered one after the other spread as those of one request do. A peer stays where it is unless another store
-was picked less often. Only a region that is whole is scattered. Additions cost nothing of the store limits.
+Within a scatter group, each store should be picked equally often. The counts are kept for a few minutes, so separate
+requests spread regions as evenly as a single request would. A peer moves only if another store has been picked less
+often. Only fully replicated regions are scattered, and the added peers are exempt from the store limits.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ GROUP_NS = 180 * SECOND_NS
 
 
 class Group(Struct):
-    """How often each store was picked."""
+    """Counts how often each store has been picked for a peer or a leader within one scatter group."""
 
     used_ns: int
     peers: Counter[int] = field(default_factory=Counter)
@@ -35,7 +35,10 @@ class Scatterer:
         self._groups: dict[str, Group] = {}
 
     def scatter(self, check: RegionCheck, name: str) -> PlacementOperator | None:
-        """The operator that scatters a region; None if it is well where it is. `CannotBuild` if it may not be."""
+        """Build a scheduling operator that scatters the region, or return None if nothing needs to move.
+
+        Raise `CannotBuild` if the region is hot, is not fully replicated or has no eligible leader.
+        """
         region, cluster_view = check.region, check.cluster_view
         if not is_replicated(region, cluster_view):
             raise CannotBuild(f"region {region.id} is not fully replicated")
@@ -62,7 +65,7 @@ class Scatterer:
         return group
 
     def _choose(self, check: RegionCheck, group: Group) -> tuple[dict[int, metapb.PeerRole], list[int]]:
-        """Where each peer goes, and which stores may lead then."""
+        """Return the target peer roles by store id, and the stores that are eligible to lead."""
         roles: dict[int, metapb.PeerRole] = {}
         for peer in sorted(check.region.peers, key=lambda peer: peer.store_id):
             roles[self._place(check, group, peer, frozenset(roles))] = peer.role
@@ -74,7 +77,7 @@ class Scatterer:
         return store is not None and store.is_usable and (peer is None or check.region.is_sound(peer))
 
     def _place(self, check: RegionCheck, group: Group, peer: metapb.Peer, taken: frozenset[int]) -> int:
-        """The store that was picked least often; the peer's own unless another has been picked less."""
+        """Return the eligible store that has been picked least often. The peer's current store wins a tie."""
         held = check.region.stores
         stores = check.cluster_view.stores
         source = stores[peer.store_id]
@@ -88,5 +91,5 @@ class Scatterer:
 
 
 def summary(done: int, failed: int) -> int:
-    """The percentage of the regions that were scattered."""
+    """Return the percentage of regions that were scattered successfully."""
     return 100 if not failed else 100 - 100 * failed // (done + failed)

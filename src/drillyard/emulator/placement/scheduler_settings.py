@@ -1,8 +1,8 @@
-"""PURE: the settings that each scheduler has of its own: their defaults, how they are shown, and what may change.
+"""Per-scheduler settings: defaults, output format and validation.
 
-Rules: names, types and messages are those of PD 8.1. The state of a scheduler among the settings has only what differs
-from the defaults, and under `args` the words it was made with. Schedulers without a class in `schedulers` can be made,
-changed and removed, and do nothing.
+Names, types and messages match PD 8.1. The replicated state stores only a scheduler's explicitly set values, plus its
+creation arguments under `args`. Schedulers that have no class in `schedulers` can be added, configured and removed,
+but have no effect.
 """
 
 from __future__ import annotations
@@ -67,7 +67,7 @@ def _items(structure: str, by_type: Mapping[str, str]) -> dict[str, SettingLocat
     return {name: SettingLocation(structure, name, kind) for kind, names in by_type.items() for name in names.split()}
 
 
-# The settings that are given as a part of the whole, by scheduler.
+# Setting types for the schedulers that accept partial updates, keyed by scheduler name.
 TYPED: Mapping[str, Mapping[str, SettingLocation]] = {
     "balance-leader-scheduler": _items("balanceLeaderSchedulerConfig", {"int": "batch"}),
     "balance-witness-scheduler": _items("balanceWitnessSchedulerConfig", {"int": "batch"}),
@@ -89,12 +89,12 @@ TYPED: Mapping[str, Mapping[str, SettingLocation]] = {
 
 
 def kind_of(name: str) -> str:
-    """The scheduler whose settings these are; each range that is scattered has a scheduler with a name of its own."""
+    """Return the scheduler's kind. This is its name, except that all `scatter-range-*` schedulers share one kind."""
     return SCATTER_RANGE if name.startswith(f"{SCATTER_RANGE}-") else name
 
 
 def stored(name: str, args: Json) -> Json:
-    """All settings of a scheduler, as PD keeps them."""
+    """Return a scheduler's full settings, including defaults, in the format that PD stores."""
     kind = kind_of(name)
     if kind in WITHOUT_SETTINGS:
         return None
@@ -103,7 +103,7 @@ def stored(name: str, args: Json) -> Json:
 
 
 def shown(name: str, args: Json) -> Json:
-    """The settings that a scheduler shows; None if it shows none."""
+    """Return the settings that the scheduler's config endpoint reports, or None if it reports none."""
     if name in (*SILENT, *WITHOUT_SETTINGS):
         return None
     now = stored(name, args)
@@ -112,12 +112,13 @@ def shown(name: str, args: Json) -> Json:
     if name == "shuffle-region-scheduler":
         return now["roles"]
     if name == "split-bucket-scheduler":
-        return now | {"split-limit": 0}  # PD forgets to show it
-    return {key: None if key.startswith("evict-") else value for key, value in now.items()}  # `payload` has them
+        return now | {"split-limit": 0}  # the real PD always reports 0 here
+    # Evicted stores are listed only by `payload`.
+    return {key: None if key.startswith("evict-") else value for key, value in now.items()}
 
 
 def payload(states: Mapping[str, Json]) -> Json:
-    """The settings of all schedulers, as `config` shows them."""
+    """Return the settings of all schedulers, for the `schedulers-payload` field of `/config`."""
     return {name: _sorted(stored(name, args)) for name, args in sorted(states.items())}
 
 
@@ -131,14 +132,17 @@ def _sorted(value: Json) -> Json:
 
 
 def changed(name: str, args: Json, wanted: Mapping[str, Json]) -> Json:
-    """The state with some settings changed; `SettingRefused` with PD's message. For those of `TYPED`."""
+    """Return `args` with a partial update applied. The scheduler must be listed in `TYPED`.
+
+    Raise `SettingRefused` with PD's message if a value has the wrong type.
+    """
     items = TYPED[name]
     changes = {key: items[key].read(value) for key, value in wanted.items() if key in items and value is not None}
     return args | changes
 
 
 def mistake_in(name: str, now: Mapping[str, Json]) -> str:
-    """PD's objection to a scheduler's settings as they would be; empty if there is none."""
+    """Return PD's error message for invalid scheduler settings, or an empty string if they are valid."""
     if "batch" in now and not 1 <= now["batch"] <= MAX_BATCH:
         return "invalid batch size which should be an integer between 1 and 10"
     if name != "balance-hot-region-scheduler":
@@ -167,7 +171,10 @@ def _priorities_mistake(priorities: list[str]) -> str:
 
 
 def replaced(name: str, args: Json, wanted: Mapping[str, Json]) -> Json:
-    """The state with settings that are given as a whole. Raises `SettingRefused`; its `kind` is then the status."""
+    """Return the updated `args` of a scheduler whose settings are replaced as a whole.
+
+    On invalid input, raise `SettingRefused` with the HTTP status in its `kind` attribute.
+    """
     return WHOLE[kind_of(name)](args, wanted)
 
 
@@ -186,7 +193,7 @@ def _hot_limit(args: Json, wanted: Mapping[str, Json]) -> Json:
 
 
 def _scattered(args: Json, wanted: Mapping[str, Json]) -> Json:
-    """The name of the range stays: the scheduler is called by it."""
+    """Update a scatter-range scheduler's keys. The range name is part of the scheduler's name, so it cannot change."""
     given = {key: value for key, value in wanted.items() if key in ("start-key", "end-key") and isinstance(value, str)}
     return args | given
 
@@ -219,7 +226,10 @@ WHOLE: Mapping[str, Callable[[Json, Mapping[str, Json]], Json]] = {
 
 
 def made(name: str, wanted: Mapping[str, Json]) -> tuple[str, Json]:
-    """The name and the state of a scheduler that is asked for; `SettingRefused`, whose `kind` is then the status."""
+    """Parse a request to add a scheduler, and return the scheduler's name and initial settings.
+
+    On invalid input, raise `SettingRefused` with the HTTP status in its `kind` attribute.
+    """
     if name == SCATTER_RANGE:
         for key in ("start_key", "end_key", "range_name"):
             if not isinstance(wanted.get(key), str):

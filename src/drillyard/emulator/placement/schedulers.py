@@ -1,12 +1,13 @@
-"""PD's schedulers: what is better for the cluster as a whole, though no region lacks anything.
+"""PD's schedulers, which move leaders and peers to improve the cluster as a whole rather than to repair a region.
 
-Rules: a scheduler runs when its time has come: again after 10 ms while it finds work, and ever less often, down to
-every five seconds, while it finds none. It holds back while as many operators as its limit allows run on its account.
-Balance is calm: a peer or a leader is moved only if its source stays the fuller one by more than a tolerance, counting
-what is already on its way against the move at both ends. So two stores never pass the same thing back and forth.
+A scheduler runs every 10 ms while it finds work, and backs off to every five seconds while it finds none. It does not
+run while its schedule limit is reached.
 
-Which schedulers there are is agreed on among PD's members, as `scheduler.<name>` in the settings; that somebody paused
-one is known to the leader alone, as in the real PD. What the real one has beyond these can be added and does nothing.
+Balancing is conservative, so that peers and leaders never bounce between two stores. The source's score must exceed
+the target's by a tolerance, and operators in flight count against the move on both stores.
+
+The set of schedulers is replicated in the settings as `scheduler.<name>`. As in the real PD, pauses are known only to
+the leader. The real PD's other schedulers can be added but have no effect.
 """
 
 from __future__ import annotations
@@ -32,17 +33,17 @@ from drillyard.wire import metapb
 MIN_INTERVAL_NS = 10**7
 MAX_INTERVAL_NS = 5 * SECOND_NS
 GROWTH = 1.3
-TRIES = 10  # regions that are tried for one store
+TRIES = 10  # maximum number of candidate regions per store
 EVICT_BATCH = 3
 LEADER_TOLERANCE = 5.0
-AMPLIFIED = 5  # what is on its way counts so many times when regions are balanced
+AMPLIFIED = 5  # weight given to moves in flight when balancing regions
 SLOW_SCORE, EVICTED_SCORE, RECOVERED_SCORE = 80, 100, 1
 STATE_PREFIX = "scheduler."
 Json = Any
 
 
 class SchedulerContext(Struct, frozen=True):
-    """The cluster view and tools that a scheduler works with. `random_below(n)` is a number below n."""
+    """The inputs for one scheduler run. `random_below(n)` returns a random integer in [0, n)."""
 
     cluster_view: ClusterView
     controller: Controller
@@ -53,7 +54,7 @@ class SchedulerContext(Struct, frozen=True):
     rejecting: frozenset[int]  # the stores whose labels forbid leaders
 
     def pick(self, region_ids: Sequence[int]) -> list[RegionView]:
-        """Some of the regions, by chance, that can be worked on: nothing is being done to them."""
+        """Pick up to `TRIES` random regions that have no running operator and are not in a joint state."""
         left = list(region_ids)
         picked: list[RegionView] = []
         while left and len(picked) < TRIES:
@@ -72,17 +73,17 @@ class SchedulerContext(Struct, frozen=True):
 
 
 class SchedulerStatus(Enum):
-    """The state of a scheduler, in the words of the real PD's diagnosis."""
+    """A scheduler's status, as reported by PD's diagnostic API."""
 
-    DISABLED = "disabled"  # there is none
+    DISABLED = "disabled"  # the scheduler does not exist
     PAUSED = "paused"
-    PENDING = "pending"  # its limit is reached
+    PENDING = "pending"  # the schedule limit has been reached
     SCHEDULING = "scheduling"
-    NORMAL = "normal"  # there is nothing to do
+    NORMAL = "normal"  # the last run found nothing to do
 
 
 class SchedulerChange(Struct, frozen=True):
-    """Other arguments that a scheduler wants for itself, and the line for the log."""
+    """A scheduler's request to update its own settings, with the message to log."""
 
     name: str
     args: Mapping[str, Json]
@@ -91,7 +92,11 @@ class SchedulerChange(Struct, frozen=True):
 
 
 class Scheduler:
-    """One of them. `limit` names the setting that holds it back, `kind` what it is counted as."""
+    """Base class for schedulers.
+
+    `kind` is the kind of operator that the scheduler creates, and `limit` names the setting that caps how many may
+    run at once.
+    """
 
     limit = "leader_schedule_limit"
     kind = OperatorKind.LEADER
@@ -101,15 +106,16 @@ class Scheduler:
         self.args = args
         self.interval_ns = MIN_INTERVAL_NS
         self.next_ns = 0
-        self.has_run = self.has_scheduled = False  # ever, and when it ran last
-        self.change: SchedulerChange | None = None  # once it is agreed on, a new scheduler takes this one's place
+        self.has_run = self.has_scheduled = False  # `has_scheduled` is True if the last run created operators
+        # A pending settings update. Once it is replicated, a new instance replaces this scheduler.
+        self.change: SchedulerChange | None = None
 
     @property
     def type(self) -> str:
         return self.name.removesuffix("-scheduler")
 
     def unled(self) -> frozenset[int]:
-        """Stores whose leaders nobody else may bring or take."""
+        """Return the stores that other schedulers must not transfer leaders to or from."""
         return frozenset()
 
     def is_due(self, context: SchedulerContext) -> bool:
@@ -118,12 +124,12 @@ class Scheduler:
         )
 
     def is_allowed(self, placing: PlacementSettings, controller: Controller) -> bool:
-        """Whether fewer than its limit run on its account."""
+        """True if the number of running operators of this scheduler's kind is below the schedule limit."""
         limit: int = getattr(placing, self.limit)
         return controller.count(self.kind) < limit
 
     def run(self, context: SchedulerContext) -> list[PlacementOperator]:
-        """The operators that it wants now; its next time follows from them."""
+        """Run the scheduler and return the operators that it creates. Back off if there are none."""
         try:
             operators = self.schedule(context)
         except CannotBuild:
@@ -152,7 +158,7 @@ class Scheduler:
 
 
 class StoreComparison:
-    """Compares two stores by what they hold, with a tolerance, and with what is on its way to and from them."""
+    """Compares the balance scores of stores, allowing for a tolerance and for moves in flight."""
 
     def __init__(self, cluster_view: ClusterView, influence: Influence, by_leaders: bool) -> None:
         self.cluster_view = cluster_view
@@ -209,7 +215,7 @@ class BalanceLeader(Scheduler):
     def _one(
         self, context: SchedulerContext, scales: StoreComparison, made: list[PlacementOperator]
     ) -> PlacementOperator | None:
-        """From the store that leads most to one of its followers, or to the one that leads least from its leader."""
+        """Build one leader transfer, trying first to unload the busiest stores and then to fill the least busy."""
         used = {each.region_id for each in made}
         stores = sorted(context.cluster_view.stores.values(), key=scales.score)
         givers = [each for each in reversed(stores) if context.may_give_leaders(each)]
@@ -267,7 +273,7 @@ class BalanceRegion(Scheduler):
         return []
 
     def _from(self, context: SchedulerContext, source: StoreView, targets: list[StoreView]) -> PlacementOperator | None:
-        """A region that has a pending peer there first, then one that follows, then one that leads."""
+        """Build an operator that moves a peer off `source`, preferring pending peers, then followers, then leaders."""
         cluster_view = context.cluster_view
         pending = [each for each in context.pick(cluster_view.pending_on(source.id)) if not each.down]
         sound = [
@@ -287,7 +293,7 @@ class BalanceRegion(Scheduler):
 
 
 class BalanceHotRegion(Scheduler):
-    """One kind of flow at a time, by chance; who goes where is decided in `hot_balance`."""
+    """Balances read or write traffic, chosen at random on each run. `hot_balance` selects the move."""
 
     limit = "hot_region_schedule_limit"
     kind = OperatorKind.HOT_REGION
@@ -329,7 +335,7 @@ class BalanceHotRegion(Scheduler):
         return AllowedMoves(may_transfer, may_move)
 
 
-# ---- leaders away from, or to, stores that somebody names ----
+# ---- evicting and granting leaders ----
 
 
 def _stores_of(args: Mapping[str, Json]) -> list[int]:
@@ -381,10 +387,11 @@ class GrantLeader(Scheduler):
 
 
 class EvictSlowStore(Scheduler):
-    """Keeps leaders away from a store whose slow score has reached the top while no other store was slow.
+    """Evicts leaders from a store whose slow score reaches the maximum while no other store is slow.
 
-    The eviction ends when the score is back at 1 and `recovery-duration` has passed. That time is counted from this
-    object's first turn, so again after a change of PD's leader or of the scheduler's settings."""
+    The eviction ends when the score is back at 1 and `recovery-duration` has passed. The timer starts at this
+    instance's first run, so it restarts when the PD leader or the scheduler's settings change.
+    """
 
     def __init__(self, name: str, args: Mapping[str, Json]) -> None:
         super().__init__(name, args)
@@ -421,7 +428,7 @@ class EvictSlowStore(Scheduler):
         self.change = SchedulerChange(self.name, {**self.args, "evict-stores": evicted}, message, store_id)
 
 
-# ---- disorder on request ----
+# ---- shuffle and label schedulers ----
 
 
 class ShuffleLeader(Scheduler):
@@ -462,7 +469,7 @@ class RejectLeader(Scheduler):
         return _evict(self, context, sorted(context.rejecting))[:1]
 
 
-# ---- which there are ----
+# ---- scheduler registry ----
 
 
 DEFAULTS = (
@@ -484,7 +491,7 @@ KINDS: dict[str, type[Scheduler]] = {
 }
 
 
-# Those of the real PD that can be added and do nothing here.
+# Real PD schedulers that can be added but have no effect in the emulator.
 WITHOUT_EFFECT = frozenset(
     (
         "balance-witness-scheduler",
@@ -500,7 +507,7 @@ WITHOUT_EFFECT = frozenset(
 
 
 def existing(settings: Mapping[str, str]) -> dict[str, Json]:
-    """The schedulers that were agreed on, by name, with their arguments: PD's own unless removed, then those added."""
+    """Return the configured schedulers' arguments by name: the remaining defaults first, then any added schedulers."""
     states: dict[str, Json] = {name: {} for name in DEFAULTS}
     for key, text in settings.items():
         if key.startswith(STATE_PREFIX):
@@ -513,11 +520,11 @@ def existing(settings: Mapping[str, str]) -> dict[str, Json]:
 
 
 class Schedulers:
-    """Those of one leader. They follow what is agreed on; pauses are the leader's own."""
+    """The PD leader's schedulers, kept in sync with the replicated settings. Pauses are not replicated."""
 
     def __init__(self) -> None:
         self.all: dict[str, Scheduler] = {}
-        self._paused: dict[str, tuple[int, int]] = {}  # from when until when
+        self._paused: dict[str, tuple[int, int]] = {}  # scheduler name -> (start, end) of the pause
         self._seen: dict[str, Json] | None = None
         self._changes: list[SchedulerChange] = []
 
@@ -543,7 +550,7 @@ class Schedulers:
         return taken
 
     def pause(self, name: str, now_ns: int, delay_s: int) -> None:
-        """For so many seconds; none ends a pause."""
+        """Pause a scheduler for `delay_s` seconds. A delay of 0 resumes it."""
         self._paused[name] = (now_ns, now_ns + delay_s * SECOND_NS)
 
     def pause_of(self, name: str, now_ns: int) -> tuple[int, int] | None:
@@ -551,7 +558,7 @@ class Schedulers:
         return span if span is not None and now_ns < span[1] else None
 
     def run(self, name: str, context: SchedulerContext) -> None:
-        """One scheduler's turn, if it is its time and nobody paused it."""
+        """Run the named scheduler if it is due and not paused, and start the operators that it creates."""
         scheduler = self.all.get(name)
         if (
             scheduler is None

@@ -1,9 +1,8 @@
-"""PURE: the settings of PD by section: the type of each, and the errors that PD answers to a wrong value.
+"""Schema of PD's configuration sections: each setting's type, and PD's errors for invalid values.
 
-Rules: names, types, limits and messages are those of PD 8.1, because programs compare them. A value that is taken is
-kept in the form in which `config` shows it. Some settings have no effect in the emulator: they are kept and shown.
-
-The settings with an effect, as the emulator uses them, are in `settings`.
+Names, types, limits and messages match PD 8.1, because client programs compare them. An accepted value is stored in
+the format that `/config` reports. Some settings are only stored and displayed. The `settings` module defines those
+that affect the emulator.
 """
 
 from __future__ import annotations
@@ -24,7 +23,10 @@ KINDS = ((bool, "bool"), (str, "string"), (list, "array"), (dict, "object"))
 
 
 class SettingRefused(Exception):
-    """A value that PD does not take. `kind` is the JSON type that was found where another was wanted, in `name`."""
+    """A setting's value was rejected.
+
+    For a type mismatch, `name` is the setting and `kind` is the JSON type received.
+    """
 
     def __init__(self, message: str, kind: str = "", name: str = "") -> None:
         super().__init__(message)
@@ -33,19 +35,19 @@ class SettingRefused(Exception):
 
 
 def json_kind(value: Json) -> str:
-    """Go's name for the type of a value."""
+    """Return the name that Go's JSON decoder uses for the value's type."""
     return next((name for known, name in KINDS if isinstance(value, known)), "number")
 
 
 class SettingLocation(Struct, frozen=True):
-    """The place of a setting in PD's code: its structure, its name there, and its type."""
+    """The Go struct, field name and type of a setting in PD's source, used for validation and error messages."""
 
     structure: str
     name: str
     type: str
 
     def read(self, value: Json) -> Json:
-        """The value as `config` shows it."""
+        """Validate a value and return it in the format that `/config` reports."""
         return READERS[self.type](self, value)
 
     def refusal(self, value: Json) -> SettingRefused:
@@ -55,7 +57,7 @@ class SettingLocation(Struct, frozen=True):
         return SettingRefused(text, shown, self.name)
 
 
-# ---- types ----
+# ---- parsers for each type ----
 
 
 def _whole(item: SettingLocation, value: Json) -> int:
@@ -86,7 +88,7 @@ def _flag(item: SettingLocation, value: Json) -> bool:
 
 
 def _quoted_flag(item: SettingLocation, value: Json) -> str:
-    """PD writes most of its flags as strings, and takes them in no other form."""
+    """Accept only the strings "true" and "false", as PD does for most boolean settings."""
     if not isinstance(value, str):
         raise SettingRefused(f"{WRONG_TAG} unquoted value into bool")
     if value not in ("true", "false"):
@@ -116,7 +118,7 @@ def _texts(item: SettingLocation, value: Json) -> list[str]:
 
 
 def read_duration(text: str) -> int:
-    """Nanoseconds; `SettingRefused` in the words of Go's parser."""
+    """Parse a Go duration into nanoseconds. Raise `SettingRefused` with Go's message if it is invalid."""
     sign, rest = (-1, text[1:]) if text.startswith("-") else (1, text.removeprefix("+"))
     if rest == "0":
         return 0
@@ -146,7 +148,7 @@ READERS: Mapping[str, Callable[[SettingLocation, Json], Json]] = {
     "[]string": _texts,
 }
 
-# ---- items ----
+# ---- settings by section ----
 
 _SCHEDULE = {
     "uint64": "max-snapshot-count max-pending-peer-count max-merge-region-size max-merge-region-keys "
@@ -226,15 +228,15 @@ TEMPORARY = {
 
 
 def may_be_temporary(key: str) -> bool:
-    """Whether a setting can be given with a time after which it ends."""
+    """True if the setting can be set with a TTL."""
     return key in TEMPORARY or key.startswith(("add-peer-", "remove-peer-"))
 
 
-# ---- whole sections ----
+# ---- section validation ----
 
 
 def mistake_in(section: str, now: Mapping[str, Json], urls: frozenset[str] = frozenset()) -> str:
-    """PD's objection to a section as it would be; empty if there is none. `urls`: where members serve clients."""
+    """Return PD's error message for an invalid section, or an empty string. `urls` are the members' client URLs."""
     check = CHECKS.get(section)
     return "" if check is None else check(now, urls)
 
@@ -291,7 +293,7 @@ def _mode_mistake(now: Mapping[str, Json], _: frozenset[str]) -> str:
     mode = now["replication-mode"]
     named = mode.lower().replace("_", "-")
     if named == "dr-auto-sync":
-        return "the emulator has no replication mode but majority"
+        return "the emulator supports only the majority replication mode"
     return "" if named == "majority" else f"invalid replication mode: {mode}"
 
 

@@ -1,10 +1,8 @@
-"""The settings by which PD places regions: sections `schedule` and `replication`, their defaults, and what may change.
+"""The `schedule` and `replication` settings that affect the emulator's scheduling, with their defaults and parsers.
 
-Rules: names and defaults are PD 8.1's. A setting is listed here exactly if the emulator acts on it; `sections` knows
-the others too, and checks a value before it goes into the replicated state, so what is read from there is sound.
-`PlacementSettings` is all of them at one instant, typed.
-
-It knows no documents and no flags: `config` does.
+Names and defaults match PD 8.1. `PlacementSettings` holds the typed values. The `sections` module also covers the
+settings that have no effect. It validates each value before replication, so values read from the replicated state can
+be trusted. Startup options and the `/config` response are handled in `config`.
 """
 
 from __future__ import annotations
@@ -20,7 +18,7 @@ from msgspec.structs import replace
 Json = Any
 SECOND_NS = 10**9
 KEYS_OF_A_MIB = 10_000
-LEGAL_LEVELS = ("fatal", "error", "warn", "warning", "debug", "info")  # of the log
+LEGAL_LEVELS = ("fatal", "error", "warn", "warning", "debug", "info")
 _SPAN = re.compile(r"(\d+(?:\.\d+)?)(ns|us|µs|ms|s|m|h|d)")
 _UNITS_NS = {
     "ns": 1,
@@ -36,7 +34,7 @@ _LABEL = re.compile(r"[$]?[A-Za-z0-9]([-A-Za-z0-9_./]*[A-Za-z0-9])?")
 
 
 def parse_duration(text: str) -> int | None:
-    """Nanoseconds of a span such as 1h30m, 10s or 100ms; None if it is none."""
+    """Parse a duration such as 1h30m, 10s or 100ms into nanoseconds. Return None if it is invalid."""
     parts = _SPAN.findall(text)
     if not parts or "".join(number + unit for number, unit in parts) != text:
         return None
@@ -44,7 +42,7 @@ def parse_duration(text: str) -> int | None:
 
 
 def duration(nanoseconds: int) -> str:
-    """A span as Go writes it, such as 10m0s, 1m20.5s, 500ms or 0s."""
+    """Format a duration as Go does, for example 10m0s, 1m20.5s, 500ms or 0s."""
     if nanoseconds == 0:
         return "0s"
     sign, rest = ("-", -nanoseconds) if nanoseconds < 0 else ("", nanoseconds)
@@ -63,72 +61,72 @@ def _fraction(value: int, size: int) -> str:
     return f"{whole}.{part:0{digits}d}".rstrip("0").rstrip(".") if part else str(whole)
 
 
-# ---- kinds of values: each reads JSON into a value, or raises ValueError ----
+# ---- parsers: each converts a JSON value or raises ValueError ----
 
 
 def _count(value: Json) -> int:
     if isinstance(value, float) and value.is_integer():
         value = int(value)
     if isinstance(value, bool) or not isinstance(value, int) or not 0 <= value < 1 << 64:
-        raise ValueError("a whole number is wanted")
+        raise ValueError("expected a non-negative integer")
     return value
 
 
 def _replicas(value: Json) -> int:
     if _count(value) < 1:
-        raise ValueError("at least 1 replica is wanted")
+        raise ValueError("expected at least 1 replica")
     return int(value)
 
 
 def _ratio(value: Json) -> float:
     if isinstance(value, bool) or not isinstance(value, int | float) or not 0 <= value <= 1:
-        raise ValueError("a number from 0 to 1 is wanted")
+        raise ValueError("expected a number from 0 to 1")
     return float(value)
 
 
 def _amount(value: Json) -> float:
     if isinstance(value, bool) or not isinstance(value, int | float) or not value >= 0:
-        raise ValueError("a number of at least 0 is wanted")
+        raise ValueError("expected a non-negative number")
     return float(value)
 
 
 def _span(value: Json) -> int:
     span = parse_duration(value.removeprefix("-")) if isinstance(value, str) else None
     if span is None:
-        raise ValueError("a duration such as 10s or 1h30m is wanted")
+        raise ValueError("expected a duration such as 10s or 1h30m")
     return -span if value.startswith("-") else span
 
 
 def _flag(value: Json) -> bool:
-    """PD keeps its booleans as strings; clients send either."""
+    """Parse a JSON boolean or the string "true" or "false". PD stores strings, but clients send both forms."""
     if isinstance(value, bool):
         return value
     if value not in ("true", "false"):
-        raise ValueError('"true" or "false" is wanted')
+        raise ValueError('expected "true" or "false"')
     return bool(value == "true")
 
 
 def _labels(value: Json) -> tuple[str, ...]:
     names = value.split(",") if isinstance(value, str) and value else value or []
     if not isinstance(names, list) or not all(isinstance(each, str) and _LABEL.fullmatch(each) for each in names):
-        raise ValueError("names of labels are wanted, with commas between them")
+        raise ValueError("expected comma-separated label names")
     return tuple(names)
 
 
 def _label(value: Json) -> str:
     if value != "" and (not isinstance(value, str) or not _LABEL.fullmatch(value)):
-        raise ValueError("the name of a label is wanted")
+        raise ValueError("expected a label name")
     return str(value)
 
 
 def _policy(value: Json) -> str:
     if value not in ("count", "size"):
-        raise ValueError("count or size is wanted")
+        raise ValueError('expected "count" or "size"')
     return str(value)
 
 
 class PlacementSettings(Struct, frozen=True):
-    """The settings of placement at one instant. Sizes are in MiB, times in nanoseconds. Fields are PD's names."""
+    """Scheduling settings, named as in PD. Sizes are in MiB and durations are in nanoseconds."""
 
     max_replicas: int = 3
     location_labels: tuple[str, ...] = ()
@@ -138,7 +136,7 @@ class PlacementSettings(Struct, frozen=True):
     max_snapshot_count: int = 64
     max_pending_peer_count: int = 64
     max_merge_region_size: int = 20
-    max_merge_region_keys: int = 0  # 0: as many as usually go with the size
+    max_merge_region_keys: int = 0  # 0 means derive the limit from `max_merge_region_size`
     split_merge_interval: int = 3600 * SECOND_NS
     enable_one_way_merge: bool = False
     enable_cross_table_merge: bool = True
@@ -160,7 +158,7 @@ class PlacementSettings(Struct, frozen=True):
     enable_location_replacement: bool = True
     enable_joint_consensus: bool = True
     halt_scheduling: bool = False
-    constraints: tuple[Json, ...] = ()  # on the labels of stores; they come from a placement rule
+    constraints: tuple[Json, ...] = ()  # store label constraints from the placement rule
 
     @property
     def most_merged_keys(self) -> int:
@@ -182,7 +180,7 @@ _REPLICATION = ("max-replicas", "location-labels", "strictly-match-label", "isol
 
 
 def _items() -> dict[str, Callable[[Json], Any]]:
-    """The reader of every setting, by its full name."""
+    """Return the parser for each setting, keyed by full name."""
     items: dict[str, Callable[[Json], Any]] = {}
     usual = PlacementSettings()
     for field in PlacementSettings.__struct_fields__:
@@ -198,24 +196,24 @@ READERS = _items()
 
 
 def placing_of(first: PlacementSettings, kept: Mapping[str, str]) -> PlacementSettings:
-    """The settings that a member started with, below those in the replicated state."""
+    """Return the startup settings `first`, overridden by the replicated settings `kept`."""
     return changed_placing(
         first, {name: READERS[name](json.loads(text)) for name, text in kept.items() if name in READERS}
     )
 
 
 def changed_placing(placing: PlacementSettings, values: Mapping[str, Any]) -> PlacementSettings:
-    """`values` by full name, as `READERS` return them."""
+    """Return a copy of the settings with `values` applied. The values are already parsed and keyed by full name."""
     return replace(placing, **{_field(name): value for name, value in values.items()})
 
 
 def unkept(placing: PlacementSettings, kept: Mapping[str, str]) -> dict[str, str]:
-    """The settings that the replicated state does not have yet, as they are to be kept there."""
+    """Return the settings that are missing from the replicated state, serialised for storage."""
     return {name: json.dumps(_written(name, placing)) for name in READERS if name not in kept}
 
 
 def _written(name: str, placing: PlacementSettings) -> Json:
-    """A value that the reader of its name takes."""
+    """Return a setting's value in a JSON form that its parser accepts."""
     value = getattr(placing, _field(name))
     return f"{value}ns" if READERS[name] is _span else value
 

@@ -1,12 +1,13 @@
-"""The steps of an operator: each one thing that a region's leader is asked to do, and how PD sees that it was done.
+"""Scheduling operator steps. Each step is one command for a region's leader, with a test for its completion.
 
-Rules: a step is a value. It is *finished* when the region, as its leader reports it, shows that; it is sent again, word
-for word, until then. Stores carry a step out only while the region's epoch is the one that came with it, so a repeat
-does no harm. A step has a *hindrance* when it can no longer be carried out, which ends its operator. `conf_changes`
-says how much of the region's conf_ver this step has used up: if the region's has moved by more than its operator's
-steps account for, somebody else changed the region, and the operator is stale.
+Steps are immutable. PD resends a step until a region heartbeat shows that it is finished. Resending is safe, because
+a store executes a step only if the region's epoch matches the epoch sent with it. If a step becomes impossible,
+`hindrance` returns the reason and the operator is cancelled.
 
-Texts are PD's own. Which steps lead from here to there is the business of `builder`.
+`conf_changes` returns how much a step has increased the region's conf_ver. If conf_ver has grown by more than the
+operator's steps explain, something else has changed the region and the operator is stale.
+
+Step descriptions match the real PD. The `builder` module chooses the steps.
 """
 
 from __future__ import annotations
@@ -24,7 +25,7 @@ FAST_NS = 60 * SECOND_NS
 SLOW_NS = 600 * SECOND_NS
 FAST_S_PER_MIB = 0.6
 SLOW_S_PER_MIB = 6
-SMALL_MIB = 20  # what moving a region costs of a store's limit depends on its size:
+SMALL_MIB = 20  # moving a region up to this size costs SMALL_COST store limit tokens instead of COST
 COST = 1000
 SMALL_COST = 200
 ADD_PEER = "add-peer"
@@ -33,7 +34,7 @@ Stores = Mapping[int, StoreView]
 
 
 class StoreChange(Struct):
-    """The changes that operators make on one store."""
+    """The effect of scheduling operators on one store's counts, sizes and store limits."""
 
     leaders: int = 0
     leader_size: int = 0
@@ -43,7 +44,7 @@ class StoreChange(Struct):
 
 
 class Influence:
-    """The changes that steps make on each store."""
+    """The combined effect of scheduling operator steps on each store."""
 
     def __init__(self) -> None:
         self.stores: dict[int, StoreChange] = {}
@@ -52,7 +53,7 @@ class Influence:
         return self.stores.setdefault(store_id, StoreChange())
 
     def cost(self, store_id: int, kind: str, size: int) -> None:
-        """An empty region costs nothing."""
+        """Add the store limit cost of moving a region of `size` MiB. Empty regions are free."""
         price = COST if size > SMALL_MIB else SMALL_COST if size > 1 else 0
         if price:
             costs = self.on(store_id).costs
@@ -68,7 +69,7 @@ def slow_ns(size: int) -> int:
 
 
 class OperatorStep(Struct, frozen=True):
-    """One step. `is_brisk`: PD repeats it after two seconds rather than five."""
+    """Base class for scheduling operator steps. PD resends a step every five seconds, or every two if `is_brisk`."""
 
     is_brisk: ClassVar[bool] = False
 
@@ -92,7 +93,10 @@ class OperatorStep(Struct, frozen=True):
         return fast_ns(size)
 
     def order(self, region: RegionView) -> pdpb.RegionHeartbeatResponse | None:
-        """The order for the region's leader, without the address; None if there is none at the moment."""
+        """Return the command for the region's leader, or None if there is nothing to send now.
+
+        The caller fills in the region id, epoch and target peer.
+        """
         return None
 
 
@@ -119,7 +123,7 @@ def _missing(stores: Stores, store_id: int) -> str:
 class AddLearner(OperatorStep, frozen=True):
     store_id: int
     peer_id: int
-    is_light: bool = False  # as when regions are scattered: it costs nothing of the store's limit
+    is_light: bool = False  # exempt from the store limit, as when scattering regions
 
     @property
     def text(self) -> str:
@@ -152,7 +156,7 @@ class AddLearner(OperatorStep, frozen=True):
 
     def order(self, region: RegionView) -> pdpb.RegionHeartbeatResponse | None:
         if region.on(self.store_id) is not None:
-            return None  # it is there, and still pending
+            return None  # the learner has been added but is still catching up
         return change_peers([_node(eraftpb.AddLearnerNode, self.peer_id, self.store_id)])
 
 
@@ -185,7 +189,7 @@ class PromoteLearner(OperatorStep, frozen=True):
 
 
 class DemoteVoter(Struct, frozen=True):
-    """Half of a joint change: never a step of its own."""
+    """A voter demotion within a joint change. It is never a standalone step."""
 
     store_id: int
     peer_id: int
@@ -200,7 +204,7 @@ class DemoteVoter(Struct, frozen=True):
 
 
 class JointChange(OperatorStep, frozen=True):
-    """The common part of the two steps of a joint change: the peers that are promoted and demoted, all at once."""
+    """Base class for the steps that enter and leave a joint state, which promotes and demotes peers atomically."""
 
     promoted: tuple[PromoteLearner, ...]
     demoted: tuple[DemoteVoter, ...]
@@ -222,7 +226,7 @@ class JointChange(OperatorStep, frozen=True):
     def conf_changes(self, region: RegionView) -> int:
         done = all(self._is_promoted(region.on(each.store_id), each.peer_id) for each in self.promoted)
         for each in self.demoted:
-            peer = region.on(each.store_id)  # it may have been removed since
+            peer = region.on(each.store_id)  # the peer may have been removed after its demotion
             done = done and (peer is None or self._is_demoted(peer, each.peer_id))
         return self.size if done else 0
 
@@ -323,7 +327,7 @@ class RemovePeer(OperatorStep, frozen=True):
 
 
 class TransferLeaderStep(OperatorStep, frozen=True):
-    """To one store, or to whichever of several takes it."""
+    """Transfers leadership to the store `target`, or to any store in `targets`."""
 
     source: int
     target: int
@@ -359,7 +363,7 @@ class TransferLeaderStep(OperatorStep, frozen=True):
 
 
 class SplitRegion(OperatorStep, frozen=True):
-    """Finished as soon as the region's range is another one."""
+    """Splits a region. The step is finished as soon as the region's key range changes."""
 
     start: bytes
     end: bytes
@@ -385,9 +389,10 @@ class SplitRegion(OperatorStep, frozen=True):
 
 
 class MergeRegion(OperatorStep, frozen=True):
-    """Both regions of a merge have it; only the source gets it. The target's is finished when its range has grown.
+    """Merges `source` into `target`. Both regions' operators have this step, but only the source is sent a command.
 
-    The source never finishes: it is gone, and its operator with it.
+    The target's step is finished when its key range has grown. The source's step never finishes, because the source
+    region disappears and its operator is cancelled.
     """
 
     source: metapb.Region

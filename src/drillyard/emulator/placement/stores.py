@@ -1,13 +1,13 @@
-"""The stores in PD's replicated state: who registered, in which state each is, and what was said about it.
+"""Store records in PD's replicated state: registration, life cycle, labels, weights and limits.
 
-A store's life: it registers (`put`), is *Up*, is asked to leave (`remove`: *Offline*), and when it holds no region any
-more it becomes a *Tombstone*. Up and Offline may change into each other; a tombstone is final, its id is never taken
-again, and its record stays until somebody forgets it. A store that is said to be physically destroyed cannot come back,
-and its address is free at once.
+A store is *Up* after it registers (`put`), *Offline* while it is being removed (`remove`), and a *Tombstone* once it
+holds no regions. An Offline store can return to Up. Tombstone is final: the id is never reused, and the record
+remains until it is deleted. A store declared physically destroyed cannot return, and its address can be reused
+immediately.
 
-Rules: nothing here knows regions or configuration: how many regions a store holds, and how many replicas are wanted,
-come as arguments. What is refused changes nothing, in the words of the real PD. Who moves the regions away is the
-scheduler's business.
+This module has no access to regions or settings, so region and replica counts are passed as arguments. A rejected
+command changes nothing and returns the real PD's error message. The `checkers` module moves regions off Offline
+stores.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from drillyard.emulator.placement.go_text import go_text
 from drillyard.emulator.placement.outcomes import DONE, CommandOutcome, Refusal, refuse
 from drillyard.wire import drillpb, metapb, pdpb
 
-NORMAL_RATE = 15.0  # steps a minute for one store, of each kind
+NORMAL_RATE = 15.0  # default store limit, in peer additions or removals per minute
 UNLIMITED_RATE = 1e8
 TOMBSTONE_KEPT_NS = 30 * 24 * 3600 * 10**9
 Version = tuple[int, int, int]
@@ -33,7 +33,7 @@ class StoreRecords:
         self.metas: dict[int, metapb.Store] = {}
         self._profiles: dict[int, drillpb.PdStoreProfile] = {}
 
-    # ---- views ----
+    # ---- queries ----
 
     def profile(self, store_id: int) -> drillpb.PdStoreProfile:
         return self._profiles.get(store_id) or drillpb.PdStoreProfile(
@@ -41,7 +41,7 @@ class StoreRecords:
         )
 
     def profiles(self) -> list[drillpb.PdStoreProfile]:
-        """Of the stores that are not as all are at first."""
+        """Return the profiles of the stores whose weights or limits have been changed."""
         return list(self._profiles.values())
 
     def load(self, metas: Iterable[metapb.Store], profiles: Iterable[drillpb.PdStoreProfile]) -> None:
@@ -49,7 +49,7 @@ class StoreRecords:
         self._profiles.update({profile.store_id: profile for profile in profiles})
 
     def lowest_version(self) -> tuple[Version, str]:
-        """The oldest release among the stores that are no tombstones."""
+        """Return the lowest version among non-tombstone stores, both parsed and as text."""
         living = [store for store in self.metas.values() if store.state != metapb.Tombstone]
         versions = [(parse_version(store.version) or (0, 0, 0), store.version) for store in living]
         return min(versions, default=((0, 0, 0), ""))
@@ -76,7 +76,7 @@ class StoreRecords:
         return DONE
 
     def take(self, store: metapb.Store) -> None:
-        """Registers a store, or takes in what it says of itself now; PD's own words about it stay."""
+        """Insert or update a store's record without validation, preserving the fields that PD manages."""
         known = self.metas.get(store.id)
         taken = metapb.Store()
         taken.CopyFrom(store)
@@ -100,10 +100,10 @@ class StoreRecords:
             store.node_state = metapb.Serving
         return DONE
 
-    # ---- leaving and coming back ----
+    # ---- removal ----
 
     def remove(self, removal: drillpb.PdStoreRemoval) -> CommandOutcome:
-        """Asks a store to leave: Offline, unless too few would be left for the replicas that are wanted."""
+        """Mark a store Offline, unless that would leave fewer Up stores than the replica count."""
         store = self.metas.get(removal.store_id)
         if store is None:
             return _no_such_store(removal.store_id)
@@ -125,12 +125,12 @@ class StoreRecords:
         profile = self.profile(store.id)
         if not profile.HasField("former_remove_peer"):
             profile.former_remove_peer = profile.remove_peer
-        profile.remove_peer = UNLIMITED_RATE  # it should become empty as fast as the others can take its peers
+        profile.remove_peer = UNLIMITED_RATE  # drain the store as fast as the other stores can accept its peers
         self._profiles[store.id] = profile
         return DONE
 
     def rise(self, store_id: int) -> CommandOutcome:
-        """Takes the wish that a store leaves back."""
+        """Cancel a store's removal, changing it from Offline back to Up."""
         store = self.metas.get(store_id)
         if store is None:
             return _no_such_store(store_id)
@@ -148,7 +148,7 @@ class StoreRecords:
         return DONE
 
     def tombstone(self, store_id: int, regions: int) -> CommandOutcome:
-        """An Offline store without regions is no more."""
+        """Turn an Offline store that has no regions into a tombstone."""
         store = self.metas.get(store_id)
         if store is None:
             return _no_such_store(store_id)
@@ -159,7 +159,7 @@ class StoreRecords:
         return self.give_up(store_id)
 
     def give_up(self, store_id: int) -> CommandOutcome:
-        """A tombstone at once, whatever the store holds: for an unsafe recovery."""
+        """Turn a store into a tombstone even if it still holds regions, as unsafe recovery requires."""
         store = self.metas.get(store_id)
         if store is None:
             return _no_such_store(store_id)
@@ -168,7 +168,7 @@ class StoreRecords:
         return DONE
 
     def forget(self, store_id: int, regions: int) -> CommandOutcome:
-        """Drops the record of a tombstone, unless a region still names the store."""
+        """Delete a tombstone's record, unless a region still has a peer on that store."""
         store = self.metas.get(store_id)
         if store is not None and store.state == metapb.Tombstone:
             if regions:
@@ -177,11 +177,11 @@ class StoreRecords:
         return DONE
 
     def drop(self, store_id: int) -> None:
-        """As if the store had never registered."""
+        """Delete a store's record and profile unconditionally."""
         del self.metas[store_id]
         self._profiles.pop(store_id, None)
 
-    # ---- what is said about a store ----
+    # ---- labels, weights and limits ----
 
     def label(self, wanted: drillpb.PdStoreLabels) -> CommandOutcome:
         store = self.metas.get(wanted.store_id)
@@ -212,7 +212,7 @@ class StoreRecords:
 
 
 def merged_labels(known: Iterable[metapb.StoreLabel], new: Iterable[metapb.StoreLabel]) -> list[metapb.StoreLabel]:
-    """The labels of a store after it was given more. Keys differ only by their letters; an empty value takes away."""
+    """Merge `new` labels into `known`. Keys are case-insensitive, and an empty value deletes the label."""
     merged: dict[str, metapb.StoreLabel] = {}
     for label in (*known, *new):
         kept = merged.get(label.key.lower())
@@ -223,7 +223,7 @@ def merged_labels(known: Iterable[metapb.StoreLabel], new: Iterable[metapb.Store
 
 
 def label_mistake(labels: Iterable[metapb.StoreLabel]) -> str:
-    """The error in the form of labels, if there is one."""
+    """Return PD's error message for the first malformed label, or an empty string if all are valid."""
     for label in labels:
         for text, form in ((label.key, _LABEL_KEY), (label.value, _LABEL_VALUE)):
             if re.match(form, text) is None:
@@ -232,7 +232,7 @@ def label_mistake(labels: Iterable[metapb.StoreLabel]) -> str:
 
 
 def strict_mistake(labels: Sequence[metapb.StoreLabel], location_labels: Sequence[str]) -> str:
-    """Why a store with these labels is not taken while labels must match the location labels; nothing if it is."""
+    """Return PD's error message if the labels violate `strictly-match-label`, or an empty string otherwise."""
     given = {label.key.lower(): label.value for label in labels}
     for key in location_labels:
         if not given.get(key.lower()):
@@ -244,7 +244,10 @@ def strict_mistake(labels: Sequence[metapb.StoreLabel], location_labels: Sequenc
 
 
 def parse_version(text: str) -> Version | None:
-    """The three numbers of a version; an empty one counts as the oldest, and what follows a hyphen does not count."""
+    """Parse a version into (major, minor, patch), or return None if it is invalid.
+
+    Pre-release and build suffixes are ignored. An empty string means 1.0.0.
+    """
     if not text:
         return (1, 0, 0)
     parts = text.removeprefix("v").partition("-")[0].partition("+")[0].split(".")
@@ -254,7 +257,7 @@ def parse_version(text: str) -> Version | None:
 
 
 def is_compatible(cluster: Version, store: Version) -> bool:
-    """A store may be newer than the cluster, or of the same minor release."""
+    """True if the store is newer than the cluster or has the same major and minor version."""
     return store > cluster or store[:2] == cluster[:2]
 
 

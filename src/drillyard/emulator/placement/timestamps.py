@@ -1,11 +1,11 @@
-"""The timestamps that PD's leader gives away: milliseconds << 18 | a counter within the millisecond.
+"""PD's timestamp oracle (TSO). A timestamp is `physical_ms << 18 | logical_counter`.
 
-Rules: no stamp is given twice, and none is lower than an earlier one, whatever clocks, leaders and restarts do. For
-that, every leader stays below a bound that all members agreed on before it was used, and starts at or above the bound
-of the one before it. The clock only says how far to go forward: when it jumps back, or lags behind the bound of the
-last leader, time stands still here and the counter moves.
+Timestamps strictly increase, regardless of clock jumps, leader changes and restarts. To guarantee this, a leader
+issues timestamps only below an upper bound that has already been replicated, and it starts at or above the previous
+leader's bound. If the clock jumps backwards or lags behind that bound, the physical part stays fixed and the logical
+counter advances.
 
-It does not know who leads: the shell must make sure, after a request came in, that it still does.
+The oracle does not track leadership. After receiving a request, the caller must confirm that it is still the leader.
 """
 
 from __future__ import annotations
@@ -17,14 +17,14 @@ LOGICAL_END = 1 << LOGICAL_BITS
 
 
 class Stamp(Struct, frozen=True):
-    """The last of the stamps that were granted together."""
+    """A TSO timestamp. A batch is represented by its last timestamp."""
 
     physical: int
     logical: int
 
 
 class Oracle:
-    """One leader's grants, from its start to the end of its leadership."""
+    """Allocates timestamps during one PD leader's term."""
 
     def __init__(self, start_ms: int, bound_ms: int) -> None:
         self._physical = start_ms
@@ -43,7 +43,7 @@ class Oracle:
         self._bound_ms = max(self._bound_ms, bound_ms)
 
     def grant(self, count: int, now_ms: int) -> Stamp | None:
-        """The last of `count` new stamps; None if the bound has to rise first (see `wanted_bound`)."""
+        """Allocate `count` timestamps and return the last, or None if the bound must be raised (see `wanted_bound`)."""
         if not 0 < count < LOGICAL_END:
             raise ValueError(f"a batch holds 1 to {LOGICAL_END - 1} timestamps, not {count}")
         physical, logical = self._physical, self._logical
@@ -57,14 +57,14 @@ class Oracle:
         return Stamp(self._physical, self._logical)
 
     def advance(self, now_ms: int) -> bool:
-        """Follows the clock without a grant; False if the bound has to rise first."""
+        """Advance the physical time to `now_ms` without allocating. Return False if the bound must be raised first."""
         if now_ms >= self._bound_ms:
             return False
         self.go_on_from(Stamp(now_ms, 0))
         return True
 
     def refusal(self, stamp: Stamp, now_ms: int, most_ms: int) -> str:
-        """Why the grants cannot go on from a stamp, in PD's words; empty if they can."""
+        """Return PD's error message if the oracle cannot be reset to `stamp`, or an empty string if it can."""
         now = Stamp(max(self._physical, now_ms), self._logical if self._physical >= now_ms else 0)
         if stamp.physical < now.physical:
             return "the specified ts is smaller than now"
@@ -73,14 +73,14 @@ class Oracle:
         return "the specified ts is too larger than now" if stamp.physical - now.physical >= most_ms else ""
 
     def go_on_from(self, stamp: Stamp) -> None:
-        """The next stamps are above this one. The bound has to be above it already."""
+        """Ensure that future timestamps are greater than `stamp`, which must be below the upper bound."""
         if (stamp.physical, stamp.logical) > (self._physical, self._logical):
             self._physical, self._logical = stamp.physical, stamp.logical
 
     def wanted_bound(self, now_ms: int, window_ms: int) -> int:
-        """The bound that leaves a full window from now."""
+        """Return the upper bound that would allow allocation for another `window_ms`."""
         return max(self._physical + 1, now_ms) + window_ms
 
     def is_short(self, now_ms: int, reserve_ms: int) -> bool:
-        """Whether less than the reserve is left before grants would have to wait."""
+        """True if the current time is within `reserve_ms` of the upper bound."""
         return max(self._physical, now_ms) + reserve_ms >= self._bound_ms

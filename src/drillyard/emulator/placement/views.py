@@ -1,7 +1,7 @@
-"""PD's state as its HTTP interface shows it: field names, their order, and Go's way to write numbers and times.
+"""Renders PD's state as HTTP API responses.
 
-Rules: shapes are those of PD 8.1. Dictionaries keep the order in which the real one writes its fields. A time that is
-compared with a clock is an argument. Nothing here serves or decides anything.
+Field names, field order and Go's number and time formats match PD 8.1. The current time is always passed as an
+argument. These functions only format data and do not handle requests.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ GIB = float(1 << 30)
 EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 OVERSIZED_MIB = 144
 UNDERSIZED_MIB = 20
-MIN_WEIGHT = 1e-6  # what a weight of zero counts as
+MIN_WEIGHT = 1e-6  # replaces a weight of 0, to avoid division by zero
 ZERO_TIME = "0001-01-01T00:00:00Z"
 
 
@@ -32,7 +32,7 @@ ZERO_TIME = "0001-01-01T00:00:00Z"
 
 
 def go_json(value: Json, *, indent: int = 2) -> bytes:
-    """JSON as Go's encoder writes it; indented output ends with a line feed, compact output does not."""
+    """Encode JSON as Go does. Indented output ends with a newline, and compact output does not."""
     separators = (",", ": ") if indent else (",", ":")
     text = json.dumps(_plain(value), indent=indent or None, ensure_ascii=False, separators=separators)
     for character in "<>&\u2028\u2029":
@@ -41,7 +41,7 @@ def go_json(value: Json, *, indent: int = 2) -> bytes:
 
 
 def _plain(value: Json) -> Json:
-    """Go writes a float without a fraction as a whole number."""
+    """Recursively convert whole floats to integers, because Go writes 1.0 as 1."""
     if isinstance(value, float) and value.is_integer() and abs(value) < 1e21:
         return int(value)
     if isinstance(value, dict):
@@ -50,7 +50,7 @@ def _plain(value: Json) -> Json:
 
 
 def byte_size(size: int) -> str:
-    """Four significant digits and a binary unit, such as 100GiB or 79.12MiB."""
+    """Format a size with up to four significant digits and a binary unit, such as 100GiB or 79.12MiB."""
     value, units = float(size), iter(("B", "KiB", "MiB", "GiB", "TiB", "PiB", "EiB"))
     unit = next(units)
     while value >= 1024 and unit != "EiB":
@@ -59,14 +59,14 @@ def byte_size(size: int) -> str:
 
 
 def timestamp(nanoseconds: int) -> str:
-    """A point in time as RFC 3339 with as many decimals as it needs."""
+    """Format a Unix time as RFC 3339, without trailing zeros in the fraction."""
     seconds, part = divmod(nanoseconds, 10**9)
     text = (EPOCH + timedelta(seconds=seconds)).strftime("%Y-%m-%dT%H:%M:%S")
     return text + (f".{part:09d}".rstrip("0") if part else "") + "Z"
 
 
 def go_time(nanoseconds: int) -> str:
-    """A point in time as Go prints it in an operator's text."""
+    """Format a Unix time in Go's default format, as used in scheduling operator descriptions."""
     seconds, part = divmod(nanoseconds, 10**9)
     text = (EPOCH + timedelta(seconds=seconds)).strftime("%Y-%m-%d %H:%M:%S")
     return text + (f".{part:09d}".rstrip("0") if part else "") + " +0000 UTC"
@@ -117,7 +117,7 @@ def health(records: list[drillpb.PdMember], healthy: set[int]) -> Json:
 
 
 def store_meta(store: metapb.Store, last_heartbeat_ns: int, name: str) -> Json:
-    """The fields of a store; those at their zero are left out, as Go's `omitempty` does."""
+    """Render a store's metadata, omitting zero values as Go's `omitempty` does."""
     fields: dict[str, Json] = {
         "id": store.id,
         "address": store.address,
@@ -137,7 +137,7 @@ def store_meta(store: metapb.Store, last_heartbeat_ns: int, name: str) -> Json:
 
 
 class StoreViews:
-    """The stores at one instant."""
+    """Renders stores for the HTTP API as of one point in time."""
 
     def __init__(self, cluster: ClusterState, reports: Reports, now_ns: int, down_after_ns: int) -> None:
         self._cluster = cluster
@@ -189,7 +189,7 @@ class StoreViews:
         }
 
     def all(self, states: set[int] | None = None) -> Json:
-        """Every store but tombstones, or those in the states asked for (0 Up, 1 Offline, 2 Tombstone)."""
+        """Render the stores in `states` (0 Up, 1 Offline, 2 Tombstone). By default, only tombstones are omitted."""
         wanted = {int(metapb.Up), int(metapb.Offline)} if states is None else states
         stores = [store for _, store in sorted(self._cluster.stores.items()) if int(store.state) in wanted]
         return {"count": len(stores), "stores": [self.one(store) for store in stores]}
@@ -253,7 +253,7 @@ def regions(views: list[Json]) -> Json:
     return {"count": len(views), "regions": views}
 
 
-# What makes a region one of those that `regions/check/<name>` lists. Only regions that were reported count.
+# Filters for the `regions/check/<name>` endpoints. They apply only to regions that have sent a heartbeat.
 CHECKS: Mapping[str, Callable[[metapb.Region, RegionHeartbeat, int], bool]] = {
     "miss-peer": lambda meta, report, replicas: len(meta.peers) < replicas,
     "extra-peer": lambda meta, report, replicas: len(meta.peers) > replicas,
@@ -267,14 +267,14 @@ CHECKS: Mapping[str, Callable[[metapb.Region, RegionHeartbeat, int], bool]] = {
 
 
 def checked(kind: str, cluster: ClusterState, reports: Reports, replicas: int) -> list[metapb.Region]:
-    """The regions that one of the checks lists."""
+    """Return the regions listed by `regions/check/<kind>`."""
     check = CHECKS[kind]
     known = [(meta, reports.regions.get(meta.id)) for meta in cluster.regions]
     return [meta for meta, report in known if report is not None and check(meta, report, replicas)]
 
 
 def histogram(values: list[int], width: int) -> Json:
-    """How many regions fall into each stretch of sizes or keys."""
+    """Build a histogram of region sizes or key counts, using buckets of the given width."""
     counts: dict[int, int] = {}
     for value in values:
         counts[value // width] = counts.get(value // width, 0) + 1
@@ -291,7 +291,7 @@ NO_STATISTICS: Json = {
 
 
 def statistics(cluster: ClusterState, reports: Reports, regions: Sequence[metapb.Region]) -> Json:
-    """The sums of `stats/region` over these regions. One that was never reported is empty."""
+    """Build the `stats/region` response for these regions. A region with no heartbeat counts as empty."""
     totals = {store_id: total for store_id, total in sorted(reports.totals(cluster, regions).items()) if total.regions}
     known = [reports.regions[each.id] for each in regions if each.id in reports.regions]
     filled = sum(1 for report in known if report.size_mib > 1)
@@ -315,7 +315,7 @@ def statistics(cluster: ClusterState, reports: Reports, regions: Sequence[metapb
 
 
 def operator(shown: PlacementOperator) -> str:
-    """An operator as one line of PD's own."""
+    """Format a scheduling operator on one line, as PD does."""
     steps = ", ".join(f"{place}:{{{step.text}}}" for place, step in enumerate(shown.steps))
     version, conf_ver = shown.epoch
     started = go_time(shown.started_ns) if shown.started_ns else "0001-01-01 00:00:00 +0000 UTC"
@@ -329,7 +329,7 @@ def operator(shown: PlacementOperator) -> str:
 
 
 def operator_object(shown: PlacementOperator) -> Json:
-    """An operator as fields, for those who ask for objects."""
+    """Render a scheduling operator as a JSON object."""
     version, conf_ver = shown.epoch
     return {
         "desc": shown.desc,
@@ -343,7 +343,7 @@ def operator_object(shown: PlacementOperator) -> Json:
 
 
 def operator_status(shown: PlacementOperator) -> str:
-    """An operator with what became of it."""
+    """Format a scheduling operator together with its status."""
     return f"status: {pdpb.OperatorStatus.Name(shown.status.on_the_wire)}, operator: {operator(shown)}"
 
 

@@ -1,1 +1,1 @@
-"""PURE: the keys that PD serves as etcd does: their versions, leases, watches, and what each request does to them."""
+"""Emulates PD's embedded etcd: the MVCC key store, KV requests, leases and watches. This package does no I/O."""

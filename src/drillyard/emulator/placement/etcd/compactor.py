@@ -1,7 +1,8 @@
-"""When the history of the keys is cut, and how far back.
+"""Automatic compaction of etcd's key history.
 
-Rules: as PD configures etcd, once an hour, back to the revision of an hour ago. Here the history is in memory, so one
-that grows too large is cut earlier, back to its middle. A new leader counts anew.
+As with PD's etcd configuration, compaction runs hourly and keeps one hour of history. The emulator holds the history
+in memory, so it also compacts the older half whenever the history grows too large. The timer restarts after a leader
+change.
 """
 
 from __future__ import annotations
@@ -11,7 +12,7 @@ from collections import deque
 from drillyard.emulator.placement.etcd.store import EtcdStore
 
 PERIOD_S = 3600.0
-SAMPLES = 10  # of the revision, in each period
+SAMPLES = 10  # revision samples per period
 MAX_VERSIONS = 100_000
 MAX_BYTES = 64 << 20
 
@@ -23,7 +24,7 @@ class Compactor:
         self._samples: deque[tuple[float, int]] = deque()
 
     def revision(self, store: EtcdStore, now_s: float) -> int:
-        """The revision to compact to now; 0 if it is not the time."""
+        """Return the revision to compact to, or 0 if no compaction is due."""
         if not self._samples or now_s - self._samples[-1][0] >= self._period_s / SAMPLES:
             self._samples.append((now_s, store.revision))
         if now_s - self._cut_s >= self._period_s:
@@ -33,7 +34,7 @@ class Compactor:
         return 0
 
     def _revision_at(self, then_s: float) -> int:
-        """That of the last sample which is as old."""
+        """Discard the samples taken up to `then_s` and return the last one's revision, or 0 if there were none."""
         revision = 0
         while self._samples and self._samples[0][0] <= then_s:
             revision = self._samples.popleft()[1]

@@ -1,4 +1,4 @@
-"""Errors of etcd's interface. Client libraries recognise them by their texts, so code and text are etcd's own."""
+"""etcd API errors. Codes and messages must match etcd exactly, because client libraries compare the text."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from enum import Enum
 
 
 class EtcdErrorCode(Enum):
-    """gRPC's code and the text."""
+    """An etcd error as (gRPC status code, message)."""
 
     EMPTY_KEY = (3, "etcdserver: key is not provided")
     KEY_NOT_FOUND = (3, "etcdserver: key not found")

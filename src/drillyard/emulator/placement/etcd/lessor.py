@@ -1,8 +1,8 @@
-"""When leases end: known to the leader alone, by its own clock.
+"""Lease expiry, which only the leader tracks, using its own clock.
 
-Rules: a lease lives for its time to live after it was granted or renewed. A new leader gives every lease its full time
-again, and a little more for the election in which nobody could renew it. An expired lease ends by a command; until that
-is applied it can be neither renewed nor used.
+A lease expires one TTL after it was granted or last renewed. A new leader resets every lease to its full TTL plus a
+grace period, because clients could not renew during the election. An expired lease is revoked through a Raft command,
+and cannot be renewed or used in the meantime.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from msgspec import Struct
 
 
 class Lease(Struct, frozen=True):
-    """As the replicated state has it. One that is granted again under the same id is another object."""
+    """A lease in the replicated state. Object identity distinguishes two grants that use the same id."""
 
     ttl_s: int
 
@@ -25,17 +25,17 @@ class _Term(Struct, frozen=True):
 
 class Lessor:
     def __init__(self, leases: Mapping[int, Lease], now_s: float, extra_s: float) -> None:
-        """`leases` are those of the replicated state, which change under it."""
+        """Start tracking `leases`, a live reference to the lease table in the replicated state."""
         self._leases = leases
         self._terms = {number: _Term(lease, now_s + lease.ttl_s + extra_s) for number, lease in leases.items()}
 
     def left_s(self, number: int, now_s: float) -> float | None:
-        """How long a lease has to live, not above 0 if it has expired; None if there is none."""
+        """Return the seconds until the lease expires (0 or less if it has), or None if the lease does not exist."""
         lease = self._leases.get(number)
         return None if lease is None else self._term_of(number, lease, now_s).end_s - now_s
 
     def renew(self, number: int, now_s: float) -> bool:
-        """Whether there is such a lease that has not expired."""
+        """Reset the lease to its full TTL. Return False if it has expired or does not exist."""
         left_s = self.left_s(number, now_s)
         if left_s is None or left_s <= 0:
             return False
@@ -44,7 +44,10 @@ class Lessor:
         return True
 
     def expired(self, now_s: float) -> list[int]:
-        """The leases that have to be revoked. To be asked often: a lease lives from when it is first seen here."""
+        """Return the ids of the expired leases.
+
+        Call this frequently, because a new lease's TTL starts only when the lessor first sees the lease.
+        """
         if len(self._terms) > len(self._leases):
             self._terms = {number: term for number, term in self._terms.items() if number in self._leases}
         return [number for number, lease in self._leases.items() if self._term_of(number, lease, now_s).end_s <= now_s]

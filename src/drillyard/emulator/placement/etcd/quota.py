@@ -1,7 +1,7 @@
-"""The size of one member's database file, and what fits into its quota.
+"""Models the size of a member's etcd database file and its space quota.
 
-Rules: the file grows with the versions that it holds. A compaction frees pages in it, which new versions use again.
-Only a defragmentation makes it smaller. Each member has a file of its own, so this is not replicated.
+The file grows as key versions are added. Compaction frees pages for reuse, but only defragmentation shrinks the file.
+Each member has its own file, so the size is not replicated.
 """
 
 from __future__ import annotations
@@ -10,14 +10,14 @@ from msgspec import Struct
 
 from drillyard.emulator.placement.etcd.store import EtcdStore
 
-MOST_QUOTA_BYTES = 512 << 20  # all keys are in memory
+MOST_QUOTA_BYTES = 512 << 20  # the quota is capped because the emulator holds all keys in memory
 PAGE_BYTES = 4096
 EMPTY_BYTES = 4 * PAGE_BYTES
-WRITE_BYTES = 256  # what a write is reckoned to need beside its key and value
+WRITE_BYTES = 256  # estimated overhead per write, in addition to the key and value
 
 
 def quota_of(configured_bytes: int) -> int:
-    """0 stands for etcd's default, which is above the upper bound."""
+    """Return the configured quota, capped at `MOST_QUOTA_BYTES`. 0 selects etcd's default, which exceeds the cap."""
     return min(configured_bytes or MOST_QUOTA_BYTES, MOST_QUOTA_BYTES)
 
 
@@ -26,18 +26,18 @@ def bytes_in_use(store: EtcdStore) -> int:
 
 
 class DatabaseFile(Struct, frozen=True, array_like=True):
-    """How large the file was when the history was last cut, and at which revision that was."""
+    """The size of etcd's database file at the last compaction, and the revision of that compaction."""
 
     least_bytes: int = 0
     compacted: int = 0
 
     def size(self, store: EtcdStore) -> int:
-        """Versions that are there only because a restart replays the log do not count twice."""
+        """Return the file size in bytes, ignoring compacted versions that reappear while a restart replays the log."""
         is_counted = store.compacted < self.compacted or (store.compacted == self.compacted and store.has_leftovers)
         return self.least_bytes if is_counted else max(self.least_bytes, bytes_in_use(store))
 
     def before_sweep(self, store: EtcdStore) -> DatabaseFile:
-        """The file keeps the size that it has before compacted versions are forgotten."""
+        """Record the file size before compacted versions are deleted, since compaction does not shrink the file."""
         return DatabaseFile(self.size(store), store.compacted) if store.compacted > self.compacted else self
 
     @classmethod

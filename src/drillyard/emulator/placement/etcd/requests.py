@@ -1,8 +1,8 @@
-"""The requests of etcd's KV service: their effect on the store, and their answers.
+"""Validates and executes the requests of etcd's KV service.
 
-Rules: `check_*` says what is wrong with a request by itself, before it goes into the log. `put`, `delete_range` and
-`txn` change the store; they raise `EtcdError` before they have changed anything. The caller ends the revision. Headers
-carry the revision only: who answers fills in the rest.
+The `check_*` functions validate a request without reading the store, before it is proposed to Raft. `put`,
+`delete_range` and `txn` modify the store. If they raise `EtcdError`, nothing has changed. The caller commits the
+revision, and fills in all response header fields except the revision.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from drillyard.emulator.placement.etcd.store import EtcdRange, EtcdStore, KeyVal
 from drillyard.wire import etcdserverpb as pb
 from drillyard.wire import mvccpb
 
-MAX_OPERATIONS = 128  # of one transaction
+MAX_OPERATIONS = 128  # per transaction
 
 _SORT_KEYS = {
     pb.RangeRequest.KEY: attrgetter("key"),
@@ -34,7 +34,7 @@ _TARGETS = {
     pb.Compare.VALUE: "value",
     pb.Compare.LEASE: "lease",
 }
-_ORDERS = {  # those of a found value and the wanted one that satisfy a comparison
+_ORDERS = {  # comparison operator -> the results of `_order` that satisfy it
     pb.Compare.EQUAL: (0,),
     pb.Compare.GREATER: (1,),
     pb.Compare.LESS: (-1,),
@@ -43,7 +43,7 @@ _ORDERS = {  # those of a found value and the wanted one that satisfy a comparis
 _ABSENT = KeyValue(b"", b"", 0, 0, 0)
 
 
-# ---- what is wrong with a request ----
+# ---- validation ----
 
 
 def check_range(request: pb.RangeRequest | pb.DeleteRangeRequest) -> None:
@@ -102,7 +102,10 @@ class _Writes(Struct):
 
 
 def _find_writes(operations: Sequence[pb.RequestOp]) -> _Writes:
-    """Refuses operations that would put a key twice, or put and delete it: their order would matter."""
+    """Collect the keys that the operations may put or delete.
+
+    Raise `EtcdError` if a key is put twice, or both put and deleted, because the result would depend on the order.
+    """
     deletions = [each.request_delete_range for each in operations if each.HasField("request_delete_range")]
     found = _Writes(set(), [EtcdRange.of(each.key, each.range_end) for each in deletions])
     for each in operations:
@@ -115,7 +118,7 @@ def _find_writes(operations: Sequence[pb.RequestOp]) -> _Writes:
 
 
 def _add_nested(found: _Writes, request: pb.TxnRequest) -> None:
-    """Only one of its two branches is carried out, so both may put the same key."""
+    """Add a nested transaction's writes to `found`. Only one branch runs, so both may put the same key."""
     first, second = _find_writes(request.success), _find_writes(request.failure)
     for key in first.puts | second.puts:
         found.add_put(key)
@@ -141,7 +144,7 @@ def is_serializable(request: pb.TxnRequest) -> bool:
 
 
 class Selection(Struct, frozen=True):
-    """The result of a range request, before it is packed."""
+    """The result of a range request, before conversion to protobuf."""
 
     versions: list[KeyValue]
     count: int
@@ -217,12 +220,12 @@ LeaseExists = Callable[[int], bool]
 
 
 def needs_space(kind: str, data: bytes) -> bool:
-    """Whether the request of an `EtcdCommand` may put a key."""
+    """True if the serialised request may put a key."""
     return kind == "put" or (kind == "txn" and has_puts(pb.TxnRequest.FromString(data)))
 
 
 def carry_out(store: EtcdStore, kind: str, data: bytes, lease_exists: LeaseExists) -> Any:
-    """The request of an `EtcdCommand`."""
+    """Decode and execute the put, delete or transaction request from an `EtcdCommand`."""
     match kind:
         case "put":
             return put(store, pb.PutRequest.FromString(data), lease_exists)
@@ -262,7 +265,7 @@ def delete_range(store: EtcdStore, request: pb.DeleteRangeRequest) -> pb.DeleteR
 
 
 def txn(store: EtcdStore, request: pb.TxnRequest, lease_exists: LeaseExists) -> pb.TxnResponse:
-    """All comparisons, also those of nested transactions, see the store as it was before the first change."""
+    """Execute a transaction. All comparisons, including nested ones, are evaluated before the first write."""
     plan = _Plan.of(store, request)
     for kind in ("request_put", "request_range"):
         plan.check(store, lease_exists, kind)
@@ -272,7 +275,7 @@ def txn(store: EtcdStore, request: pb.TxnRequest, lease_exists: LeaseExists) -> 
 
 
 class _Plan(Struct, frozen=True):
-    """The branch of a transaction that was chosen, with the plans of the transactions in it by their place."""
+    """The chosen branch of a transaction. `nested` holds the plans of nested transactions by operation index."""
 
     succeeded: bool
     operations: Sequence[pb.RequestOp]
@@ -290,7 +293,7 @@ class _Plan(Struct, frozen=True):
         return cls(succeeded, operations, nested)
 
     def check(self, store: EtcdStore, lease_exists: LeaseExists, kind: str) -> None:
-        """Nothing of a transaction is carried out if any of it cannot be."""
+        """Validate all operations of this `kind` in advance, so that a transaction never fails halfway."""
         for place, each in enumerate(self.operations):
             if place in self.nested:
                 self.nested[place].check(store, lease_exists, kind)
@@ -316,7 +319,7 @@ class _Plan(Struct, frozen=True):
 
 
 def _holds(store: EtcdStore, compare: pb.Compare) -> bool:
-    """A key that is not there has all numbers 0, and no value that could be compared."""
+    """Evaluate a transaction's comparison. For a missing key, numeric fields are 0 and value comparisons fail."""
     found = store.range(EtcdRange.of(compare.key, compare.range_end))
     if not found and compare.target == pb.Compare.VALUE:
         return False

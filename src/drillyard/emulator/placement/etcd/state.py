@@ -1,8 +1,8 @@
-"""The part of PD's replicated state that clients know as etcd: keys, leases, and the commands that change them.
+"""The etcd part of PD's replicated state: keys, leases, alarms and the commands that change them.
 
-Rules: a command does the same on every member. It is answered with a message of etcd's interface, or with the error
-that clients are given; an error has changed nothing. How long a lease lives on is known to the leader alone
-(`lessor`); here a lease ends by a command. While there is an alarm, nothing is taken that needs space.
+Commands are deterministic. Each returns an etcd API response or an error for the client, and a failed command changes
+nothing. Only the leader tracks lease expiry (see `lessor`), so a lease exists here until a command revokes it. While
+an alarm is active, puts and lease grants are rejected.
 """
 
 from __future__ import annotations
@@ -20,16 +20,18 @@ class EtcdState:
         self.store = EtcdStore()
         self.leases: dict[int, Lease] = {}
         self.has_begun = False
-        self.alarms: set[int] = set()  # the members that have raised NOSPACE
+        self.alarms: set[int] = set()  # ids of the members that have raised a NOSPACE alarm
 
     def begin(self) -> None:
-        """From the first entry that wants it, all members count the same revisions. What a member knows from before may
-        come from an older version's snapshot, and then it saw fewer changes than others."""
+        """Restart revision numbering so that all members use the same revisions from this log entry on.
+
+        A member restored from an older Drillyard version's snapshot may have seen fewer changes than the others.
+        """
         self.has_begun = True
         self.store = self.store.renumbered()
 
     def apply(self, command: drillpb.EtcdCommand) -> Any:
-        """The answer, or an `EtcdError`."""
+        """Apply a command and return its response. An `EtcdError` is returned instead of raised."""
         kind = command.WhichOneof("kind")
         try:
             answer = None if kind is None else getattr(self, f"_{kind}")(getattr(command, kind))
@@ -48,7 +50,7 @@ class EtcdState:
         return self._request("txn", data)
 
     def _request(self, kind: str, data: bytes) -> Any:
-        from drillyard.emulator.placement.etcd import requests  # now, because most clusters see none
+        from drillyard.emulator.placement.etcd import requests  # lazy import: most clusters never need it
 
         if self.alarms and requests.needs_space(kind, data):
             raise EtcdError(EtcdErrorCode.NO_SPACE)
@@ -76,7 +78,7 @@ class EtcdState:
     def _clear_alarm(self, member_id: int) -> None:
         self.alarms.discard(member_id)
 
-    # ---- keeping ----
+    # ---- serialisation ----
 
     def to_message(self, *, with_records: bool) -> drillpb.EtcdState:
         return drillpb.EtcdState(

@@ -1,10 +1,12 @@
-"""Keys with their versions since the last compaction.
+"""etcd's MVCC store: all keys, with their versions since the last compaction.
 
-Rules: all changes of one request make one revision. Every version says in which revision it was made; a deletion is a
-version without a value. A read at a revision sees the store as it was then. `compact` makes reads before a revision
-impossible at once; what they needed is forgotten by `sweep`, a little at a time, which no reader can notice.
+All changes made by one request share one revision. Each version records the revision that created it, and a deletion
+is stored as a version without a value. A read at a past revision sees the store as it was then.
 
-It knows no requests (`requests`) and not what leases are, only which keys are attached to them.
+`compact` immediately blocks reads before a revision. `sweep` then deletes the obsolete versions incrementally,
+without affecting readers.
+
+Requests are handled in `requests`. The store does not manage leases, and only tracks which keys are attached to them.
 """
 
 from __future__ import annotations
@@ -17,7 +19,7 @@ from msgspec import Struct
 
 from drillyard.emulator.placement.etcd.errors import EtcdError, EtcdErrorCode
 
-OVERHEAD_BYTES = 200  # what a version takes in memory beside its key and value
+OVERHEAD_BYTES = 200  # memory used per version, in addition to the key and value
 VERSIONS_AT_ONCE = 1000
 BYTES_AT_ONCE = 4 << 20
 
@@ -32,9 +34,9 @@ class KeyValue(Struct, frozen=True, gc=False):
     value: bytes
     create_revision: int
     mod_revision: int
-    version: int  # 1 when the key is created, one more with each put; 0: its deletion
+    version: int  # starts at 1 and increases with each put; 0 marks a deletion
     lease: int = 0
-    place: int = 0  # among the changes of the revision
+    place: int = 0  # index of this change within its revision
 
     @property
     def is_deletion(self) -> bool:
@@ -46,14 +48,17 @@ class KeyValue(Struct, frozen=True, gc=False):
 
 
 class EtcdRange(Struct, frozen=True):
-    """The keys from `start` to before `end`; None: to the last."""
+    """The key range [start, end). An `end` of None means no upper bound."""
 
     start: bytes
     end: bytes | None
 
     @classmethod
     def of(cls, key: bytes, range_end: bytes) -> EtcdRange:
-        """As requests say it: no end means the one key, a zero byte all from the key on."""
+        """Build a range from the fields of an etcd request.
+
+        An empty `range_end` selects only `key`. A single zero byte selects all keys from `key` onwards.
+        """
         if not range_end:
             return cls(key, key + b"\0")
         return cls(key, None if range_end == b"\0" else range_end)
@@ -62,13 +67,13 @@ class EtcdRange(Struct, frozen=True):
         return self.start <= key and (self.end is None or key < self.end)
 
     def cut(self, keys: list[bytes]) -> tuple[int, int]:
-        """Where its keys begin and end in a sorted list."""
+        """Return the start and end indexes of this range in a sorted list of keys."""
         first = bisect_left(keys, self.start)
         return first, len(keys) if self.end is None else max(first, bisect_left(keys, self.end))
 
 
 class Changes(Struct, frozen=True):
-    """Versions that were forgotten since it was last asked, and then those that were added."""
+    """The versions removed and added since the last `take_changes` call. Apply the removals first."""
 
     forgotten: list[KeyValue]
     added: list[KeyValue]
@@ -77,23 +82,23 @@ class Changes(Struct, frozen=True):
 class EtcdStore:
     def __init__(self) -> None:
         self.revision = 1
-        self.compacted = 0  # no read before this revision
-        self.size = 0  # in bytes, of all versions
-        self.present_size = 0  # of those that are not superseded
-        self.attached: dict[int, set[bytes]] = {}  # lease -> its keys
-        self._versions: dict[bytes, list[KeyValue]] = {}  # the last is the present one
-        self._live: list[bytes] = []  # sorted
-        self._dead: set[bytes] = set()  # deleted, with a history
-        self._log: list[KeyValue] = []  # every version in the order in which it was made, back to the last sweep
-        self._swept = 0  # the last compaction whose leftovers are gone
-        self._written = 0  # changes of the revision that is being made
+        self.compacted = 0  # reads before this revision are rejected
+        self.size = 0  # total bytes of all versions
+        self.present_size = 0  # total bytes of the current versions only
+        self.attached: dict[int, set[bytes]] = {}  # lease id -> attached keys
+        self._versions: dict[bytes, list[KeyValue]] = {}  # key -> versions, oldest first
+        self._live: list[bytes] = []  # existing keys, sorted
+        self._dead: set[bytes] = set()  # deleted keys that still have history
+        self._log: list[KeyValue] = []  # all versions not yet swept, in write order
+        self._swept = 0  # revision of the last fully swept compaction
+        self._written = 0  # number of uncommitted changes
         self._added: list[KeyValue] = []
         self._forgotten: list[KeyValue] = []
 
     # ---- reading ----
 
     def get(self, key: bytes) -> KeyValue | None:
-        """The present version, with what the revision that is being made has changed so far."""
+        """Return the key's current version, including uncommitted changes, or None if the key does not exist."""
         versions = self._versions.get(key)
         return None if versions is None or versions[-1].is_deletion else versions[-1]
 
@@ -102,7 +107,7 @@ class EtcdStore:
         return end - first
 
     def range(self, span: EtcdRange, limit: int = 0) -> list[KeyValue]:
-        """The present versions in the order of their keys; no limit if it is 0."""
+        """Return the current versions of the keys in `span`, sorted by key. A `limit` of 0 means no limit."""
         first, end = span.cut(self._live)
         if limit:
             end = min(end, first + limit)
@@ -110,7 +115,7 @@ class EtcdStore:
         return [versions[key][-1] for key in self._live[first:end]]
 
     def range_at(self, span: EtcdRange, revision: int) -> list[KeyValue]:
-        """The versions as of an earlier revision."""
+        """Return the versions of the keys in `span` as of an earlier revision."""
         self.check_revision(revision)
         first, end = span.cut(self._live)
         found = []
@@ -128,7 +133,7 @@ class EtcdStore:
             raise EtcdError(EtcdErrorCode.COMPACTED)
 
     def readable(self, revision: int) -> list[KeyValue]:
-        """Every version that some read up to a revision can see, in the order of keys and revisions."""
+        """Return all versions visible to reads at or before `revision`, sorted by key and then by revision."""
         found = []
         for _, versions in sorted(self._versions.items()):
             oldest = max(0, bisect_right(versions, self.compacted, key=_revision_of) - 1)
@@ -138,7 +143,10 @@ class EtcdStore:
         return found
 
     def changes(self, since: int) -> list[KeyValue]:
-        """The versions made in a revision and after it: whole revisions, up to about a thousand versions or 4 MB."""
+        """Return a batch of versions, starting at revision `since`.
+
+        A batch holds up to about 1,000 versions or 4 MiB, and never splits a revision.
+        """
         first = end = bisect_left(self._log, since, key=_revision_of)
         size = 0
         for version in self._log[first : first + VERSIONS_AT_ONCE]:
@@ -150,7 +158,7 @@ class EtcdStore:
         return self._log[first:end]
 
     def before(self, version: KeyValue) -> KeyValue | None:
-        """The version before this one, if it is still known."""
+        """Return the key's previous version, or None if the key did not exist or its history was compacted."""
         versions = self._versions.get(version.key, [])
         place = bisect_left(versions, version.mod_revision, key=_revision_of) - 1
         if place < 0 or versions[place].is_deletion or version.mod_revision <= self.compacted:
@@ -173,7 +181,7 @@ class EtcdStore:
         self._add(KeyValue(key, value, created, revision, version, lease, self._written))
 
     def delete(self, span: EtcdRange) -> list[KeyValue]:
-        """The versions that were there."""
+        """Delete the keys in `span` and return their last versions."""
         found = self.range(span)
         first, end = span.cut(self._live)
         del self._live[first:end]
@@ -184,7 +192,7 @@ class EtcdStore:
         return found
 
     def commit(self) -> int:
-        """Ends the revision that is being made, if anything was changed; the revision of now."""
+        """Commit any pending changes as a new revision, and return the current revision."""
         if self._written:
             self._written = 0
             self.revision += 1
@@ -192,7 +200,7 @@ class EtcdStore:
 
     @property
     def is_changed(self) -> bool:
-        """Whether something was written since the last commit."""
+        """True if there are uncommitted changes."""
         return self._written > 0
 
     def _add(self, version: KeyValue) -> None:
@@ -204,7 +212,7 @@ class EtcdStore:
         self.present_size += 0 if version.is_deletion else version.size
 
     def _leave(self, version: KeyValue) -> None:
-        """It is not the present one any more."""
+        """Remove a superseded version from the current size and detach it from its lease."""
         self.present_size -= version.size
         if version.lease:
             keys = self.attached[version.lease]
@@ -212,7 +220,7 @@ class EtcdStore:
             if not keys:
                 del self.attached[version.lease]
 
-    # ---- forgetting ----
+    # ---- compaction ----
 
     def compact(self, revision: int) -> None:
         if revision <= self.compacted:
@@ -223,20 +231,20 @@ class EtcdStore:
 
     @property
     def history(self) -> int:
-        """How many versions were made since the last compaction."""
+        """The number of versions written since the last compaction."""
         return len(self._log)
 
     def middle_revision(self) -> int:
-        """Half of the history is older."""
+        """Return the revision at the midpoint of the history."""
         return self._log[len(self._log) // 2].mod_revision if self._log else self.revision
 
     @property
     def has_leftovers(self) -> bool:
-        """Whether `sweep` has something to examine."""
+        """True if `sweep` has not finished cleaning up after the last compaction."""
         return self._swept < self.compacted
 
     def sweep(self, limit: int) -> None:
-        """Forgets what no read needs any more, examining so many versions."""
+        """Delete versions made obsolete by compaction, examining about `limit` versions per call."""
         end = bisect_left(self._log, self.compacted, hi=min(limit + 1, len(self._log)), key=_revision_of)
         if end <= limit:
             last = bisect_right(self._log, self.compacted, lo=end, key=_revision_of)
@@ -255,7 +263,7 @@ class EtcdStore:
         del self._log[:end]
 
     def _forget_before(self, versions: list[KeyValue]) -> None:
-        """Forget all versions before each of these."""
+        """For each given version, delete the older versions of the same key."""
         for version in versions:
             known = self._versions.get(version.key, [])
             while known and _order_of(known[0]) < _order_of(version):
@@ -265,10 +273,10 @@ class EtcdStore:
         self._forgotten.append(version)
         self.size -= version.size
 
-    # ---- keeping ----
+    # ---- persistence ----
 
     def take_changes(self) -> Changes:
-        """For whoever keeps the versions one by one, by revision and place."""
+        """Return the versions added and removed since the last call, so that they can be persisted incrementally."""
         forgotten = {id(version) for version in self._forgotten}
         added = [version for version in self._added if id(version) not in forgotten]
         changes = Changes(self._forgotten, added)
@@ -276,7 +284,7 @@ class EtcdStore:
         return changes
 
     def renumbered(self) -> EtcdStore:
-        """A store with the same keys, whose revisions are counted from the start."""
+        """Return a new store with the same keys and values, no history, and revision numbers restarted."""
         fresh = EtcdStore()
         for version in self.range(EtcdRange(b"", None)):
             fresh.put(version.key, version.value, version.lease)
@@ -285,11 +293,11 @@ class EtcdStore:
         return fresh
 
     def versions(self) -> list[KeyValue]:
-        """All that it holds, as they were made."""
+        """Return all stored versions in write order."""
         return sorted((version for versions in self._versions.values() for version in versions), key=_order_of)
 
     def load(self, versions: Iterable[KeyValue]) -> None:
-        """Fills an empty store with what `versions` gave."""
+        """Fill an empty store with previously saved versions."""
         for version in sorted(versions, key=_order_of):
             self._versions.setdefault(version.key, []).append(version)
             self._log.append(version)

@@ -1,8 +1,8 @@
-"""The watches of one stream: which changes each still has to be sent.
+"""Tracks the etcd watches on one stream and the events that each has yet to receive.
 
-Rules: a watch sees every change of its keys once, in order, from its start revision on; changes of one revision come
-together. Nothing is queued for a slow client: each watch remembers up to where it was sent, and what it has missed is
-read from the store's history. One that falls behind a compaction ends.
+From its start revision on, a watch receives every change to its keys exactly once and in order. Changes from the same
+revision are delivered together. Events are not queued for slow clients. Instead, each watch records its next revision
+and catches up from the store's history. A watch that falls behind a compaction is cancelled.
 """
 
 from __future__ import annotations
@@ -17,10 +17,10 @@ from drillyard.wire import etcdserverpb as pb
 from drillyard.wire import mvccpb
 
 NO_WATCH = -1
-BATCH_BYTES = 8 << 20  # of the values in one response
+BATCH_BYTES = 8 << 20  # limit on the total size of the values in one response
 EMPTY_RANGE = "mvcc: watcher range is empty"
 DUPLICATE_ID = "mvcc: duplicate watch ID provided on the WatchStream"
-_OVERHEAD_BYTES = 32  # of an event in a message
+_OVERHEAD_BYTES = 32  # encoding overhead per event
 
 
 class EtcdWatch(Struct):
@@ -31,15 +31,15 @@ class EtcdWatch(Struct):
     skips_deletions: bool
     wants_previous: bool
     wants_progress: bool
-    may_split: bool  # the changes of one revision over several messages
-    is_quiet: bool = True  # sent nothing since progress was last reported
+    may_split: bool  # whether one revision's events may be split across several messages
+    is_quiet: bool = True  # no events sent since the last progress notification
 
     def wants(self, version: KeyValue) -> bool:
         return version.key in self.span and not (self.skips_deletions if version.is_deletion else self.skips_puts)
 
 
 class Watches:
-    """Answers carry the revision in their header; who sends them fills in the rest."""
+    """The etcd watches on one stream. The caller fills in all response header fields except the revision."""
 
     def __init__(self, max_bytes: int) -> None:
         self._watches: dict[int, EtcdWatch] = {}
@@ -81,7 +81,10 @@ class Watches:
         return pb.WatchResponse(header=pb.ResponseHeader(revision=store.revision), watch_id=number, canceled=True)
 
     def pending_responses(self, store: EtcdStore) -> list[pb.WatchResponse] | None:
-        """The responses for one watch that is behind, perhaps none; None if no watch is behind."""
+        """Return the next responses for one lagging watch, or None if all watches are up to date.
+
+        The list is empty if none of the new changes match that watch.
+        """
         watch = next((each for each in self._watches.values() if each.next_revision <= store.revision), None)
         if watch is None:
             return None
@@ -91,7 +94,7 @@ class Watches:
             return [
                 pb.WatchResponse(header=header, watch_id=watch.number, canceled=True, compact_revision=store.compacted)
             ]
-        self._watches[watch.number] = watch  # as the last, so that each has its turn
+        self._watches[watch.number] = watch  # reinsert at the end, so that watches are served round-robin
         return self._changes(store, watch)
 
     def is_behind(self, store: EtcdStore) -> bool:
@@ -112,13 +115,13 @@ class Watches:
         ]
 
     def progress(self, store: EtcdStore) -> pb.WatchResponse | None:
-        """An answer for the whole stream, that all its watches have been sent what there is; None if they have not."""
+        """Return a progress notification for the whole stream, or None if it has no watches or any watch is lagging."""
         if not self._watches or self.is_behind(store):
             return None
         return pb.WatchResponse(header=pb.ResponseHeader(revision=store.revision), watch_id=NO_WATCH)
 
     def periodic_progress(self, store: EtcdStore) -> list[pb.WatchResponse]:
-        """For the watches that asked for it and were sent nothing since the last time."""
+        """Return progress notifications for the watches that requested them and had no events since the last call."""
         answers = []
         for watch in self._watches.values():
             if watch.wants_progress and watch.is_quiet and watch.next_revision > store.revision:
@@ -146,7 +149,7 @@ def _split(events: list[mvccpb.Event], max_bytes: int) -> list[list[mvccpb.Event
 
 
 def _first_revisions(versions: Sequence[KeyValue]) -> Sequence[KeyValue]:
-    """Whole revisions, and no further one beyond `BATCH_BYTES`."""
+    """Truncate `versions` to the whole revisions that fit in `BATCH_BYTES`, keeping at least one revision."""
     size, end = 0, 0
     for place, version in enumerate(versions):
         if place and version.mod_revision != versions[place - 1].mod_revision:

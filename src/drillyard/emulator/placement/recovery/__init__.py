@@ -1,1 +1,1 @@
-"""Unsafe recovery: regions that lost their quorum for good serve again, with whatever their survivors have."""
+"""Unsafe recovery: restores regions that have permanently lost quorum, using the data on their surviving replicas."""

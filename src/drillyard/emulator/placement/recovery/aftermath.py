@@ -1,7 +1,8 @@
-"""What PD has to forget after an unsafe recovery.
+"""Finds the region metadata that PD must drop after an unsafe recovery.
 
-Survivors may be behind the lost replicas, and a new empty region begins at the first epoch. PD would refuse their
-heartbeats as stale for ever. The real one forgets all regions; here only those go that are in the way.
+Surviving replicas may lag behind the lost replicas, and a recreated empty region starts at the initial epoch, so PD
+would keep rejecting their heartbeats as stale. The real PD drops all regions. The emulator drops only the conflicting
+regions.
 """
 
 from __future__ import annotations
@@ -12,7 +13,7 @@ from drillyard.emulator.placement.reports import Reports
 
 
 def in_the_way(survivors: Survivors, known: RegionTree, reports: Reports) -> list[int]:
-    """The regions that PD knows with a later epoch or term than any survivor."""
+    """Return the ids of the regions for which PD has a newer epoch or term than any surviving replica."""
     found: set[int] = set()
     for region in survivors.regions:
         epoch = region.region_epoch

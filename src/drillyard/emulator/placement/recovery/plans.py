@@ -1,4 +1,4 @@
-"""The plan of each stage of an unsafe recovery. A stage with nothing to do has no plan."""
+"""Builds the plan for each stage of an unsafe recovery. Each function returns None if its stage has no work."""
 
 from __future__ import annotations
 
@@ -12,11 +12,14 @@ from drillyard.wire import metapb, pdpb
 
 
 class CannotRecover(Exception):
-    """The reports contradict each other."""
+    """Recovery cannot continue because the store reports contradict each other."""
 
 
 class StagePlan(Struct):
-    """For each store. One without a plan gets an empty one, which ends its force leaders and asks for a report."""
+    """The per-store plans for one recovery stage.
+
+    A store with no work receives an empty plan, which makes it exit force leader mode and send a report.
+    """
 
     stores: dict[int, pdpb.RecoveryPlan] = field(default_factory=dict)
     affected: list[metapb.Region] = field(default_factory=list)
@@ -26,8 +29,12 @@ class StagePlan(Struct):
 
 
 def force_leaders(survivors: Survivors, named: Set[int], *, only_merging: bool = False) -> StagePlan | None:
-    """`only_merging`: the targets of merges go first. They bring the last entries of their sources, and a force leader
-    of a source would put an entry of its own in that place."""
+    """Plan a force leader for each region that has lost quorum.
+
+    With `only_merging`, include only the targets of unfinished merges. These must go first, because a merge target
+    supplies the last log entries of its source region, and a force leader on the source would write a conflicting
+    entry at the same index.
+    """
     plan = StagePlan()
     for region in survivors.without_quorum():
         replicas = survivors.of(region)
@@ -43,12 +50,12 @@ def force_leaders(survivors: Survivors, named: Set[int], *, only_merging: bool =
     if not plan.stores:
         return None
     for store_id in survivors.stores:
-        plan.of(store_id).force_leader.SetInParent()  # it keeps the force leaders that it has
+        plan.of(store_id).force_leader.SetInParent()  # a store keeps its force leaders only if this field is set
     return plan
 
 
 def demote_voters(survivors: Survivors) -> StagePlan | None:
-    """Also removes the outdated replicas that nobody else would remove."""
+    """Plan to demote the failed voters, and to tombstone outdated replicas whose region has no quorum."""
     plan = StagePlan()
     for region in survivors.without_quorum():
         if (leader := survivors.force_leader(region)) is not None:
@@ -63,7 +70,11 @@ def demote_voters(survivors: Survivors) -> StagePlan | None:
 
 
 def create_regions(survivors: Survivors, take_id: Callable[[], int]) -> StagePlan | None:
-    """A hole for which `take_id` has no ids is left to the next round. Raises CannotRecover."""
+    """Plan an empty region for each key range that has no surviving replica.
+
+    If `take_id` runs out of ids, the remaining ranges wait for the next round. Raise `CannotRecover` if a new region
+    would overlap an outdated replica.
+    """
     holes = list(survivors.holes())
     plan, outdated = StagePlan(), [each.region for each in survivors.outdated() if each.region.peers]
     for hole in holes:

@@ -1,10 +1,9 @@
-"""The course of an unsafe recovery: rounds in which every surviving store gets a plan and answers with a report.
+"""The unsafe recovery state machine. In each round, every surviving store receives a plan and returns a report.
 
-Rules:
-- A round ends when all stores have reported. So one that is dead, and was not named as failed, holds everything up.
-- The next stage is the first that has something to do (`_NEXT`). When none has, the recovery is finished.
-- After an error or the timeout the stores get one round to end their force leaders. Then the recovery has failed.
-- It lives in the leader's memory. The next leader knows nothing of it.
+- A round ends when all stores have reported, so a dead store that was not declared failed blocks the recovery.
+- The next stage is the first candidate in `_NEXT` that has work to do. If none has, the recovery is finished.
+- After an error or a timeout, the stores get one round to exit force leader mode, and then the recovery fails.
+- The state is held in the PD leader's memory and is lost on a leader change.
 """
 
 from __future__ import annotations
@@ -19,12 +18,12 @@ from drillyard.emulator.placement.steps import SECOND_NS
 from drillyard.emulator.placement.views import Json, go_time
 from drillyard.wire import metapb, pdpb
 
-REPEAT_NS = 40 * SECOND_NS  # a plan without a report is sent again
+REPEAT_NS = 40 * SECOND_NS  # resend a plan if the store has not reported within this time
 EXIT_NS = 2 * REPEAT_NS
 
 
 class RecoveryStage(Enum):
-    """With PD's words for each."""
+    """The stages of an unsafe recovery. The values are PD's progress messages."""
 
     COLLECT = "enters collect report stage"
     FORCE_MERGING = "enters force leader for commit merge stage"
@@ -46,7 +45,7 @@ _ALL = (
 _NEXT: Mapping[RecoveryStage, tuple[RecoveryStage, ...]] = {
     RecoveryStage.COLLECT: _ALL,
     RecoveryStage.FORCE_MERGING: _ALL,
-    RecoveryStage.FORCE: _ALL,  # a force leader may have applied a split, whose parts have no quorum either
+    RecoveryStage.FORCE: _ALL,  # a force leader may have applied a split, creating more regions without quorum
     RecoveryStage.DEMOTE: (RecoveryStage.DEMOTE, *_ALL),
     RecoveryStage.CREATE: (RecoveryStage.CREATE, RecoveryStage.EXIT),
     RecoveryStage.EXIT: (RecoveryStage.EXIT,),
@@ -54,14 +53,17 @@ _NEXT: Mapping[RecoveryStage, tuple[RecoveryStage, ...]] = {
 
 
 class UnsafeRecovery:
-    """One recovery. Without `failed`, every store that is not `alive` counts as failed (auto-detect)."""
+    """One run of unsafe recovery.
+
+    If `failed` is empty (auto-detect mode), any store not in `alive` counts as failed.
+    """
 
     def __init__(
         self, failed: Set[int], alive: Iterable[int], take_id: Callable[[], int], now_ns: int, timeout_s: int
     ) -> None:
         self.stage = RecoveryStage.COLLECT
         self.history: list[Json] = []
-        self.result: Survivors | None = None  # once it is finished
+        self.result: Survivors | None = None  # set when the recovery succeeds
         self._failed = failed
         self._alive = frozenset(alive)
         self._take_id = take_id
@@ -83,7 +85,7 @@ class UnsafeRecovery:
         return self.stage in _NEXT
 
     def on_heartbeat(self, store_id: int, report: pdpb.StoreReport | None, now_ns: int) -> pdpb.RecoveryPlan | None:
-        """The plan for the answer, if one is due."""
+        """Record the store's report, and return the plan to send in the heartbeat response, if one is due."""
         self._check_time(now_ns)
         if not self.is_running or store_id not in self._alive:
             return None
@@ -116,7 +118,7 @@ class UnsafeRecovery:
             f"Stores that have not reported to PD: {texts.listed(silent & self._sent_ns.keys())}",
         ]
 
-    # ---- from stage to stage ----
+    # ---- stage transitions ----
 
     def _end_round(self, now_ns: int) -> None:
         survivors = Survivors(self._reports, self._is_failed)

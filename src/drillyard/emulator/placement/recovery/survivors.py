@@ -1,7 +1,8 @@
-"""What the reports of the surviving stores show: which regions there are, which keys have none, and who can elect.
+"""Analyses the surviving stores' reports to find the remaining regions, their quorum status and any key range gaps.
 
-Rules: a region is as its replica with the newest epoch knows it. Where regions overlap, the newer one counts and the
-older one is outdated as a whole. PD's own table of regions is not asked: it may be ahead of every survivor.
+A region's metadata is taken from the replica with the newest epoch. Where two regions overlap, the newer region wins
+and the older region is entirely outdated. PD's own region table is not used, because it may be ahead of every
+survivor.
 """
 
 from __future__ import annotations
@@ -18,7 +19,7 @@ _OUTGOING = (metapb.Voter, metapb.DemotingVoter)
 
 
 class Survivor(Struct, frozen=True):
-    """One replica, as its store reported it."""
+    """A surviving replica, as reported by its store."""
 
     store_id: int
     report: pdpb.PeerReport
@@ -33,14 +34,14 @@ class Survivor(Struct, frozen=True):
 
     @property
     def merit(self) -> tuple[int, int, int, bool]:
-        """As a leader: the latest term, the longest log, and then a voter before a learner."""
+        """Sort key for choosing a force leader: term, last log index, commit index, then voters over learners."""
         raft = self.report.raft_state
         is_voter = any(peer.store_id == self.store_id and peer.role in _INCOMING for peer in self.region.peers)
         return raft.hard_state.term, raft.last_index, raft.hard_state.commit, is_voter
 
 
 class KeyHole(Struct, frozen=True):
-    """Keys without a region, and a store beside them."""
+    """A key range that no region covers, and the store on which to create a region for it."""
 
     start: bytes
     end: bytes
@@ -62,7 +63,7 @@ class Survivors:
                 self.regions.put(newest.region)
 
     def of(self, region: metapb.Region) -> list[Survivor]:
-        """The replicas that have data, the newest epoch first."""
+        """Return the region's initialised replicas, newest epoch first."""
         return self._by_region[region.id]
 
     def force_leader(self, region: metapb.Region) -> Survivor | None:
@@ -72,7 +73,7 @@ class Survivors:
         return [region for region in self.regions if not self.can_elect(region)]
 
     def outdated(self) -> list[Survivor]:
-        """The replicas of regions that do not count."""
+        """Return the replicas of regions that are uninitialised or superseded by a newer overlapping region."""
         return [each for each in self.all if self.regions.get(each.region.id) is None]
 
     def failed_peers(self, region: metapb.Region) -> list[metapb.Peer]:

@@ -1,4 +1,4 @@
-"""What `unsafe remove-failed-stores show` prints, in PD's shape."""
+"""Formats the output of `pd-ctl unsafe remove-failed-stores show` as the real PD does."""
 
 from __future__ import annotations
 
@@ -51,7 +51,7 @@ def _region(region: metapb.Region) -> str:
 
 
 def losses(affected: Iterable[metapb.Region], created: Sequence[int]) -> list[str]:
-    """Where data may be lost. Meta regions and tables are TiDB's: their keys begin with `m` and `t`."""
+    """Describe possible data loss: TiDB meta regions (key prefix `m`), tables (`t`) and recreated regions."""
     starts = [(region.id, _plain(region.start_key)) for region in affected]
     metas = {region_id for region_id, start in starts if start[:1] == b"m"}
     tables = {int.from_bytes(start[1:9]) - _SIGN for _, start in starts if start[:1] == b"t" and len(start) >= 9} - {0}
