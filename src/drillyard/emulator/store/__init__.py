@@ -1,1 +1,4 @@
-"""Pure: all replicas of one member, and what their logs do. `store` is the place to start reading."""
+"""Core of an emulated TiKV store: its region replicas, their Raft commands, and MVCC transactions.
+
+This package does no I/O. Start reading in the `store` module.
+"""

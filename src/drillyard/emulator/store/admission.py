@@ -1,8 +1,11 @@
-"""Which Raft messages a store takes: when one may create a replica, and when it is dropped.
+"""Admission checks that decide whether a store accepts a Raft message and whether it may create a replica.
 
-Rules: a snapshot that overlaps another region here is refused; the sender tries again when the ranges have settled. A
-message for a region that a split here has still to cut off creates no replica; a vote request is kept, and answered
-when the split has been applied. `here` is all replicas of the store, by region.
+A snapshot that overlaps another local region is rejected, and the sender retries once the ranges are consistent.
+
+A message does not create a replica if this store has yet to apply the split that creates the region. Vote requests
+for such a region are buffered and handled after the split.
+
+The `here` argument maps region ids to the store's replicas.
 """
 
 from __future__ import annotations
@@ -23,14 +26,20 @@ CREATING_KINDS = CANDIDATES | {MessageKind.APPEND, MessageKind.HEARTBEAT, Messag
 
 
 def is_removed(envelope: Envelope, replica: Replica) -> bool:
-    """Whether the sender was removed from the region and does not know it. Equal epochs mean equal peers."""
+    """True if the sender has been removed from the region but has not learned of its removal.
+
+    This relies on replicas with the same epoch having the same peer list.
+    """
     region = replica.region
     stale = envelope.epoch.conf_ver <= region.epoch.conf_ver
     return stale and region.peer(envelope.sender.id) is None and region.is_initialized
 
 
 def must_wait_for_split(envelope: Envelope, here: Mapping[int, Replica], votes: PendingVotes) -> bool:
-    """Whether the range in the message is another region's here, or has been merged into one."""
+    """True if the message's range overlaps a local region, or its region was merged into a local region.
+
+    If the ranges overlap and the message is a vote request, it is buffered in `votes`.
+    """
     regions = [replica.region for replica in here.values() if replica.region.is_initialized]
     if any(envelope.region_id in region.absorbed for region in regions):
         return True
@@ -56,6 +65,6 @@ def has_room_for(envelope: Envelope, here: Mapping[int, Replica], box: Outbox) -
         if is_absorbed and not other.is_installing and not other.awaits_install:
             continue
         if is_absorbed or (other.region.is_initialized and other.region.overlaps(wanted)):
-            box.notes.append(f"region {wanted.id}: a snapshot overlaps region {region_id} and is refused")
+            box.notes.append(f"region {wanted.id}: rejected a snapshot that overlaps region {region_id}")
             return False
     return True

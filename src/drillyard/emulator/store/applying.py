@@ -1,8 +1,10 @@
-"""Apply a replica's committed entries: writes, transactions, changes of peers, splits and merges.
+"""Apply a replica's committed entries: writes, transactions, membership changes, splits and merges.
 
-Entries are applied in order, about `TURN_KEYS` keys in a turn: a transaction with many takes several turns. An entry
-that commits a merge waits until the source's replica on this store has ended; later entries wait behind it (see
-`merging`). `here` is all replicas of the store, by region.
+Entries are applied in order, about `TURN_KEYS` keys per call, so a large transaction takes several calls. A
+CommitMerge entry blocks the replica's apply queue until the local replica of the source region has applied
+PrepareMerge (see `merging`).
+
+The `here` argument maps region ids to the store's replicas.
 """
 
 from __future__ import annotations
@@ -51,7 +53,7 @@ TURN_KEYS = 256
 
 
 def apply_backlog(replica: Replica, state: WritableState, box: Outbox, here: Mapping[int, Replica]) -> int:
-    """Returns the index of the last entry that was applied, or 0."""
+    """Apply the next batch of committed entries, and return the index of the last entry applied (0 if none)."""
     applied = spent = 0
     replica.is_held = False
     while replica.backlog and not replica.is_destroyed and spent < TURN_KEYS:
@@ -75,8 +77,8 @@ def apply_backlog(replica: Replica, state: WritableState, box: Outbox, here: Map
                     continue
                 replica.execution, outcome = None, judged
         except (DecodeError, ValueError) as error:
-            # No leader of this version proposes it, and what every replica must do with it is not known.
-            text = f"entry {entry.index} of region {replica.region.id} makes no sense: {error}"
+            # No leader running this version proposes such an entry, so there is no agreed way to apply it.
+            text = f"entry {entry.index} of region {replica.region.id} is malformed: {error}"
             raise ProtocolBroken(text) from error
         replica.backlog.popleft()
         applied, spent = entry.index, spent + 1
@@ -111,7 +113,7 @@ def _apply_one(
         _apply_rollback_merge(replica, record)
     elif record.compact_to:
         if record.compact_to >= entry.index:
-            raise ValueError("it would forget what is not applied yet")
+            raise ValueError("log compaction would discard unapplied entries")
         replica.compact_to = max(replica.compact_to, record.compact_to if replica.merging is None else 0)
     else:
         return apply_write(record, replica.region, state, replica.growth)
@@ -121,16 +123,16 @@ def _apply_one(
 def _apply_change(replica: Replica, entry: LogEntry, record: drillpb.Command, box: Outbox) -> None:
     assert entry.change is not None
     if record.conf_ver != replica.region.epoch.conf_ver:
-        box.notes.append(f"region {replica.region.id}: a change of peers came too late and has no effect")
+        box.notes.append(f"region {replica.region.id}: ignored a membership change with a stale epoch")
         return
     try:
         changes = decode_change(record)
         changed = change_peers(replica.region, changes)
     except ChangeRefused as refusal:
-        box.notes.append(f"region {replica.region.id}: a change of peers has no effect: {refusal}")
+        box.notes.append(f"region {replica.region.id}: ignored an invalid membership change: {refusal}")
         return
     configuration = replica.raft.apply_change(entry.change)
-    assert configuration == configuration_of(changed), "the region and its Raft group disagree on who votes"
+    assert configuration == configuration_of(changed), "the region's peers do not match the Raft configuration"
     gone = [peer for peer in replica.region.peers if changed.peer(peer.id) is None]
     replica.region = changed
     mine = changed.peer(replica.me.id)
@@ -147,7 +149,7 @@ def _apply_change(replica: Replica, entry: LogEntry, record: drillpb.Command, bo
 def _is_late(replica: Replica, record: drillpb.Command, what: str, box: Outbox) -> bool:
     if _epoch_of(record) == replica.region.epoch:
         return False
-    box.notes.append(f"region {replica.region.id}: {what} came too late and has no effect")
+    box.notes.append(f"region {replica.region.id}: ignored {what} with a stale epoch")
     return True
 
 
@@ -159,7 +161,7 @@ def _apply_split(
     try:
         *made, replica.region = split_region(replica.region, *decode_split(record))
     except ChangeRefused as refusal:
-        box.notes.append(f"region {replica.region.id}: a split has no effect: {refusal}")
+        box.notes.append(f"region {replica.region.id}: ignored an invalid split: {refusal}")
         return
     for region in made:
         peer = region.peer_on(replica.me.store_id)
@@ -167,19 +169,19 @@ def _apply_split(
         beginning = first_state(here.get(region.id), peer.id) if box.may_begin(region.id, peer.id) else None
         if beginning is None:
             clear_region(state, region)
-            box.notes.append(f"region {region.id}: peer {peer.id} is gone before it began")
+            box.notes.append(f"region {region.id}: split did not create peer {peer.id}, which is already obsolete")
         else:
             replica.made.append(NewReplica(region, peer.id, beginning))
     replica.growth.share(1 + len(made))
 
 
 def _apply_prepare_merge(replica: Replica, entry: LogEntry, record: drillpb.Command, box: Outbox) -> None:
-    if _is_late(replica, record, "the beginning of a merge", box):
+    if _is_late(replica, record, "a PrepareMerge", box):
         return
     target = unpack_region(record.prepare_merge.target)
     replica.region = merges.ended(replica.region)
     replica.merging = Merging(target, record.prepare_merge.min_index, entry.index)
-    box.notes.append(f"region {replica.region.id}: is being merged into region {target.id}")
+    box.notes.append(f"region {replica.region.id}: merging into region {target.id}")
 
 
 def _apply_rollback_merge(replica: Replica, record: drillpb.Command) -> None:
@@ -189,9 +191,12 @@ def _apply_rollback_merge(replica: Replica, record: drillpb.Command) -> None:
 
 
 def _has_source(replica: Replica, record: drillpb.Command, here: Mapping[int, Replica]) -> bool:
-    """Whether the region that is to become a part of this one has come to its end here. If not, it is helped on."""
+    """True if the CommitMerge can be applied because the local source replica has applied PrepareMerge.
+
+    If the source replica lags behind, this feeds it the log entries included in the CommitMerge.
+    """
     if _epoch_of(record) != replica.region.epoch:
-        return True  # the entry has no effect
+        return True  # the epoch is stale, so the entry will be ignored
     commit = record.commit_merge
     source = here.get(commit.source.id)
     if source is None or source.is_installing or source.is_destroyed:
@@ -203,27 +208,28 @@ def _has_source(replica: Replica, record: drillpb.Command, here: Mapping[int, Re
 
 
 def _apply_commit_merge(replica: Replica, record: drillpb.Command, box: Outbox, here: Mapping[int, Replica]) -> None:
-    if _is_late(replica, record, "the end of a merge", box):
+    if _is_late(replica, record, "a CommitMerge", box):
         return
     commit = record.commit_merge
     source = here[commit.source.id]
     replica.region = merges.joined(replica.region, source.region)
     replica.growth.add(source.growth)
     absorb(replica, source, box)
-    box.notes.append(f"region {replica.region.id}: region {source.region.id} is a part of it now")
+    box.notes.append(f"region {replica.region.id}: absorbed region {source.region.id} in a merge")
 
 
 def absorb(replica: Replica, source: Replica, box: Outbox) -> None:
-    """The source has become a part of this region."""
+    """Destroy the source replica and record that it was merged into `replica`."""
     source.destroy(box)
     replica.merged.append((source.region, source.me.id))
 
 
 def first_state(known: Replica | None, peer_id: int) -> HardState | None:
-    """The first state of the log of a new region's peer, if a replica of the region is known here; None: do not begin.
+    """Return the initial Raft hard state of a peer created by a split, or None if the peer must not be created.
 
-    The peer may have been made before, by a message that overtook the split. It knows no range and has no log, but it
-    may have voted, and must not forget it. A replica that knows its range, or a newer peer, is ahead of the split.
+    `known` is the store's existing replica of the new region, if a message created one before the split was applied.
+    Such a replica is uninitialised and has no log, but it may have voted, and its vote must be preserved. A replica
+    that is initialised or has a higher peer id is already ahead of the split.
     """
     if known is None or known.me.id < peer_id:
         return FIRST_STATE

@@ -1,11 +1,11 @@
-"""Bytes that wait to be worked off at a rate: writes over a quota, and tables that wait for compaction. Pure."""
+"""A byte backlog that drains at a fixed rate, used for over-quota writes and for pending compaction."""
 
 from __future__ import annotations
 
 
 class Backlog:
     def __init__(self) -> None:
-        self._rate = 0.0  # bytes a second; 0: there is no limit, and no backlog
+        self._rate = 0.0  # bytes per second; 0 means unlimited, so no backlog builds up
         self._bytes = 0.0
         self._at = 0.0
 

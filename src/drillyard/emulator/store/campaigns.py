@@ -1,16 +1,15 @@
-"""Which of the replicas that miss their leader may campaign: as many at once as the stores can answer. Pure.
+"""Limit the number of concurrent Raft elections on a store.
 
-An election costs each store a millisecond or two. When a thousand regions miss their leaders together, as after a
-restart of all stores, and all of them ask, no answer comes before the one who asked gives up and asks again: more work
-than can be done, for ever. So campaigns have a window, like the segments that TCP may have under way.
+An election costs each store one or two milliseconds. If a thousand regions lose their leaders together, for example
+after all stores restart, candidates time out and retry before any votes arrive, and the stores never catch up.
+Elections are therefore limited by a window, similar to TCP's congestion window.
 
-Rules:
-- A campaign is *open* until its region is settled under a leader, whoever that is, or until it would be begun anew. At
-  most `window` are open. The window halves when one came to nothing, once in an election timeout; each that is decided
-  widens it by one, up to what it began with.
-- Where no quorum of stores is reachable nothing can be decided: such campaigns neither wait for the window nor fill it.
-- Each store has an order of its own, so that stores that begin together do not begin with the same regions. Within it
-  replicas take turns, so that none waits for ever. Time stands still for those that wait.
+- An election occupies a slot in the window until its region has a stable leader or the election times out.
+- A timeout halves the window, at most once per election timeout. Each completed election grows the window by one, up
+  to its initial size.
+- Elections that cannot succeed because no quorum is reachable bypass the window.
+- Each store orders its regions differently, so that stores that start together do not compete for the same regions.
+  Replicas are admitted round-robin in that order, so none starves. A waiting replica does not tick.
 """
 
 from __future__ import annotations
@@ -21,24 +20,30 @@ from collections.abc import Callable, Mapping
 from drillyard.emulator.store.region import scattered
 from drillyard.emulator.store.replica import Replica
 
-CAMPAIGNS_A_TICK = 40  # at the beginning and at most; also of those that cannot be decided
+CAMPAIGNS_A_TICK = 40  # initial and maximum window; also the per-tick limit for elections that lack a quorum
 FEWEST = 4
 
 
 class Campaigns:
-    """Of one store. `reaches_quorum` says whether the stores of a replica's peers are reachable."""
+    """Decides which of a store's replicas may start an election.
+
+    `reaches_quorum` returns True if a quorum of the replica's peers is on reachable stores.
+    """
 
     def __init__(self, store_id: int, reaches_quorum: Callable[[Replica], bool]) -> None:
         self._store_id = store_id
         self._reaches_quorum = reaches_quorum
         self._window = CAMPAIGNS_A_TICK
-        self._narrowed = 0  # when the window was halved last
-        self._open: dict[int, int] = {}  # region -> since when
-        self._last = (0, 0)  # the place in the order of who was admitted last, and its region
+        self._narrowed = 0  # tick at which the window was last halved
+        self._open: dict[int, int] = {}  # region id -> tick at which its election started
+        self._last = (0, 0)  # (sort key, region id) of the last replica admitted
         self._ticks = 0
 
     def admit(self, impatient: Mapping[int, Replica], here: Mapping[int, Replica], election_ticks: int) -> set[int]:
-        """In each tick: who may go on, of the replicas whose next tick begins a campaign."""
+        """Return the ids of the regions that may start an election now. Call this once per tick.
+
+        `impatient` holds the replicas whose election timeout expires on their next tick.
+        """
         self._ticks += 1
         self._close(here, election_ticks)
         if not impatient:

@@ -1,7 +1,8 @@
-"""The checksum of RawKV: the CRC-64 of each pair, all XORed together, as TiKV's `Crc64_Xor`.
+"""CRC-64 for the RawKV checksum, which is the XOR of the CRCs of all pairs (TiKV's `Crc64_Xor`).
 
-The CRC is the one of XZ: the polynomial of ECMA-182 with its bits reversed, begun at and ended by all ones. Pairs may
-come in any order. It runs over a byte at a time, some megabytes a second, so whoever feeds it much does it in slices.
+The variant is CRC-64/XZ: the reflected ECMA-182 polynomial, with all ones as the initial value and the final XOR. The
+order of the pairs does not affect the checksum. This implementation processes only a few megabytes per second, so
+callers should feed it large inputs in chunks.
 """
 
 from __future__ import annotations
@@ -20,7 +21,7 @@ _TABLE = tuple(_row(byte) for byte in range(256))
 
 
 class Crc64:
-    """Of bytes that come piece by piece."""
+    """An incremental CRC-64/XZ calculator."""
 
     __slots__ = ("_state",)
 

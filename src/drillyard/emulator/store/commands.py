@@ -1,10 +1,11 @@
-"""The commands of a region's log: how they become bytes, and what applying them does to the state.
+"""Encode the commands in a region's Raft log, and apply them to the key-value state.
 
-Rules: applying is a function of the region, the state and the entry alone, so every replica does the same. A command
-carries the epoch under which it was proposed and has no effect under another one: a write checks `version` (the
-range), a change of peers at `conf_ver`. Writes go through `WritableState`, and a compare-and-swap reads through the
-same `WritableState`, so it sees what the entries before it wrote. Changes of peers and of the log are carried out by
-the replica.
+The result of a command depends only on the region, the state and the log entry, so it is the same on every replica.
+Each command records the epoch at which it was proposed and is ignored if the epoch has changed. Writes compare
+`version` (the key range), and membership changes compare `conf_ver`.
+
+A compare-and-swap reads from the same `WritableState` that writes go to, so it sees all earlier entries. Membership
+changes and log compaction are encoded here but applied by the replica.
 """
 
 from __future__ import annotations
@@ -54,7 +55,10 @@ class DeleteRange(Struct, frozen=True):
 
 
 class Expire(Struct, frozen=True):
-    """Deletes the key if its value expired by then: it may have been written anew since somebody saw that."""
+    """A mutation that deletes the key only if its value has expired at `now_s`.
+
+    The condition is needed because the key may have been rewritten since it was found to be expired.
+    """
 
     key: bytes
     now_s: int
@@ -65,13 +69,13 @@ Mutation = Put | Delete | DeleteRange | Expire
 
 
 class Write(Struct, frozen=True):
-    """All of it or nothing, in this order."""
+    """A sequence of mutations that is applied atomically and in order."""
 
     mutations: tuple[Mutation, ...]
 
 
 class Lifetime(Struct, frozen=True):
-    """Where values carry their expiry: what time it is for the command, and when what it writes expires."""
+    """The current time and the new value's expiry time, for a command on a store with TTL enabled."""
 
     now_s: int
     expires_s: int
@@ -79,14 +83,14 @@ class Lifetime(Struct, frozen=True):
 
 class CompareAndSwap(Struct, frozen=True):
     key: bytes
-    expected: bytes | None  # None: the key must not exist
+    expected: bytes | None  # None means that the key must not exist
     value: bytes
     family: ColumnFamily = ColumnFamily.DEFAULT
-    lifetime: Lifetime | None = None  # None: values are bare
+    lifetime: Lifetime | None = None  # None if TTL is disabled
 
 
 class Written(Struct, frozen=True):
-    """The command was applied."""
+    """The outcome of a command that was applied successfully."""
 
 
 class Swapped(Struct, frozen=True):
@@ -99,28 +103,28 @@ WriteOutcome = Written | Swapped | Transacted | RegionError
 
 
 class Growth(Struct):
-    """The change of a region's size by applied writes, as far as it is known without a read."""
+    """A region's approximate size and write counters, updated from applied writes without reading any data."""
 
     written_bytes: int = 0
     written_keys: int = 0
     size: int = 0
     keys: int = 0
-    drift: int = 0  # bytes written since the size was measured
-    is_unknown: bool = False  # a range was deleted
+    drift: int = 0  # bytes written since the size was last measured
+    is_unknown: bool = False  # the estimate is invalid, e.g. after a range deletion
 
     @property
     def is_stale(self) -> bool:
-        """Whether the size should be measured: an overwritten key counts twice until then."""
+        """True if the size should be measured again. The estimate drifts because overwrites count as new keys."""
         return self.is_unknown or self.drift > max(MEASURE_BYTES, self.size // 2)
 
     def share(self, regions: int) -> None:
-        """The region was split: each part is taken for equally large until it is measured."""
+        """Update the estimate after a split, assuming that all resulting regions are the same size."""
         self.size //= regions
         self.keys //= regions
         self.is_unknown = True
 
     def add(self, other: Growth) -> None:
-        """Another region became a part of this one."""
+        """Add the estimate of a region that was merged into this region."""
         self.size += other.size
         self.keys += other.keys
         self.is_unknown = True
@@ -151,7 +155,7 @@ def unpack_epoch(packed: metapb.RegionEpoch) -> Epoch:
 
 
 def pack_region(region: Region) -> metapb.Region:
-    """As PD and clients know it; what it has absorbed is sent to peers only."""
+    """Convert a region to the protobuf form used by PD and clients. This omits `absorbed`, which only peers need."""
     return metapb.Region(
         id=region.id,
         start_key=region.start,
@@ -173,7 +177,10 @@ def unpack_region(packed: metapb.Region, absorbed: Iterable[int] = ()) -> Region
 
 
 def first_foreign_key(command: Proposal, region: Region) -> bytes | None:
-    """A key of the command that the region does not hold. A range need only begin in it: its end is cut off."""
+    """Return the command's first key that is outside the region, or None.
+
+    Only the start key of a range deletion is checked, because its end is clipped to the region.
+    """
     if isinstance(command, CompareAndSwap):
         return None if region.has_key(command.key) else command.key
     if isinstance(command, Transact):
@@ -186,7 +193,10 @@ def first_foreign_key(command: Proposal, region: Region) -> bytes | None:
 
 
 def needs_space(command: Proposal) -> bool:
-    """A disk that is almost full takes no new locks. Everything else may end transactions or free space."""
+    """True if the command must be rejected when the disk is almost full.
+
+    Only commands that acquire locks are rejected, because other commands may finish transactions or free space.
+    """
     if not isinstance(command, Transact):
         return False
     if command.record.kind == drillpb.Transaction.PREWRITE:
@@ -251,11 +261,11 @@ def decode_change(record: drillpb.Command) -> tuple[PeerChange, ...]:
 
 
 def apply_write(record: drillpb.Command, region: Region, state: WritableState, growth: Growth) -> WriteOutcome:
-    """Applies `mutations` or `swap`; without effect, with a region error, if the range has changed."""
+    """Apply the command's mutations or compare-and-swap. Return a region error instead if the range has changed."""
     if record.version != region.epoch.version:
         return EpochNotMatch((region,))
     if mutations := record.mutations:
-        return _mutate(mutations[:], region, state, growth)  # a slice is made faster than an iterator ends
+        return _mutate(mutations[:], region, state, growth)  # slicing a protobuf field is faster than iterating
     if record.HasField("swap"):
         return _swap(record.swap, region, state, growth)
     return Written()
@@ -264,7 +274,7 @@ def apply_write(record: drillpb.Command, region: Region, state: WritableState, g
 def judge(
     record: drillpb.Command, region: Region, state: WritableState
 ) -> TxnExecution | EpochNotMatch | KeyNotInRegion:
-    """Begins to apply `transaction`; a region error if the range has changed."""
+    """Start executing a transaction command, or return a region error if the key range has changed."""
     if record.version != region.epoch.version:
         return EpochNotMatch((region,))
     judgement = TxnExecution(record.transaction, state)
@@ -277,7 +287,8 @@ def judge(
 def _mutate(
     mutations: Iterable[drillpb.Mutation], region: Region, state: WritableState, growth: Growth
 ) -> WriteOutcome:
-    read = [(mutation.key, mutation.kind, mutation) for mutation in mutations]  # once: each access to a message costs
+    # Read each field only once, because protobuf attribute access is slow.
+    read = [(mutation.key, mutation.kind, mutation) for mutation in mutations]
     for key, _, _ in read:
         if not region.has_key(key):
             return KeyNotInRegion(key, region)
@@ -309,7 +320,10 @@ def _expire(mutation: drillpb.Mutation, state: WritableState, growth: Growth) ->
 
 
 def _unexpired(packed: bytes | None, now_s: int) -> bytes | None:
-    """The value without its expiry. One without an expiry was written by a store without TTL: it is kept."""
+    """Return the value without its expiry suffix, or None if it has expired.
+
+    A value that has no suffix was written with TTL disabled and is returned unchanged.
+    """
     try:
         return expiry.living(packed, now_s)
     except ValueError:

@@ -1,16 +1,16 @@
-"""The timestamps at which keys were read, kept by a leader for commits whose timestamp the store chooses.
+"""Concurrency manager: keeps reads consistent with async commits and one-phase commits.
 
-An asynchronous or one-phase commit gets its timestamp from the store (`prewrite`). A reader at T must see either all of
-it or nothing, so:
+For these commits the store chooses the commit timestamp (see `prewrite`). A reader must see either the whole
+transaction or none of it, so the leader tracks two things:
 
-- `read_ts` is the highest timestamp at which anything was read here. A prewrite that is proposed now commits later.
-- From its proposal until it is applied, such a prewrite is *in flight*. Its commit timestamp is then fixed, or nearly,
-  but a reader cannot see its locks yet. A reader at or after that timestamp has to wait for it.
+- The highest timestamp at which this store has served a read (`read_ts`). A new prewrite commits after it.
+- The prewrites that are in flight, that is, proposed but not yet applied. Their minimum commit timestamp is already
+  fixed, but their locks are not visible yet. A reader at or after that timestamp must wait.
 
-Another store may have led the region before and read at later timestamps. So the first such prewrite under a new leader
-needs a timestamp from PD first: it is later than all that were used before. `is_synced` says whether that has happened.
+The region's previous leader may have served reads at higher timestamps. Before its first such prewrite, a new leader
+must therefore fetch a timestamp from PD, which is higher than any used so far. `is_synced` reports whether it has.
 
-Pure: the shell waits, by `when_over`.
+Nothing here blocks. The I/O layer waits by registering a callback with `when_over`.
 """
 
 from __future__ import annotations
@@ -25,9 +25,9 @@ KNOWN_COMMITS = 4096
 
 
 class InFlight(Struct, eq=False):
-    """A prewrite that was proposed and not applied yet."""
+    """A prewrite that has been proposed but not yet applied."""
 
-    keys: tuple[bytes, ...]  # encoded
+    keys: tuple[bytes, ...]  # encoded keys
     least_commit_ts: int
     waiting: list[Callable[[], None]] = field(default_factory=list)
 
@@ -37,24 +37,24 @@ class Concurrency:
         self.read_ts = 0
         self._by_key: dict[bytes, list[InFlight]] = {}
         self._synced: dict[int, object] = {}
-        self._committed: dict[int, None] = {}  # transactions, by their start; the newest last
+        self._committed: dict[int, None] = {}  # start timestamps of recently committed transactions, oldest first
 
     # ---- readers ----
 
     def on_read(self, ts: int) -> None:
-        """Something is read as of this timestamp. The highest number of all means "the newest", and is not a time."""
+        """Record a read at timestamp `ts`. `MAX_TS` is ignored, because it only means "read the latest version"."""
         if self.read_ts < ts < MAX_TS:
             self.read_ts = ts
 
     def blocking_key(self, key: bytes, at: int) -> InFlight | None:
-        """A prewrite in flight that may commit the key at or before this timestamp."""
+        """Return an in-flight prewrite that may commit the key at or before timestamp `at`, or None."""
         for prewrite in self._by_key.get(key, ()):
             if prewrite.least_commit_ts <= at:
                 return prewrite
         return None
 
     def blocking_range(self, start: bytes, end: bytes, at: int) -> InFlight | None:
-        """The same for a range of keys; an empty end is the end of the key space."""
+        """Like `blocking_key`, but for a key range. An empty `end` means the end of the key space."""
         for key, prewrites in self._by_key.items():
             if key >= start and (not end or key < end):
                 for prewrite in prewrites:
@@ -69,14 +69,17 @@ class Concurrency:
     # ---- prewrites ----
 
     def begin(self, keys: Iterable[bytes]) -> InFlight:
-        """To be called in the same turn in which the prewrite is proposed with `read_ts`."""
+        """Register a prewrite as in flight. Propose it with the current `read_ts` before yielding to other tasks."""
         prewrite = InFlight(tuple(keys), self.read_ts + 1)
         for key in prewrite.keys:
             self._by_key.setdefault(key, []).append(prewrite)
         return prewrite
 
     def end(self, prewrite: InFlight) -> None:
-        """It was applied or refused, or this store does not lead the region any more. May be called twice."""
+        """Unregister a prewrite and wake the readers that are waiting for it.
+
+        Call this when the prewrite is applied or rejected, or when the store loses leadership. It is idempotent.
+        """
         for key in prewrite.keys:
             left = [other for other in self._by_key.get(key, ()) if other is not prewrite]
             if left:
@@ -90,7 +93,10 @@ class Concurrency:
     # ---- new leaders ----
 
     def is_synced(self, region_id: int, leader_epoch: object) -> bool:
-        """`leader_epoch`: the leader's term and the version of the region, which changes when regions are merged."""
+        """True if a timestamp has been fetched from PD for this region during `leader_epoch`.
+
+        `leader_epoch` combines the leader's term with the region version, which changes when regions merge.
+        """
         return self._synced.get(region_id) == leader_epoch
 
     def sync(self, region_id: int, leader_epoch: object, pd_ts: int) -> None:
@@ -105,5 +111,8 @@ class Concurrency:
             del self._committed[next(iter(self._committed))]
 
     def was_committed(self, start_ts: int) -> bool:
-        """Whether a prewrite of the transaction comes too late. False if it was committed long ago, or elsewhere."""
+        """True if this store recently committed the transaction, so any further prewrite for it is a late duplicate.
+
+        Old commits and commits on other stores are not detected.
+        """
         return start_ts in self._committed

@@ -1,4 +1,4 @@
-"""Reads and changes of one command of a transaction. A draft is applied as a whole or not at all."""
+"""Buffer for the changes that one transaction command makes. The changes are applied atomically."""
 
 from __future__ import annotations
 
@@ -17,14 +17,16 @@ from drillyard.emulator.store.mvcc import (
 from drillyard.emulator.store.state import ColumnFamily, ReadableState
 
 RULES = 1
-"""The revision of the rules. Log entries keep theirs, because some replicas have applied them before an upgrade.
+"""The current revision of the transaction semantics.
 
-1: a check of secondary locks collapses the rollback before its own; a one-phase commit accepts its asynchronous locks.
+Each log entry records its revision, so that replicas apply it in the same way before and after an upgrade. In
+revision 1, CheckSecondaryLocks collapses the preceding rollback record, and a one-phase commit accepts async-commit
+locks left by its own transaction.
 """
 
 
 class Released(Struct, frozen=True):
-    """A lock that is gone; requests may wait for it. A `commit_ts` of 0: the transaction was rolled back."""
+    """A released lock, used to wake the requests waiting for it. `commit_ts` is 0 after a rollback."""
 
     key: bytes
     start_ts: int
@@ -34,11 +36,11 @@ class Released(Struct, frozen=True):
 class Draft(Struct):
     reading: ReadableState
     start_ts: int
-    read_ts: int = 0  # the highest timestamp that the leader had read at when the command was proposed
+    read_ts: int = 0  # the leader's highest read timestamp when the command was proposed
     rules: int = RULES
     edits: list[tuple[ColumnFamily, bytes, bytes | None]] = field(default_factory=list)
     released: list[Released] = field(default_factory=list)
-    newly_locked: list[bytes] = field(default_factory=list)  # keys that had no lock, and get a pessimistic one
+    newly_locked: list[bytes] = field(default_factory=list)  # previously unlocked keys that get a pessimistic lock
 
     def clear(self) -> None:
         self.newly_locked.clear()

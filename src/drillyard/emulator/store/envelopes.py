@@ -1,4 +1,4 @@
-"""Address a replica's outgoing Raft messages to the peers of its region."""
+"""Wrap a replica's outgoing Raft messages in envelopes addressed to its peers."""
 
 from __future__ import annotations
 
@@ -18,11 +18,11 @@ from drillyard.emulator.store.messages import (
 from drillyard.emulator.store.replica import Replica
 
 RANGED_KINDS = frozenset({MessageKind.PRE_VOTE, MessageKind.VOTE})
-_SNAPSHOT = MessageKind.SNAPSHOT  # Python 3.11 takes ten times as long for the member of an enum
+_SNAPSHOT = MessageKind.SNAPSHOT  # cached, because enum member lookup is ten times slower on Python 3.11
 
 
 def address(replica: Replica, work: RegionReady) -> None:
-    """Fills in what is to be sent."""
+    """Add the replica's outgoing messages and snapshots to `work`."""
     ready = work.ready
     if ready is not None and ready.messages:
         work.messages = addressed(replica, ready.messages)
@@ -40,7 +40,7 @@ def take_heartbeats(replica: Replica) -> tuple[Envelope, ...]:
 
 
 def addressed(replica: Replica, messages: Iterable[Message]) -> tuple[Envelope, ...]:
-    """Without snapshots, and without messages to unknown peers."""
+    """Wrap the messages in envelopes, skipping snapshots and messages to unknown peers."""
     return tuple(
         [sent for message in messages if message.kind is not _SNAPSHOT and (sent := _envelope(replica, message))]
     )
@@ -63,7 +63,7 @@ def _is_hibernation_message(replica: Replica, message: Message) -> bool:
 
 
 def _may_create_replica(replica: Replica, message: Message) -> bool:
-    """Whether the receiver may not know of the region yet."""
+    """True if the receiver may not have a replica of the region yet."""
     if message.kind in RANGED_KINDS:
         return replica.region.is_initialized
     progress = replica.raft.progress().get(message.to)
@@ -74,7 +74,7 @@ def _snapshots(replica: Replica, ready: Ready) -> tuple[Envelope, ...]:
     if replica.is_destroyed:
         return ()
     asked = [message for message in ready.messages if message.kind is _SNAPSHOT]
-    if replica.merging is not None:  # every peer has the log from before the merge
+    if replica.merging is not None:  # no snapshot is needed, because every peer has the log from before the merge
         for message in asked:
             replica.raft.report_snapshot(message.to, False)
         return ()

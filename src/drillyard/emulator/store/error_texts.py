@@ -1,4 +1,4 @@
-"""The texts of errors as a real store prints them: clients search for the names of errors and for keys in them."""
+"""Format errors exactly as TiKV does, because clients search the text for error names and keys."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def _shown(name: str, fields: dict[str, Shown]) -> str:
 
 
 def _value(value: Shown) -> str:
-    """Numbers are timestamps; a text stands for itself."""
+    """Format a field like Rust's Debug output. Integers are shown as timestamps, and strings are left unquoted."""
     if isinstance(value, bool):
         return str(value).lower()
     if isinstance(value, int):

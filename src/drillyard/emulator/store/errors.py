@@ -1,8 +1,8 @@
-"""Why a store cannot serve a request now: the region errors, one value for each kind that errorpb.Error knows.
+"""Region errors: the reasons why a store cannot serve a request. Each class matches a field of errorpb.Error.
 
-A client acts on the kind, so the kinds keep their promises. `NotLeader` says that nothing was proposed.
-`StaleCommand` and, for a replica that was destroyed meanwhile, `RegionNotFound` say that the command may or may not
-come to be applied. The shell turns these into errorpb; nothing here knows the wire.
+Clients rely on the guarantees of each error. `NotLeader` means that nothing was proposed. `StaleCommand` means that
+the command may or may not be applied, and so does `RegionNotFound` if the replica was destroyed during the request.
+The I/O layer converts these classes to protobuf.
 """
 
 from __future__ import annotations
@@ -68,7 +68,7 @@ class ReadIndexNotReady(Struct, frozen=True):
 
 
 class DataIsNotReady(Struct, frozen=True):
-    """A stale read of a follower that does not know yet that the timestamp is safe."""
+    """A stale read was rejected because its timestamp is above the follower's safe timestamp."""
 
     region_id: int
     peer_id: int
@@ -81,7 +81,7 @@ class DiskFull(Struct, frozen=True):
 
 
 class RecoveryInProgress(Struct, frozen=True):
-    """The replica leads by force, or is about to."""
+    """The replica is a force leader in an unsafe recovery, or is about to become one."""
 
     region_id: int
 

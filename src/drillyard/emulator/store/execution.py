@@ -1,12 +1,12 @@
-"""The order in which a store carries out the work of its replicas; servers and simulations share it.
+"""Execute the output of a store's replicas in a safe order. Both servers and simulations use this module.
 
-1. What the regions change in one turn is one batch: a power cut keeps all of it or nothing.
-2. Messages are sent, and snapshots are taken of what was just written.
-3. When the batch is durable, the messages that promise something are sent, and the replica learns of it.
-4. Requests are answered.
+1. Write the changes of all regions in one batch, which is atomic across a power failure.
+2. Send messages, and take snapshots of the data just written.
+3. Once the batch is durable, send the deferred messages (votes and acknowledgements) and notify the replicas.
+4. Respond to requests.
 
-Reads and snapshots need the state as their region left it, and another region may take over its range. So work with
-reads or snapshots ends the batch, and so does a change of a region.
+Reads and snapshots must see the state before another region can take over their key range. The batch is therefore
+written early when a region has reads or snapshots, or when its metadata changes.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from drillyard.emulator.store.store import Store, StoreReady
 
 
 class RegionBatch(WritableState, Protocol):
-    """The batch that is being written. Changes of the users' pairs go into the same one."""
+    """The current write batch, which holds Raft logs, region metadata and user data."""
 
     def put_log(self, region_id: int, ready: Ready) -> None: ...
     def compact_log(self, region_id: int, upto: int) -> None: ...
@@ -33,26 +33,26 @@ class RegionBatch(WritableState, Protocol):
         self, region: Region, peer_id: int, merging: Merging | None = None, *, is_installing: bool = False
     ) -> None: ...
     def put_tombstone(self, region: Region, peer_id: int) -> None:
-        """The replica is gone for good, and its log with it. Its data stays."""
+        """Mark the replica as permanently destroyed and delete its Raft log. Its user data is not deleted."""
 
     def end_batch(self, *, lazily: bool = False) -> None: ...
 
 
 class ExecutionHost(Protocol):
-    """Disk, network and time around a store: real in a server, simulated in tests."""
+    """The disk, network and clock that a store uses. They are real in a server and simulated in tests."""
 
     def written(self, store_ready: StoreReady) -> None:
-        """For those who watch; the batch is written, and not yet durable."""
+        """Notify observers that the batch has been written. It is not yet durable."""
 
     def send(self, envelope: Envelope) -> None: ...
     def send_snapshot(self, envelope: Envelope) -> None:
-        """Of the data as it is now."""
+        """Take a snapshot of the region's current data and send it."""
 
     def when_durable(self, call: Callable[[], None]) -> None:
-        """When everything that was written before is durable."""
+        """Invoke `call` once all earlier writes are durable."""
 
     def install(self, work: RegionReady, done: Callable[[], None]) -> None:
-        """Moves the data that came with a snapshot into place, once the batch is durable; `done` when that is, too."""
+        """Install a received snapshot once the batch is durable, and call `done` when its data is durable too."""
 
 
 class Execution:
@@ -61,10 +61,10 @@ class Execution:
         self._batch = batch
         self._surroundings = surroundings
         self._staged: list[StoreReady] = []
-        self._needs_sync = False  # what was only applied is in the log, which is durable, and would be applied again
+        self._needs_sync = False  # applied entries need no fsync, because they can be replayed from the Raft log
 
     def stage(self, store_ready: StoreReady) -> None:
-        """Adds one region's work to the batch. `finish` must follow before anything else uses the store."""
+        """Add one region's work to the batch. Call `finish` before using the store for anything else."""
         work = store_ready.work
         self.write(work)
         self._staged.append(store_ready)
@@ -113,7 +113,7 @@ class Execution:
                 batch.put_replica(work.region, work.peer_id, work.merging, is_installing=work.install)
             if work.applied:
                 batch.put_applied(region_id, work.applied)
-        for made in work.made:  # also by a replica that applied its own removal right after the split
+        for made in work.made:  # needed even if the replica applied its own removal right after the split
             begin_region(batch, made)
         for source, peer_id in work.merged:
             batch.put_tombstone(source, peer_id)
@@ -136,7 +136,7 @@ class Execution:
 
 
 def begin_region(batch: RegionBatch, made: NewReplica) -> None:
-    """The records of a region that begins on this store."""
+    """Write the initial Raft state and metadata of a new region."""
     region = made.region
     start = beginning(region, made.state)
     meta = SnapshotMeta(start.snapshot_index, start.snapshot_term, start.configuration)

@@ -1,8 +1,8 @@
-"""Values that carry when they expire, as a store keeps them whose `storage.enable-ttl` is set (API version V1TTL).
+"""Value encoding for stores that have `storage.enable-ttl` set (API version V1TTL).
 
-Rules: the value is followed by eight bytes, the second of the Unix clock from which on it is no longer there; 0 is
-never. Every pair of such a store has them, and no pair of any other. The time is an argument everywhere, and what is
-decided by it in a region's log carries it along, because replicas must decide alike.
+Each value has an eight-byte suffix with its expiry time in Unix seconds, where 0 means that it never expires. Stores
+without TTL write no suffix. The current time is always passed as an argument, and log entries that depend on it
+include it, so that all replicas get the same result.
 """
 
 from __future__ import annotations
@@ -13,11 +13,11 @@ from msgspec import Struct
 
 _EXPIRY = struct.Struct(">Q")
 NEVER = 0
-LAST_S = (1 << 64) - 1  # longer lives end here
+LAST_S = (1 << 64) - 1  # later expiry times are clamped to this value
 
 
 class ExpiringValue(Struct, frozen=True):
-    """A value and its end."""
+    """A value and its expiry time."""
 
     value: bytes
     expires_s: int
@@ -31,14 +31,14 @@ def pack(value: bytes, expires_s: int) -> bytes:
 
 
 def unpack(packed: bytes) -> ExpiringValue:
-    """Raises ValueError for what no such store can have written."""
+    """Split a stored value into the value and its expiry time. Raise ValueError if it is too short."""
     if len(packed) < _EXPIRY.size:
         raise ValueError(f"a value of {len(packed)} bytes carries no expiry")
     return ExpiringValue(packed[: -_EXPIRY.size], _EXPIRY.unpack_from(packed, len(packed) - _EXPIRY.size)[0])
 
 
 def living(packed: bytes | None, now_s: int) -> bytes | None:
-    """The value, unless it is not there any more."""
+    """Return the value without its expiry suffix, or None if it is missing or has expired."""
     if packed is None:
         return None
     expiring = unpack(packed)
@@ -46,7 +46,7 @@ def living(packed: bytes | None, now_s: int) -> bytes | None:
 
 
 def expiry_of(ttl_s: int, now_s: int) -> int:
-    """When what is written now with this time to live expires; without one, never."""
+    """Return the expiry time of a value written at `now_s`. A TTL of 0 means that it never expires."""
     return min(now_s + ttl_s, LAST_S) if ttl_s else NEVER
 
 
@@ -55,7 +55,7 @@ def pack_time(now_s: int) -> bytes:
 
 
 def unpack_time(packed: bytes) -> int:
-    """Raises ValueError for what is no time."""
+    """Decode a Unix time. Raise ValueError if `packed` has the wrong length."""
     if len(packed) != _EXPIRY.size:
-        raise ValueError(f"a time has {_EXPIRY.size} bytes, not {len(packed)}")
+        raise ValueError(f"an encoded time must be {_EXPIRY.size} bytes long, not {len(packed)}")
     return int(_EXPIRY.unpack(packed)[0])

@@ -1,4 +1,4 @@
-"""FarmHash's Fingerprint64: the hash by which TiKV and its clients name the keys of a deadlock."""
+"""FarmHash Fingerprint64, which TiKV and its clients use to identify the keys in a deadlock."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ def _shifted(number: int) -> int:
 
 
 def _mixed(low: int, high: int, factor: int) -> int:
-    """Two words as one."""
+    """Mix two 64-bit words into one."""
     first = _shifted(((low ^ high) & _MASK) * factor & _MASK)
     return _shifted(((high & _MASK) ^ first) * factor & _MASK) * factor & _MASK
 
@@ -53,7 +53,7 @@ def _up_to_16(data: bytes, size: int) -> int:
 
 
 def _quarters(data: bytes, size: int, factors: tuple[int, int]) -> tuple[int, int]:
-    """Of the first and the last 16 bytes: two words, to be mixed."""
+    """Reduce the first and last 16 bytes of the data to two 64-bit words."""
     first, second = _word(data, 0) * factors[0], _word(data, 8)
     last, before = _word(data, size - 8) * factors[1], _word(data, size - 16) * _K2
     return (
@@ -81,7 +81,7 @@ def _up_to_64(data: bytes, size: int) -> int:
 
 
 def _block(data: bytes, place: int, low: int, high: int) -> tuple[int, int]:
-    """32 bytes, added to two words."""
+    """Mix the 32 bytes at offset `place` into two 64-bit words."""
     first, second, third, fourth = unpack_from("<4Q", data, place)
     low += first
     high = _rotated(high + low + fourth, 21)

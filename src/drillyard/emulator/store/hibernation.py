@@ -1,21 +1,21 @@
-"""Settled regions sleep: their replicas neither tick nor talk until something happens (TiKV: hibernated regions).
+"""Hibernated regions: the replicas of an idle region stop ticking and sending messages, as in TiKV.
 
-A region is settled when everything proposed is committed and applied by every peer, and nothing is asked, moved or
-changed. If nobody has used it for an election timeout, or since its leader was elected, its leader then says so with
-each heartbeat. A follower that has the same log, all of it applied, falls asleep and answers so; a leader that has such
-an answer from all its peers falls asleep too.
+A region is idle when every peer has applied all proposals, and no read, leader transfer or membership change is in
+progress. If the region has also been unused for an election timeout, or ever since the election, the leader adds a
+hibernation request to its heartbeats. A follower that has applied the same log hibernates and acknowledges the
+request. The leader hibernates once all its peers have acknowledged.
 
-Rules:
-- Sleep is never part of a decision. A sleeping replica keeps a promise as long as one that is awake. A leader that
-  sleeps still needs a round of heartbeats for a read and a quorum for a write, so a deposed one can do no harm.
-- Whatever else comes wakes: a request, a step of PD, and every message that does not itself speak of sleep. A leader
-  that wakes sends heartbeats at once, which wake its peers, unless there is no work: then it asks them to sleep on.
-- Nobody sleeps in trust of a store that is silent (`neighbours`). What it led wakes here and elects: not all
-  regions at once, and the peers of one region not against each other.
-- A leader does not wait for peers on a silent store, as long as a quorum sleeps on stores that are reachable: else one
-  dead store would keep all regions awake. It wakes when that store is reachable again; then too, not all at once. While
-  it sleeps, it still reports the silence to PD.
-- Time stood still for a sleeper; `pass_time` makes up for it before anybody asks.
+- Safety never depends on hibernation. A hibernating follower still honours the leader's lease. A hibernating leader
+  still needs a heartbeat round to read and a quorum to write, so a deposed leader can do no harm.
+- A client request, a PD scheduling step or any message other than a hibernation message wakes the replica. A leader
+  that wakes sends heartbeats immediately. They wake its peers if there is work, and otherwise request hibernation
+  again.
+- When a store goes silent (see `neighbours`), the followers of its leaders wake and hold elections. The elections are
+  staggered across regions and across the peers of each region.
+- A leader does not wait for peers on a silent store if a quorum is hibernating on reachable stores. Otherwise one
+  dead store would keep every region awake. Such leaders still report the down peers to PD, and they wake in batches
+  when the store returns.
+- A hibernating replica's clock is stopped. `pass_time` brings it up to date before it is used.
 """
 
 from __future__ import annotations
@@ -42,7 +42,10 @@ def down_ticks_of(settings: StoreSettings) -> int:
 
 
 class Hibernation:
-    """The sleep of one store's replicas. `touch` is called with each region whose replica has something to do."""
+    """Manages the hibernation of one store's replicas.
+
+    `touch` is called with a region id whenever that region's replica has work to do.
+    """
 
     def __init__(
         self,
@@ -56,9 +59,9 @@ class Hibernation:
         self._touch = touch
         self._neighbours = Neighbours(store_id, settings.raft, down_ticks_of(settings))
         self._pulses: list[Pulse] = []
-        self._leaders_to_wake: dict[int, None] = {}  # leaders of which a peer is reachable again, in turn
-        self._waking_leaders: dict[int, int] = {}  # those whose turn it is -> since when
-        self.awake: set[int] = set()  # the regions whose replicas tick: a tick costs nothing for those that sleep
+        self._leaders_to_wake: dict[int, None] = {}  # queue of leaders with a peer that is reachable again
+        self._waking_leaders: dict[int, int] = {}  # region id -> tick at which its leader was woken
+        self.awake: set[int] = set()  # ids of the regions that tick; hibernating regions cost nothing per tick
 
     def reconfigure(self, settings: StoreSettings) -> None:
         self._settings = settings
@@ -70,7 +73,7 @@ class Hibernation:
     # ---- time ----
 
     def tick(self, box: Outbox) -> None:
-        """Before the replicas tick."""
+        """Wake queued leaders, handle store failures and queue pulses. Call this before ticking the replicas."""
         if self._waking_leaders or self._leaders_to_wake:
             self._wake_waiting_leaders()
         for alarm in self._neighbours.tick():
@@ -99,21 +102,22 @@ class Hibernation:
                 self.wake(self._replicas[region_id])
 
     def reaches_quorum(self, replica: Replica) -> bool:
-        """Whether the stores of enough of its peers are reachable."""
+        """True if a quorum of the replica's peers is on reachable stores."""
         others = (peer for peer in replica.region.peers if peer.id != replica.me.id)
         alive = {peer.id for peer in others if not self._neighbours.is_silent(peer.store_id)}
         return has_quorum(replica.raft.configuration, alive | {replica.me.id})
 
     def _leave_leader(self, replica: Replica) -> None:
-        """The leader in whose trust it sleeps is gone."""
+        """Wake a hibernating follower that has lost its leader, and schedule an election."""
         self.wake(replica)
         replica.raft.suspect_leader(self._patience(replica))
 
     def _patience(self, replica: Replica) -> int:
-        """When to campaign, now that the leader's store is silent: each voter has a part of the timeout to itself.
+        """Return the number of ticks to wait before starting an election after the leader's store goes silent.
 
-        The order among them differs from region to region, so that the regions of a lost store spread. Who is first
-        has nothing to wait for: many at once are held back by the store (`CAMPAIGNS_A_TICK`).
+        Each voter gets its own slot within the election timeout. The order differs between regions, so that the new
+        leaders are spread across stores. The first voter starts immediately, because the store already limits
+        concurrent elections (see `CAMPAIGNS_A_TICK`).
         """
         raft = replica.raft
         others = sorted(electors(raft.configuration) - {raft.leader})
@@ -123,7 +127,7 @@ class Hibernation:
         place = (others.index(raft.node) + scattered(replica.region.id)) % len(others)
         return 1 + place * part
 
-    # ---- what wakes ----
+    # ---- waking up ----
 
     def wake(self, replica: Replica, *, has_work: bool = False) -> None:
         rest = replica.rest
@@ -142,7 +146,7 @@ class Hibernation:
         self._touch(replica.region.id)
 
     def forget(self, replica: Replica) -> None:
-        """The replica is destroyed."""
+        """Stop tracking a destroyed replica."""
         replica.rest.is_asleep = False
         self.awake.discard(replica.region.id)
         self._leaders_to_wake.pop(replica.region.id, None)
@@ -150,7 +154,7 @@ class Hibernation:
         self._neighbours.remove_region(replica.region.id)
 
     def contact(self, replica: Replica) -> None:
-        """A replica was found on disk, or has begun."""
+        """Start tracking a replica that was just created or restored from disk."""
         self.awake.add(replica.region.id)
         if self._settings.hibernate:
             self._neighbours.contact(peer.store_id for peer in replica.region.peers)
@@ -176,10 +180,10 @@ class Hibernation:
         self._neighbours.suspect(store_id)
 
     def _wake_waiting_leaders(self) -> None:
-        """Wakes leaders of which a peer is reachable again, so that it catches up, as others of them sleep again.
+        """Wake the next batch of leaders that have a peer on a recovered store, so that the peer can catch up.
 
-        A few hundred awake at once send more than the stores can process within an election timeout. Who does not
-        get to sleep in that time is not waited for.
+        Hundreds of leaders waking together would send more messages than the stores can process within an election
+        timeout. A leader frees its slot when it hibernates again, or after one election timeout.
         """
         for region_id, since in tuple(self._waking_leaders.items()):
             is_late = self._neighbours.ticks - since > self._settings.raft.election_ticks
@@ -191,12 +195,12 @@ class Hibernation:
             self.wake(self._replicas[region_id])
 
     def pass_time(self, replica: Replica) -> None:
-        """Lets a sleeping replica know how much time went by, and how long each peer's store was silent."""
+        """Bring a hibernating replica's clock and its peers' last-contact times up to date."""
         if not replica.rest.is_asleep:
             return
         neighbours = self._neighbours
         slept, replica.rest.since = neighbours.ticks - replica.rest.since, neighbours.ticks
-        replica.raft.age_promise(max(0, slept - 1))  # it may wake in time for the present tick
+        replica.raft.age_promise(max(0, slept - 1))  # minus one, because it may still run the current tick
         others = (peer for peer in replica.region.peers if peer.id != replica.me.id)
         replica.watch.pass_time(slept, {peer.id: neighbours.silence(peer.store_id) for peer in others})
 
@@ -210,13 +214,13 @@ class Hibernation:
         leader = replica.leader
         if envelope.message.kind not in _VOTE_REQUESTS or leader is None or replica.is_leader:
             return
-        if self._neighbours.is_suspected(leader.store_id):  # two of us miss the leader
+        if self._neighbours.is_suspected(leader.store_id):  # the candidate has lost contact with the leader too
             replica.raft.suspect_leader(2 * self._settings.raft.election_ticks)
 
     def after_step(self, replica: Replica, envelope: Envelope) -> None:
-        """Takes a question to sleep, or an answer to it."""
+        """Handle a hibernation request or acknowledgement after Raft has processed the message."""
         message, raft, rest = envelope.message, replica.raft, replica.rest
-        if rest.is_asleep and not raft.is_settled:  # it lost its leader, or its leadership, to a newer term
+        if rest.is_asleep and not raft.is_settled:  # a newer term has deposed the leader
             self.wake(replica)
         if not envelope.rest or message is None or message.term != raft.term:
             return
@@ -227,21 +231,27 @@ class Hibernation:
             self._follow_asleep(replica, message.commit)
 
     def _follow_asleep(self, replica: Replica, last_index: int) -> None:
-        """The leader is settled with a log that ends there. A heartbeat says as committed only what the peer has."""
+        """Hibernate a follower if it is idle and its log ends at `last_index`. Otherwise wake it.
+
+        `last_index` is the commit index in the leader's heartbeat, which never exceeds the follower's matched index.
+        """
         raft, leader = replica.raft, replica.leader
         may_sleep = leader is not None and raft.last_index == last_index and raft.is_settled and replica.is_idle
         if not self._settings.hibernate or not may_sleep:
             self.wake(replica)
             return
         assert leader is not None
-        self._neighbours.remove_region(replica.region.id)  # it may have slept under another leader
+        self._neighbours.remove_region(replica.region.id)  # it may be registered under a previous leader
         self._fall_asleep(replica)
         self._neighbours.add_leader_there(replica.region.id, raft.term, leader.store_id)
 
-    # ---- who may sleep ----
+    # ---- entering hibernation ----
 
     def consider(self, replica: Replica) -> None:
-        """After a tick of a replica that is awake: may it ask its peers to sleep, or sleep itself?"""
+        """Move an idle leader towards hibernation. Call this after each tick of an awake replica.
+
+        The leader first asks its peers to hibernate, and hibernates itself once they have agreed.
+        """
         rest = replica.rest
         if not replica.raft.is_leader:
             rest.is_used = rest.is_asking = False

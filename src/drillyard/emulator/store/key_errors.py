@@ -1,4 +1,4 @@
-"""How refusals and locks are put into the answers that clients get."""
+"""Convert transaction errors and locks to the kvrpcpb messages that clients receive."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ from drillyard.wire import kvrpcpb
 
 
 def refuse(answer: Any, reason: Reason) -> None:
-    """Some answers have a list of errors, and some have one."""
+    """Add the error to a response, using its `errors` list or its single `error` field, whichever it has."""
     if "errors" in answer.DESCRIPTOR.fields_by_name:
         answer.errors.append(key_error(reason))
     else:
@@ -55,7 +55,7 @@ def lock_info(key: bytes, lock: Lock) -> kvrpcpb.LockInfo:
 
 
 def key_error(reason: Reason) -> kvrpcpb.KeyError:
-    """The error as clients know it. Where a field has no words of its own, the text is for people."""
+    """Convert an error to a kvrpcpb.KeyError. Errors that have no dedicated field are reported as text."""
     match reason:
         case KeyIsLocked(key, lock):
             return kvrpcpb.KeyError(locked=lock_info(key, lock))

@@ -1,14 +1,14 @@
-"""A leader's lease on its region: for a short time after a round of reads it may answer reads without another.
+"""Leader lease: lets a leader serve reads locally for a short time after a quorum has confirmed it.
 
-Why this is safe: whoever confirmed the round elects nobody else for longer than the lease lasts, so no other leader can
-have written anything meanwhile.
+This is safe because each peer that confirms a read-index round promises not to vote for another candidate until after
+the lease has expired. No other leader can therefore write during the lease.
 
-Rules:
-- The lease begins when the round was asked for, not when it was confirmed.
-- Shared heartbeats count as a round, once the leader knows what is committed (`shared_heartbeats`).
-- The clock is read for each request. It must go on while this process stands still, and all stores must count ticks of
-  about the same length.
-- There is no lease once a handover has begun, because votes for the successor do not wait (`Raft.may_lease`).
+- The lease starts when the round is sent, not when it is confirmed.
+- Batched heartbeats count as a round once the leader knows the commit index (see `shared_heartbeats`).
+- The clock is read on every request. It must keep running while the process is paused, and all stores must use about
+  the same tick interval.
+- The lease is invalid once a leader transfer starts, because peers vote for the transferee immediately (see
+  `Raft.may_lease`).
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from drillyard.emulator.raft.configuration import has_quorum
 
 
 def no_clock() -> float:
-    """With this one no lease ever holds."""
+    """Return infinity. Using this function as the clock disables leases, because every lease appears expired."""
     return math.inf
 
 
@@ -29,12 +29,12 @@ class LeaderLease:
     __slots__ = ("_now", "_promised", "_round", "_term", "_until")
 
     def __init__(self, now: Callable[[], float]) -> None:
-        """`now`: seconds on a clock that never goes back."""
+        """Create an expired lease. `now` returns the monotonic time in seconds."""
         self._now = now
         self._term = 0
         self._until = 0.0
-        self._round = (0, 0.0)  # the latest shared heartbeats that were answered: their term, when they were sent
-        self._promised: tuple[int, ...] = ()  # the peers that answered them
+        self._round = (0, 0.0)  # (term, send time) of the latest acknowledged heartbeat round
+        self._promised: tuple[int, ...] = ()  # ids of the peers that acknowledged that round
 
     def now(self) -> float:
         return self._now()
@@ -43,7 +43,10 @@ class LeaderLease:
         self._term, self._until = max((self._term, self._until), (term, asked_at + lasts_s))
 
     def on_promise(self, raft: Raft, peer_id: int, asked_at: float, lasts_s: float) -> None:
-        """A follower in the leader's term has answered the shared heartbeats of that time."""
+        """Record that a follower acknowledged the heartbeat sent at `asked_at`, and renew the lease on a quorum.
+
+        The caller must have checked that the follower is in the leader's term.
+        """
         answered = (raft.term, asked_at)
         if answered < self._round or (raft.term == self._term and asked_at + lasts_s <= self._until):
             return

@@ -1,15 +1,15 @@
-"""Waiting for locks: who waits on this store for which lock, and the graph of who waits for whom in the cluster.
+"""A store's lock wait queue, and the cluster-wide wait-for graph used to detect deadlocks.
 
-A pessimistic lock that meets another transaction's lock waits on the leader of its region, outside of the log. When
-the lock is released, the oldest transaction that waits for it is woken at once, and the others a moment later, so that
-it comes first. Woken ones get a conflict, because what they know of the key may be old, and try again. A wait
-ends as well by its time-out, or because the region is not led here any more.
+A pessimistic lock request that is blocked by another transaction waits on the region's leader, outside the Raft log.
+When the lock is released, the oldest waiting transaction is woken immediately and the others slightly later, so that
+the oldest goes first. Woken requests get a write conflict and retry, because the key may have changed. A wait also
+ends on timeout, or when the store loses leadership of the region.
 
-Two transactions that wait for each other would wait until then. So before a transaction waits, one store, the detector,
-is notified; it keeps the graph and refuses the wait that would close a circle. The graph may be lost with its store:
-those who wait report again from time to time, and what nobody repeats is forgotten.
+Before a transaction waits, it reports the wait to the store that acts as the deadlock detector. The detector rejects
+any wait that would create a cycle. The graph is lost if that store fails, so waiters repeat their reports
+periodically, and entries that are not refreshed expire.
 
-Pure: time comes in, and the words "wake" and "notify" mean return values.
+The caller supplies the time, and does the waking and notifying based on the return values.
 """
 
 from __future__ import annotations
@@ -24,13 +24,13 @@ FORGET_AFTER_MS = 3000
 
 
 class LockWaiter(Struct, frozen=True):
-    """One request that waits. `key` is encoded; `number` distinguishes two waits of one transaction."""
+    """A request that is waiting for a lock. `key` is encoded, and `number` tells a transaction's waits apart."""
 
     number: int
     key: bytes
     start_ts: int
     holder_ts: int
-    tag: bytes = b""  # with which the client marked the request
+    tag: bytes = b""  # the client's tag for the request
 
 
 class WokenWaiters(Struct, frozen=True):
@@ -39,7 +39,7 @@ class WokenWaiters(Struct, frozen=True):
 
 
 class WaitQueue:
-    """The requests that wait for locks on this store."""
+    """The requests that are waiting for locks on this store."""
 
     def __init__(self) -> None:
         self._waiting: dict[bytes, dict[int, LockWaiter]] = {}
@@ -53,7 +53,7 @@ class WaitQueue:
         self.count += 1
 
     def leave(self, waiter: LockWaiter) -> None:
-        """The wait has ended in some other way, or has been notified of its end."""
+        """Remove a waiter that has been woken or has stopped waiting."""
         queue = self._waiting.get(waiter.key, {})
         if queue.pop(waiter.number, None) is not None:
             self.count -= 1
@@ -61,7 +61,7 @@ class WaitQueue:
             self._waiting.pop(waiter.key, None)
 
     def release(self, released: Released) -> WokenWaiters:
-        """Takes those out who wait for this lock; who waits for a later lock on the key stays."""
+        """Remove and return the waiters for the released lock. Waiters for a newer lock on the key stay queued."""
         queue = self._waiting.get(released.key, {})
         ready = [waiter for waiter in queue.values() if waiter.holder_ts == released.start_ts]
         for waiter in ready:
@@ -71,32 +71,32 @@ class WaitQueue:
 
 
 class Wait(Struct, frozen=True):
-    """That one transaction waits for another, on this key (plain)."""
+    """An edge in the wait-for graph: transaction `txn` waits for `holder` on the unencoded `key`."""
 
     txn: int
     holder: int
     key: bytes
-    tag: bytes = b""  # with which the client marked the request that waits
+    tag: bytes = b""  # the client's tag for the waiting request
 
 
 class WaitCycle(Struct, frozen=True):
-    """The waits that lead from the transaction that is waited for back to the one that wanted to wait."""
+    """A deadlock: the chain of waits from the lock holder back to the transaction that requested the lock."""
 
     waits: tuple[Wait, ...]
 
 
 class WaitForGraph:
-    """The detector's picture of the cluster."""
+    """The deadlock detector's graph of which transactions are waiting for which."""
 
     def __init__(self) -> None:
-        # waiter -> (holder, key) -> when it was reported, in ms, and the wait's tag
+        # waiter -> (holder, key) -> (time of the last report in ms, request tag)
         self._waits: dict[int, dict[tuple[int, bytes], tuple[int, bytes]]] = {}
 
     def __len__(self) -> int:
         return sum(map(len, self._waits.values()))
 
     def detect(self, wait: Wait, now_ms: int) -> WaitCycle | None:
-        """Takes the wait into the graph, unless it would close a circle."""
+        """Add the wait to the graph and return None, or return the cycle that it would create."""
         path = self._path(wait.holder, wait.txn, now_ms)
         if path is not None:
             return WaitCycle(path)
@@ -110,16 +110,16 @@ class WaitForGraph:
             self._waits.pop(wait.txn, None)
 
     def forget(self, now_ms: int) -> None:
-        """Drops what was not repeated for long."""
+        """Remove the waits that have not been reported for `FORGET_AFTER_MS`."""
         for txn, waits in list(self._waits.items()):
             for place, (reported_ms, _) in list(waits.items()):
                 if now_ms - reported_ms > FORGET_AFTER_MS:
                     self.leave(Wait(txn, *place))
 
     def _path(self, start: int, goal: int, now_ms: int) -> tuple[Wait, ...] | None:
-        """The shortest chain of waits from one transaction to another."""
+        """Return the shortest chain of waits from transaction `start` to `goal`, or None if there is none."""
         if start == goal:
-            return None  # a transaction that meets its own lock does not wait
+            return None  # a transaction never waits for its own lock
         came_by: dict[int, Wait | None] = {start: None}
         frontier: Iterable[int] = (start,)
         while frontier:

@@ -1,10 +1,11 @@
-"""Which pessimistic locks a real leader would hold only in memory (`pessimistic-txn.in-memory`).
+"""Track which pessimistic locks real TiKV would hold only in memory (`pessimistic-txn.in-memory`).
 
-Here every lock is in the region's data. But clients can distinguish TiKV's two kinds: `ResolveLock` without keys does
-not find a lock in memory. So the leader keeps their keys.
+The emulator persists every lock. Clients can observe the difference, however, because `ResolveLock` without keys does
+not find in-memory locks. The leader therefore remembers which locks should behave that way.
 
-Rules: a new pessimistic lock is in memory while its region has room. It is stored when another command of its
-transaction rewrites it, such as a heartbeat. After a change of the leader or of the region's range all count as stored.
+A new pessimistic lock counts as in-memory if its region is within the memory limit. It counts as persisted once
+another command of its transaction, such as a heartbeat, rewrites it. All locks count as persisted after the region's
+leader or key range changes.
 """
 
 from __future__ import annotations
@@ -15,12 +16,12 @@ from drillyard.emulator.store.draft import Draft
 from drillyard.emulator.store.state import ColumnFamily
 
 REGION_BYTES = 512 << 10
-_LOCK_BYTES = 80  # besides its key and its primary
+_LOCK_BYTES = 80  # size of a lock, excluding its key and primary key
 
 
 class _RegionLocks(Struct):
     leader_epoch: object
-    locks: dict[tuple[bytes, int], int] = field(default_factory=dict)  # sizes, by encoded key and transaction
+    locks: dict[tuple[bytes, int], int] = field(default_factory=dict)  # (encoded key, start_ts) -> size in bytes
     size: int = 0
 
 
@@ -33,7 +34,7 @@ class MemoryLocks:
         return region is not None and region.leader_epoch == leader_epoch and (key, start_ts) in region.locks
 
     def add(self, region_id: int, leader_epoch: object, applied: Draft, primary: bytes) -> None:
-        """Takes all new locks of a request for pessimistic locks, or none."""
+        """Mark a request's new pessimistic locks as in-memory, provided that all of them fit."""
         region = self._regions.get(region_id)
         if region is None or region.leader_epoch != leader_epoch:
             region = self._regions[region_id] = _RegionLocks(leader_epoch)
@@ -44,7 +45,7 @@ class MemoryLocks:
             region.size = size
 
     def remove(self, region_id: int, applied: Draft) -> None:
-        """Forgets the locks that a command has stored or released."""
+        """Stop tracking the locks that a command has persisted or released."""
         region = self._regions.get(region_id)
         if region is None:
             return

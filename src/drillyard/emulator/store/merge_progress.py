@@ -1,4 +1,4 @@
-"""Commit or roll back the merges whose source is on this store. `merging` has the rules."""
+"""Commit or roll back the merges whose source region is on this store. See `merging` for the protocol."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ class MergeProgress:
         self._random_below = random_below
 
     def advance(self, source: Replica) -> None:
-        """Brings a merge to its end, as far as this store can."""
+        """Try to commit or roll back the source's merge, depending on the state of the local target replica."""
         merging = source.merging
         if merging is None or source.is_destroyed or source.is_installing:
             return
@@ -43,7 +43,10 @@ class MergeProgress:
             self._transfer_to_other_peer(source)
 
     def resume_target(self, source: Replica, is_new: bool) -> None:
-        """A region that is being merged: its target may wait for it, and it need not wait for the next tick."""
+        """Unblock the target replica, which may be waiting for the source to apply PrepareMerge.
+
+        If the merge has just started (`is_new`), also advance it now instead of on a later tick.
+        """
         assert source.merging is not None
         if is_new:
             self.advance(source)
@@ -53,7 +56,10 @@ class MergeProgress:
             self._touched[target.region.id] = None
 
     def _transfer_to_other_peer(self, source: Replica) -> None:
-        """The target is not here any more, or far behind; the store of another peer may know how the merge ended."""
+        """Periodically transfer the source's leadership to a peer whose store may know the outcome of the merge.
+
+        This is needed when the local target replica has been removed or is far behind.
+        """
         if source.watch.ticks % (source.settings.merge_check_ticks * source.settings.raft.election_ticks):
             return
         others = [peer for peer in source.region.peers if peer.id != source.me.id and peer.id in source.recent()]

@@ -1,19 +1,23 @@
-"""How one region becomes part of its neighbour: the *source* ends, the *target* takes over what it holds.
+"""The region merge protocol, in which a *target* region takes over the key range of an adjacent *source* region.
 
-Two logs cannot be changed in one step, so a merge has two. First the source's log takes PrepareMerge. A replica that
-applies it serves nothing from then on: the version rises, so no earlier proposal has an effect and no reader is
-answered. Then the target's log takes CommitMerge. A replica of the target that applies it has the source's replica
-beside it, on the same store, because a merge begins only while both regions have their peers on the same stores and
-is void once the target's epoch has moved. If that replica has not applied PrepareMerge yet, CommitMerge carries what
-its log may lack, and the target waits for it. Then the range is joined and the source's replica is gone; no data moves.
+Two Raft logs cannot be updated atomically, so a merge has two steps:
 
-**Which way it ends** must be decided once. CommitMerge has an effect only under exactly the epoch that the target had
-at the beginning (`Merging.target`). Epochs never go back, so the entry that moves the target away from it decides: if
-it is CommitMerge, the source is merged; if it is anything else, no CommitMerge can have an effect any more, and the
-source may be rolled back. A replica of the target that got there by a snapshot has not seen the entry; therefore a
-region remembers which ones it has absorbed.
+1. The source commits PrepareMerge and stops serving requests. Its version increases, which invalidates earlier
+   proposals and reads.
+2. The target commits CommitMerge, which extends its range and destroys the source replica. No data moves. If the
+   local source replica has not applied PrepareMerge yet, it catches up from the entries included in CommitMerge while
+   the target waits.
 
-Nothing here changes a replica; `proposals`, `applying` and `merge_progress` carry it out.
+Each target replica has a source replica on the same store, because a merge starts only if both regions are on the
+same stores and is aborted if the target's epoch changes.
+
+All stores must agree on the outcome. CommitMerge takes effect only at the epoch that the target had when the merge
+started (`Merging.target`). Epochs only increase, so the first entry that changes the target's epoch decides the
+outcome. If that entry is CommitMerge, the merge has succeeded. Otherwise it can never succeed, and the source may
+roll back. A target replica that catches up from a snapshot never sees that entry, so each region also records the ids
+of the regions that it has absorbed.
+
+This module does not modify replicas. That is done by `proposals`, `applying` and `merge_progress`.
 """
 
 from __future__ import annotations
@@ -36,7 +40,7 @@ ADMIN_FIELDS = ("change", "split", "prepare_merge", "commit_merge", "rollback_me
 
 
 class MergeStatus(Enum):
-    """The state of a merge, as the replica of the target on the same store shows it."""
+    """The status of a merge, derived from the local replica of the target region."""
 
     UNDECIDED = "the target here has not come to where the merge began"
     OPEN = "the target is as it was: the merge can be committed"
@@ -45,15 +49,15 @@ class MergeStatus(Enum):
 
 
 def why_not(source: Region, target: Region, wanted: Region) -> str:
-    """Why the source cannot be merged into the target now; empty if it can."""
+    """Return the reason why the source cannot be merged into the target now, or an empty string if it can."""
     if target.epoch != wanted.epoch:
-        return f"the target region {wanted.id} is not at the epoch of the step"
+        return f"the epoch of target region {wanted.id} does not match the merge request"
     if source.id == target.id or not _are_neighbours(source, target):
         return f"regions {source.id} and {target.id} are not neighbours"
     if source.is_joint or target.is_joint:
-        return "a joint state has to be left first"
+        return "cannot merge a region that is in a joint state"
     if _placement(source) != _placement(target):
-        return "the two regions do not have their peers on the same stores"
+        return "the peers of the two regions are not on the same stores"
     return ""
 
 
@@ -66,7 +70,11 @@ def _placement(region: Region) -> set[tuple[int, int]]:
 
 
 def least_index(raft: Raft, settings: StoreSettings) -> int:
-    """The first entry that some peer may lack; 0 if too much is lacking, or something that cannot be carried."""
+    """Return the index of the first log entry that a peer may be missing.
+
+    Return 0 if the missing entries cannot be included in a CommitMerge, because they are too many, too large or
+    already compacted, or because one is an admin command.
+    """
     progress = raft.progress()
     matched = min(known.match for known in progress.values())
     if matched < raft.first_index - 1 or raft.last_index - matched > settings.merge_log_gap:
@@ -85,17 +93,17 @@ def _is_admin(entry: LogEntry) -> bool:
 
 
 def ended(source: Region) -> Region:
-    """The source after PrepareMerge."""
+    """Return the source region as it is after PrepareMerge."""
     return replace(source, epoch=Epoch(source.epoch.version + 1, source.epoch.conf_ver + 1))
 
 
 def resumed(source: Region) -> Region:
-    """The source after RollbackMerge."""
+    """Return the source region as it is after RollbackMerge."""
     return replace(source, epoch=replace(source.epoch, version=source.epoch.version + 1))
 
 
 def joined(target: Region, source: Region) -> Region:
-    """The target after CommitMerge."""
+    """Return the target region as it is after CommitMerge."""
     version = max(source.epoch.version, target.epoch.version) + 1
     absorbed = tuple(sorted({*target.absorbed, *source.absorbed, source.id}))
     epoch = replace(target.epoch, version=version)
@@ -105,7 +113,7 @@ def joined(target: Region, source: Region) -> Region:
 
 
 def fate_of(source_id: int, merging: Merging, here: Iterable[Region]) -> MergeStatus:
-    """Judged by the regions of this store."""
+    """Determine the status of a merge from the regions on this store."""
     wanted = merging.target
     regions = [region for region in here if region.is_initialized]
     target = next((region for region in regions if region.id == wanted.id), None)
@@ -115,7 +123,7 @@ def fate_of(source_id: int, merging: Merging, here: Iterable[Region]) -> MergeSt
     if source_id in successor.absorbed:
         return MergeStatus.MERGED
     if target is None:
-        return MergeStatus.VOID  # the target became part of another region, without the source
+        return MergeStatus.VOID  # the target was itself merged away before it absorbed the source
     if target.epoch == wanted.epoch:
         return MergeStatus.OPEN
     behind = target.epoch.version < wanted.epoch.version or target.epoch.conf_ver < wanted.epoch.conf_ver

@@ -1,4 +1,4 @@
-"""Input and output of a store: requests' contexts, outcomes, envelopes between peers, and work for the shell."""
+"""A store's input and output types: request contexts, outcomes, Raft envelopes and work for the I/O layer."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from drillyard.emulator.store.transactions import Transacted
 
 
 class Context(Struct, frozen=True):
-    """The region, peer and store that a request is meant for."""
+    """The region, peer and store that a request is addressed to."""
 
     region_id: int
     version: int
@@ -22,10 +22,10 @@ class Context(Struct, frozen=True):
 
 
 class Readable(Struct, frozen=True):
-    """The state may be read now, synchronously or through a view taken now, within the region's range."""
+    """Permission to read the region's key range. The caller must read, or take a snapshot, immediately."""
 
     region: Region
-    index: int = 0  # another replica that has applied this entry may be read for the same request
+    index: int = 0  # the read index; any replica that has applied it may serve the same request
 
 
 Outcome = Written | Swapped | Transacted | Readable | RegionError
@@ -33,11 +33,13 @@ Answer = tuple[object, Outcome]
 
 
 class Envelope(Struct, frozen=True, array_like=True, tag=1):
-    """One Raft message with the address of the group and the two peers.
+    """A Raft message together with its region, sender and recipient.
 
-    An envelope without a message notifies `to` that it is not in the region any more, as of `epoch`. With a snapshot
-    comes the region as the snapshot holds it. `range` comes with what may make a replica at the receiver.
-    `rest` speaks of sleep: a leader's heartbeat asks for it, a reply agrees.
+    An envelope without a message tells the recipient that it has been removed from the region as of `epoch`.
+
+    - `region` is set on snapshots, and holds the region's metadata at the time of the snapshot.
+    - `range` is set on messages that may create a replica on the receiving store.
+    - `rest` marks a heartbeat as a hibernation request, or a heartbeat reply as its acknowledgement.
     """
 
     region_id: Uint
@@ -51,17 +53,17 @@ class Envelope(Struct, frozen=True, array_like=True, tag=1):
 
 
 class Merging(Struct, frozen=True):
-    """A region that has ended for the sake of its neighbour, and is not yet a part of it."""
+    """The state of a source region that has applied PrepareMerge and is waiting for the merge to commit."""
 
-    target: Region  # as it has to be when the merge is committed
-    min_index: int  # every peer has the log before this entry
-    index: int  # of the entry that ended it
+    target: Region  # the target must still have this epoch when the merge commits
+    min_index: int  # every peer has all log entries before this index
+    index: int  # index of the PrepareMerge entry
 
 
 class NewReplica(Struct, frozen=True):
-    """A replica of a region that a split cut off, and what its log begins with.
+    """A replica created by a split, with its initial Raft state.
 
-    A peer of the region may have been here before, not knowing its range yet; what it promised is kept in `state`.
+    If the store already had an uninitialised peer of the region, `state` preserves that peer's term and vote.
     """
 
     region: Region
@@ -70,16 +72,19 @@ class NewReplica(Struct, frozen=True):
 
 
 class RegionReady(Struct):
-    """Work for the shell on one region.
+    """The work that the I/O layer must do for one region.
 
-    Stage `ready` in the Raft log (none: nothing to stage), and `record` and `applied` with it, in the batch that the
-    writes to `State` went into. Send `messages` at once; take a view for each of `snapshots` right after the batch is
-    written; send `deferred` and report `persisted(number)` once the batch is durable. `install`: the snapshot that
-    came with this region is to be moved into place, then `Store.installed` is to be called instead of `persisted`.
-    `made`: new regions that a split cut off; their beginnings are to be written in the same batch (see `beginning`).
-    `merged`: regions that have become part of this one, with their peers' ids; their logs go and their records say that
-    they are destroyed, in the same batch, but their data stays. `destroyed`: the log and the data of the region are to
-    be deleted; the record says so already. `merging` belongs into the record.
+    Write these in the same batch as the user data:
+
+    - `ready`, if set, to the Raft log, and the `applied` index.
+    - The region's metadata, including `merging`, if `has_record` is set.
+    - The initial state of each region in `made`, which a split has created (see `beginning`).
+    - A tombstone for each (region, peer id) in `merged`. Delete their logs but keep their data.
+    - A tombstone for this region if `destroyed` is set. Delete both its log and its data.
+
+    Send `messages` immediately, and take the `snapshots` right after writing the batch. Once the batch is durable,
+    send `deferred` and call `Store.persisted`. If `install` is set, install the received snapshot and call
+    `Store.installed` instead.
     """
 
     region: Region
@@ -94,19 +99,19 @@ class RegionReady(Struct):
     made: tuple[NewReplica, ...] = ()
     merged: tuple[tuple[Region, int], ...] = ()
     merging: Merging | None = None
-    is_new: bool = False  # the region's own beginning is to be written first
+    is_new: bool = False  # the region's initial state must be written first
     install: bool = False
     destroyed: bool = False
-    has_reads: bool = False  # some answers may be `Readable`
+    has_reads: bool = False  # some of the outcomes may be `Readable`
 
 
 class RegionReport(Struct, frozen=True):
-    """A leader's report to PD about its region."""
+    """The contents of a region heartbeat, which the leader sends to PD."""
 
     region: Region
     leader: Peer
     term: int
-    down: tuple[tuple[Peer, int], ...]  # with the seconds
+    down: tuple[tuple[Peer, int], ...]  # (peer, seconds since last contact)
     pending: tuple[Peer, ...]
     written_bytes: int
     written_keys: int
@@ -115,7 +120,7 @@ class RegionReport(Struct, frozen=True):
 
 
 class Outbox(Struct):
-    """The output of all replicas of a store between two calls of the shell."""
+    """Output that a store's replicas accumulate until the I/O layer collects it."""
 
     answers: list[Answer] = field(default_factory=list)
     notes: list[str] = field(default_factory=list)

@@ -1,18 +1,19 @@
-"""Versions of keys: how locks, commits and values of transactions lie in the three column families.
+"""MVCC storage format: how locks, commit records and values are laid out in the three column families.
 
-A user's key is encoded so that keys of any length keep their order with something behind them (`wire.keys`); below,
-"key" means that form. A timestamp behind a key is written inverted, so that newer versions come first.
+User keys are encoded so that they keep their sort order when a suffix is appended (see `wire.keys`). In this module,
+"key" means the encoded key. Timestamp suffixes are inverted, so that newer versions sort first.
 
-    lock     key                   the lock on the key: there is at most one
-    write    key + commit ts       what became of one transaction on the key: put, delete, lock, or rolled back
-    default  key + start ts        the value of a put, if it is too long to be kept in the records themselves
+    lock     key                   the key's lock, if it has one
+    write    key + commit ts       a transaction's outcome for the key: put, delete, lock or rollback
+    default  key + start ts        a value that is too long to be inlined in the lock or write record
 
-The records are built as TiKV's are: a byte for the kind, then numbers as varints and byte strings with their length,
-then optional parts, each behind a letter. Parts that only change capture or TiDB's resource tags need are not written.
-A rollback of transaction T is a record at T itself; where another transaction was committed at exactly T, the record of
-that commit says that it covers a rollback.
+Records follow TiKV's layout: a type byte, then varints and length-prefixed byte strings, then optional fields that
+each start with a one-letter tag. Fields needed only for change data capture or TiDB's resource tags are omitted.
 
-What this module does not do: it decides nothing about transactions (`percolator`) nor who may read what (`reads`).
+A rollback record is stored at its transaction's start timestamp. If another transaction committed at exactly that
+timestamp, its commit record is flagged as an overlapped rollback instead.
+
+Transaction logic is in `percolator`, and visibility rules are in `reads`.
 """
 
 from __future__ import annotations
@@ -29,9 +30,9 @@ from drillyard.emulator.store.state import ColumnFamily, ReadableState, Span
 from drillyard.wire import keys
 
 MAX_TS = (1 << 64) - 1
-SHORT_VALUE_BYTES = 255  # up to here a value is kept in the lock and in the commit record
+SHORT_VALUE_BYTES = 255  # values up to this size are inlined in the lock and the write record
 LOGICAL_BITS = 18
-FIRST_WRITES = 1  # how many records are read at first, when one is likely to do
+FIRST_WRITES = 1  # size of the first scan for write records; one record is usually enough
 MORE_WRITES = 16
 _PROTECTED = b"p"
 _TS_BYTES = 8
@@ -39,14 +40,14 @@ _VARINT = re.compile(rb"[\x80-\xff]{0,9}[\x00-\x7f]")
 
 
 class MvccDamaged(Exception):
-    """The column families have data that transactions did not write, or a part is missing."""
+    """Raised when MVCC data is malformed or incomplete."""
 
 
 class LockKind(Enum):
     PUT = b"P"
     DELETE = b"D"
-    LOCK = b"L"  # keeps others from writing; changes nothing
-    PESSIMISTIC = b"S"  # taken before it is known what will be written
+    LOCK = b"L"  # blocks other writers without changing the value
+    PESSIMISTIC = b"S"  # acquired before the value to write is known
 
 
 class WriteKind(Enum):
@@ -63,16 +64,16 @@ _CHANGING = (WriteKind.PUT, WriteKind.DELETE)
 
 class Lock(Struct, frozen=True):
     kind: LockKind
-    primary: bytes  # plain, as the client wrote it
+    primary: bytes  # the unencoded primary key
     start_ts: int
     ttl_ms: int
     short_value: bytes | None = None
-    for_update_ts: int = 0  # not 0: the transaction is pessimistic
+    for_update_ts: int = 0  # non-zero for a pessimistic transaction
     txn_size: int = 0
     min_commit_ts: int = 0
-    rollbacks: tuple[int, ...] = ()  # of other transactions, to be remembered if this one commits at the same time
-    is_async: bool = False  # asynchronous commit: the transaction is committed once all its keys are prewritten
-    secondaries: tuple[bytes, ...] = ()  # on the primary of an asynchronous commit: all other keys, plain
+    rollbacks: tuple[int, ...] = ()  # start timestamps of rolled-back transactions that this commit may overlap
+    is_async: bool = False  # async commit: the transaction is committed once all its keys are prewritten
+    secondaries: tuple[bytes, ...] = ()  # the unencoded secondary keys; set only on an async commit's primary lock
 
 
 class WriteRecord(Struct, frozen=True):
@@ -83,12 +84,12 @@ class WriteRecord(Struct, frozen=True):
 
     @property
     def is_protected(self) -> bool:
-        """Whether a rollback must outlast later rollbacks of the same key."""
+        """True if this is a protected rollback record, which later rollbacks of the key must not remove."""
         return self.kind is WriteKind.ROLLBACK and self.short_value == _PROTECTED
 
     @property
     def is_rollback_of_itself(self) -> bool:
-        """Whether, found at a transaction's own start, it says that the transaction was rolled back."""
+        """True if the record marks a rollback of the transaction that started at the record's timestamp."""
         return self.kind is WriteKind.ROLLBACK or self.has_overlapped_rollback
 
 
@@ -98,10 +99,10 @@ class Version(Struct, frozen=True):
 
 
 class TxnRecord(Struct, frozen=True):
-    """The state of one transaction on one key, as far as the write family shows it.
+    """A transaction's outcome for one key, according to the write column family.
 
-    `version`: its own record, a commit or a rollback. `covered`: without a record of its own, the commit of another
-    transaction at exactly its start, which may say that it covers the rollback.
+    `version` is the transaction's own commit or rollback record. If there is none, `covered` may hold another
+    transaction's commit record at exactly this transaction's start timestamp, which can carry an overlapped rollback.
     """
 
     version: Version | None = None
@@ -130,13 +131,13 @@ def physical_ms(ts: int) -> int:
 
 
 def plain_of(key: bytes) -> bytes:
-    """The key as the user knows it."""
+    """Decode an encoded key to the original user key."""
     try:
         plain, rest = keys.decode(key)
     except keys.BadKey as error:
         raise MvccDamaged(str(error)) from error
     if rest:
-        raise MvccDamaged(f"{len(rest)} bytes follow the key {key.hex()}")
+        raise MvccDamaged(f"key {key.hex()} has {len(rest)} trailing bytes")
     return plain
 
 
@@ -146,19 +147,19 @@ def versioned(key: bytes, ts: int) -> bytes:
 
 def split_versioned(place: bytes) -> tuple[bytes, int]:
     if len(place) <= _TS_BYTES:
-        raise MvccDamaged(f"a key without a timestamp: {place.hex()}")
+        raise MvccDamaged(f"key has no timestamp suffix: {place.hex()}")
     return place[:-_TS_BYTES], MAX_TS - int.from_bytes(place[-_TS_BYTES:], "big")
 
 
 def versions_span(key: bytes, newest: int, family: ColumnFamily = ColumnFamily.WRITE) -> Span:
-    """The versions of one key from `newest` down."""
+    """Return the span that covers the key's versions at or before timestamp `newest`."""
     return Span(versioned(key, newest), key + b"\xff" * (_TS_BYTES + 1), family)
 
 
-# ---- bytes ----
+# ---- record encoding ----
 
 
-@lru_cache(maxsize=1024)  # the keys of a transaction have the same numbers
+@lru_cache(maxsize=1024)  # all keys in a transaction encode the same timestamps
 def _varint(number: int) -> bytes:
     out = bytearray()
     while number >= 0x80:
@@ -205,21 +206,21 @@ def _number_in(varint: bytes) -> int:
 
 
 class _Bytes:
-    """A record while it is being read."""
+    """A cursor for decoding a lock or write record."""
 
     def __init__(self, record: bytes) -> None:
         self._record = record
-        self._place = 1  # behind the letter of its kind
+        self._place = 1  # skip the type byte
 
     def letter(self) -> bytes:
-        """That of the next part; empty at the end."""
+        """Read the one-letter tag of the next optional field. Return empty bytes at the end of the record."""
         self._place += 1
         return self._record[self._place - 1 : self._place]
 
     def take(self, count: int) -> bytes:
         end = self._place + count
         if end > len(self._record):
-            raise MvccDamaged(f"a record ends early: {self._record[:64].hex()}")
+            raise MvccDamaged(f"truncated record: {self._record[:64].hex()}")
         taken = self._record[self._place : end]
         self._place = end
         return taken
@@ -227,7 +228,7 @@ class _Bytes:
     def varint(self) -> int:
         found = _VARINT.match(self._record, self._place)
         if found is None or (number := _number_in(found[0])) > MAX_TS:
-            raise MvccDamaged(f"a number ends early or has more than 64 bits: {self._record[:64].hex()}")
+            raise MvccDamaged(f"varint is truncated or exceeds 64 bits: {self._record[:64].hex()}")
         self._place = found.end()
         return number
 
@@ -241,7 +242,7 @@ class _Bytes:
 def decode_lock(record: bytes) -> Lock:
     source, kind = _Bytes(record), _LOCK_KINDS.get(record[:1])
     if kind is None:
-        raise MvccDamaged(f"no lock: {record[:64].hex()}")
+        raise MvccDamaged(f"invalid lock record: {record[:64].hex()}")
     lock = Lock(kind, source.take(source.varint()), source.varint(), source.varint())
     while letter := source.letter():
         match letter:
@@ -259,14 +260,14 @@ def decode_lock(record: bytes) -> Lock:
             case b"r":
                 lock = replace(lock, rollbacks=tuple(source.fixed() for _ in range(source.varint())))
             case _:
-                raise MvccDamaged(f"a lock with an unknown part {letter!r}")
+                raise MvccDamaged(f"unknown field {letter!r} in lock record")
     return lock
 
 
 def decode_write(record: bytes) -> WriteRecord:
     source, kind = _Bytes(record), _WRITE_KINDS.get(record[:1])
     if kind is None:
-        raise MvccDamaged(f"no commit record: {record[:64].hex()}")
+        raise MvccDamaged(f"invalid write record: {record[:64].hex()}")
     start_ts, short, covers = source.varint(), None, False
     while letter := source.letter():
         match letter:
@@ -275,7 +276,7 @@ def decode_write(record: bytes) -> WriteRecord:
             case b"R":
                 covers = True
             case _:
-                raise MvccDamaged(f"a commit record with an unknown part {letter!r}")
+                raise MvccDamaged(f"unknown field {letter!r} in write record")
     return WriteRecord(kind, start_ts, short, covers)
 
 
@@ -288,7 +289,7 @@ def lock_on(reading: ReadableState, key: bytes) -> Lock | None:
 
 
 def versions(reading: ReadableState, key: bytes, newest: int = MAX_TS) -> Iterator[Version]:
-    """The records of the key at or before a timestamp, the newest first."""
+    """Yield the key's write records at or before timestamp `newest`, newest first."""
     span, limit = versions_span(key, newest), FIRST_WRITES
     while True:
         found = reading.scan(span, limit)
@@ -306,7 +307,7 @@ def newest_version(reading: ReadableState, key: bytes, at: int = MAX_TS) -> Vers
 
 
 def newest_change(reading: ReadableState, key: bytes, at: int = MAX_TS) -> Version | None:
-    """The newest put or delete at or before a timestamp: locks and rollbacks change nothing."""
+    """Return the newest put or delete at or before timestamp `at`, skipping lock and rollback records."""
     newest = newest_version(reading, key, at)
     if newest is None or newest.write.kind in _CHANGING:
         return newest
@@ -314,7 +315,7 @@ def newest_change(reading: ReadableState, key: bytes, at: int = MAX_TS) -> Versi
 
 
 def value_of(reading: ReadableState, key: bytes, write: WriteRecord) -> bytes | None:
-    """The key's value in this record."""
+    """Return the value that a write record refers to, or None if the record is not a put."""
     if write.kind is not WriteKind.PUT:
         return None
     return long_value(reading, key, write.start_ts) if write.short_value is None else write.short_value
@@ -338,7 +339,10 @@ def has_value_at(reading: ReadableState, key: bytes, at: int) -> bool:
 
 
 def fate_of(reading: ReadableState, key: bytes, start_ts: int) -> TxnRecord:
-    """Commits come after the start, so the records from the newest down to the start are all that matter."""
+    """Find the key's commit or rollback record for the transaction that started at `start_ts`.
+
+    A transaction cannot commit before it starts, so the search stops at `start_ts`.
+    """
     for version in versions(reading, key):
         if version.commit_ts < start_ts:
             break

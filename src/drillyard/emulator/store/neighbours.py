@@ -1,22 +1,25 @@
-"""A store's knowledge of the other stores while replicas sleep: which are alive, and whether both agree on who sleeps.
+"""Monitor the other stores on behalf of hibernating replicas.
 
-A sleeping replica receives nothing from its group, so its store listens for it. Stores send each other a *pulse* each
-heartbeat interval as long as sleeping replicas connect them: one for all regions together.
+A hibernating replica receives no Raft heartbeats, so its store detects failures for it. Stores that share hibernating
+regions exchange one *pulse* (a store-level keepalive) per heartbeat interval, which covers all of those regions.
 
-Rules:
-- A store that sent nothing (no pulse, no message) for an election timeout is *silent*. A connection to it that broke
-  makes it doubtful: it is asked, and taken for silent after two heartbeat intervals without an answer.
-- A pulse carries a digest of the sleeping regions that its sender leads. The receiver has a digest of those whose
-  sleep it trusts to the sender. While the two differ, somebody sleeps under a leader that is awake, deposed or
-  restarted; this is normal for moments. When they have not agreed for an election timeout, the store is asked which of
-  the regions it does not lead, and those are to be woken. A restarted store, which leads nothing, denies them all.
-- The question names all regions that sleep in trust of the store. A leader that sleeps there and is not named is to be
-  woken: it may have been deposed and removed in its sleep, and then no peer sends it anything.
-- A pulse that speaks of replicas asleep where none is gets a pulse back: the leader may take a store for silent that
-  holds nothing, has nobody to send pulses to, and is to be given a replica.
-- A store that begins sends pulses to all for an election timeout, so that whoever sleeps without its peers wakes.
-- Time is counted in this store's ticks. It knows regions by number and term only, and wakes nobody itself: `tick` says
-  whom to.
+- A store is *silent* if it has sent nothing for an election timeout. If a connection to it breaks, it is *suspected*
+  and is sent a query. It becomes silent unless it responds within two heartbeat intervals.
+- A pulse includes a digest of the hibernating regions that the sender leads. The receiver compares this with a digest
+  of its own hibernating followers of that store. A mismatch means that a leader has woken, been deposed or restarted,
+  and is normal for a short time.
+- If a mismatch lasts for an election timeout, the receiver sends a query that lists those followers' regions. The
+  response lists the regions that the store does not lead (all of them after a restart), and their followers must be
+  woken.
+- A hibernating leader whose region is missing from a query must be woken too. It may have been deposed and removed,
+  in which case no peer would ever contact it.
+- A store also replies to a pulse about hibernating replicas that it does not have. Otherwise an empty store, which
+  sends no pulses, would appear silent to a leader that has to send it a replica.
+- A store that has just started sends pulses to all known stores for an election timeout. This wakes the leaders that
+  hibernated while it was down.
+
+Time is measured in this store's ticks, and regions are identified only by id and term. The methods return the regions
+to wake, and the caller wakes them.
 """
 
 from __future__ import annotations
@@ -29,27 +32,27 @@ from msgspec import Struct, field
 from drillyard.emulator.raft.types import RaftOptions, Uint
 from drillyard.emulator.store.region import scattered
 
-SUSPECT_INTERVALS = 2  # heartbeat intervals without a good pulse after a connection broke
+SUSPECT_INTERVALS = 2  # heartbeat intervals to wait for a response after a connection breaks
 
 
 class Pulse(Struct, frozen=True, array_like=True, tag=2):
-    """A sign of life from one store to another."""
+    """A keepalive message between two stores that share hibernating regions."""
 
     sender: Uint
     to: Uint
-    digest: Uint  # of the sleeping regions that the sender leads and of which the receiver has a peer
-    # A question: which of these regions (their marks) does the receiver not lead?
+    digest: Uint  # digest of the hibernating regions that the sender leads and the receiver replicates
+    # Set in a query: fingerprints of the regions that the sender believes the receiver leads.
     trusted: tuple[Uint, ...] | None = None
-    denied: tuple[Uint, ...] | None = None  # the answer
+    denied: tuple[Uint, ...] | None = None  # set in a response: the queried regions that the sender does not lead
 
 
 class StoreFailure(Enum):
-    SILENT = "silent"  # the store sends nothing any more
-    DOWN = "down"  # it has been silent for so long that it is reported to PD
+    SILENT = "silent"  # the store has stopped sending messages
+    DOWN = "down"  # the store has been silent long enough to be reported to PD
 
 
 class StoreAlarm(Struct, frozen=True):
-    """Sleeping regions that are concerned by the trouble of one store."""
+    """A failure of another store, with the hibernating regions that it affects."""
 
     trouble: StoreFailure
     led_there: tuple[int, ...]
@@ -58,12 +61,12 @@ class StoreAlarm(Struct, frozen=True):
 
 class _Neighbour(Struct):
     last_contact: int
-    agreed: int  # when a pulse had the same digest as we
+    agreed: int  # last tick at which the store's digest matched ours
     is_silent: bool = False
-    suspected: int | None = None  # since when
+    suspected: int | None = None  # tick at which the connection broke
     is_query_due: bool = False
-    expects_pulse: bool = False  # it believes that replicas sleep here under it
-    led_there: dict[int, int] = field(default_factory=dict)  # sleeping region -> its mark
+    expects_pulse: bool = False  # the store believes that it has hibernating followers here
+    led_there: dict[int, int] = field(default_factory=dict)  # hibernating region id -> fingerprint
     led_here: dict[int, int] = field(default_factory=dict)
     digest_there: int = 0
     digest_here: int = 0
@@ -79,17 +82,20 @@ class Neighbours:
         self._store_id = store_id
         self.reconfigure(options, down_ticks)
         self._known: dict[int, _Neighbour] = {}
-        self._stores_of: dict[int, tuple[int, ...]] = {}  # sleeping region -> the stores that it connects us with
+        self._stores_of: dict[int, tuple[int, ...]] = {}  # hibernating region id -> ids of the stores to monitor
 
     def reconfigure(self, options: RaftOptions, down_ticks: int) -> None:
         self._election_ticks = options.election_ticks
         self._heartbeat_ticks = options.heartbeat_ticks
         self._down_ticks = down_ticks
 
-    # ---- signs of life ----
+    # ---- liveness ----
 
     def on_contact(self, store_id: int) -> tuple[int, ...]:
-        """Something came from the store. If it had been silent: the regions that sleep here without its peers."""
+        """Record a message from the store, and return the ids of the regions to wake.
+
+        If the store was silent, these are the regions that have a hibernating leader here and a peer on that store.
+        """
         neighbour = self._neighbour(store_id)
         neighbour.last_contact = self.ticks
         if not neighbour.is_silent:
@@ -99,13 +105,13 @@ class Neighbours:
         return tuple(neighbour.led_here)
 
     def contact(self, store_ids: Iterable[int]) -> None:
-        """This store has just begun, and those have replicas that may sleep without the ones here."""
+        """Start tracking the given stores, whose replicas may have hibernated while this store was down."""
         for store_id in store_ids:
             if store_id != self._store_id:
                 self._neighbour(store_id)
 
     def take(self, pulse: Pulse) -> tuple[int, ...]:
-        """A pulse came; the answer is as that of `on_contact`."""
+        """Handle a pulse and return the ids of the regions to wake, as `on_contact` does."""
         neighbour = self._neighbour(pulse.sender)
         if pulse.digest == neighbour.digest_there:
             neighbour.agreed = self.ticks
@@ -117,41 +123,41 @@ class Neighbours:
         return self.on_contact(pulse.sender)
 
     def denied_by(self, pulse: Pulse) -> tuple[int, ...]:
-        """The regions that sleep here in trust of the store, which says that it does not lead them."""
+        """Return the hibernating regions that the pulse's sender was believed to lead but reports that it does not."""
         if not pulse.denied:
             return ()
         denied = frozenset(pulse.denied)
         return tuple(region for region, mark in self._neighbour(pulse.sender).led_there.items() if mark in denied)
 
     def missing_in(self, question: Pulse) -> tuple[int, ...]:
-        """The regions whose leaders sleep here while their peers on the asking store do not sleep under them."""
+        """Return the regions that have a hibernating leader here but no hibernating follower on the querying store."""
         trusted = frozenset(question.trusted or ())
         return tuple(
             region for region, mark in self._neighbour(question.sender).led_here.items() if mark not in trusted
         )
 
     def answer(self, pulse: Pulse, led: Iterable[tuple[int, int]]) -> Pulse:
-        """To a question, by all regions that are led here, with their terms."""
+        """Build the response to a query. `led` holds the (region id, term) of each region that this store leads."""
         denied = frozenset(pulse.trusted or ()) - {mark_of(region_id, term) for region_id, term in led}
         digest = self._neighbour(pulse.sender).digest_here
         return Pulse(self._store_id, pulse.sender, digest, denied=tuple(sorted(denied)))
 
     def suspect(self, store_id: int) -> None:
-        """A connection to the store broke, or cannot be made."""
+        """Mark the store as suspected because a connection to it broke or could not be opened."""
         neighbour = self._neighbour(store_id)
         if not neighbour.is_silent and neighbour.suspected is None:
             neighbour.suspected = self.ticks
             neighbour.is_query_due = True
 
     def silence(self, store_id: int) -> int:
-        """For how many ticks the store has been silent."""
+        """Return the number of ticks since the last message from the store."""
         return self.ticks - self._neighbour(store_id).last_contact
 
     def is_silent(self, store_id: int) -> bool:
         return self._neighbour(store_id).is_silent
 
     def is_suspected(self, store_id: int) -> bool:
-        """Whether something speaks for the store being gone, though it is too early to say so."""
+        """True if the store may be down: it is silent, its connection broke, or its pulses are overdue."""
         neighbour = self._neighbour(store_id)
         late = self.ticks - neighbour.last_contact > SUSPECT_INTERVALS * self._heartbeat_ticks
         return neighbour.is_silent or neighbour.suspected is not None or late
@@ -162,10 +168,10 @@ class Neighbours:
             neighbour = self._known[store_id] = _Neighbour(self.ticks, self.ticks)
         return neighbour
 
-    # ---- who sleeps ----
+    # ---- hibernating regions ----
 
     def add_leader_there(self, region_id: int, term: int, leader_store: int) -> None:
-        """A replica here sleeps, and a peer on that store leads."""
+        """Register a local hibernating follower whose leader is on `leader_store`."""
         neighbour = self._neighbour(leader_store)
         if not neighbour.led_there:
             neighbour.agreed = self.ticks
@@ -175,7 +181,7 @@ class Neighbours:
         self._stores_of[region_id] = (leader_store,)
 
     def add_leader_here(self, region_id: int, term: int, stores: Iterable[int]) -> None:
-        """The leader here sleeps, and so do its peers on those stores, as far as they are alive."""
+        """Register a local hibernating leader whose peers are on `stores`."""
         mark = mark_of(region_id, term)
         self._stores_of[region_id] = tuple(store for store in stores if store != self._store_id)
         for store_id in self._stores_of[region_id]:
@@ -184,7 +190,7 @@ class Neighbours:
             neighbour.digest_here ^= mark
 
     def remove_region(self, region_id: int) -> None:
-        """The replica here is awake, or gone."""
+        """Unregister a region whose local replica has woken or been destroyed."""
         for store_id in self._stores_of.pop(region_id, ()):
             neighbour = self._known[store_id]
             neighbour.digest_there ^= neighbour.led_there.pop(region_id, 0)
@@ -213,7 +219,7 @@ class Neighbours:
         return None
 
     def pulses(self) -> list[Pulse]:
-        """The pulses that are due in this tick."""
+        """Return the pulses to send in this tick."""
         is_time = self.ticks % self._heartbeat_ticks == 0
         is_new = self.ticks <= self._election_ticks
         pulses = []
@@ -228,5 +234,5 @@ class Neighbours:
 
 
 def mark_of(region_id: int, term: int) -> int:
-    """A number that stands for the region led in that term; marks are gathered by exclusive or."""
+    """Return a fingerprint of the region id and term. A digest is the XOR of such fingerprints."""
     return scattered(region_id, term)

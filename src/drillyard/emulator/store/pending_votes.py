@@ -1,7 +1,7 @@
-"""Candidates' questions about regions that a split here has still to cut off: kept, and answered after the split.
+"""Buffer vote requests that arrive before this store has applied the split that creates their region.
 
-Rules: the last one of each sender, for so many regions. Questions about a region of which nobody has asked for some
-election timeouts are dropped: who still wants to lead asks once in each. It decides nothing.
+Only the latest request from each sender is kept, for at most `KEPT_REGIONS` regions. A candidate repeats its request
+every election timeout, so a region's requests are dropped after a few timeouts without a new one.
 """
 
 from __future__ import annotations
@@ -11,14 +11,14 @@ from collections.abc import Iterable
 from drillyard.emulator.store.messages import Envelope
 
 KEPT_REGIONS = 256
-KEPT_TIMEOUTS = 4  # each as long as the shortest election timeout; the longest is almost two of these
+KEPT_TIMEOUTS = 4  # retention, in minimum election timeouts; a randomised timeout can be almost twice as long
 
 
 class PendingVotes:
     def __init__(self) -> None:
         self._ticks = 0
-        self._kept: dict[int, tuple[int, dict[int, Envelope]]] = {}  # by region, who was asked of last is last
-        # each with the tick of its last question, and the question of each sender
+        # region id -> (tick of the latest request, requests by sender id), least recently updated first
+        self._kept: dict[int, tuple[int, dict[int, Envelope]]] = {}
 
     def __len__(self) -> int:
         return len(self._kept)

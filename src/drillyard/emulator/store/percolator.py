@@ -1,28 +1,29 @@
-"""Percolator, as TiKV does it: how transactions work here, and what a commit and a rollback do to one key.
+"""TiKV's variant of the Percolator transaction protocol: commit and rollback of a single key.
 
-The protocol in short. A client takes a timestamp from PD, reads as of it, and gathers its writes. To commit, it picks
-one key as the *primary* and *prewrites* every key: the value goes in, under a lock that names the primary. When all
-locks are held it takes a second timestamp and *commits the primary*: its lock is replaced by a record of the commit.
-That is the moment at which the transaction is decided; the other keys are committed afterwards, by the client or by
-anybody who meets their locks. A client that meets a lock checks its primary. If there is a record of the commit, the
-lock is committed too. If the primary's lock is older than its time to live, the transaction is rolled back there, and
-a rollback record is written, so that a late prewrite or commit of the same transaction fails. Otherwise it waits.
-`prewrite` explains the two shorter ways to commit.
+A client gets a start timestamp from PD, reads at that timestamp and buffers its writes. To commit, it picks one key
+as the *primary* and *prewrites* every key, which stores the value under a lock that points to the primary. Once it
+holds all the locks, it gets a commit timestamp and commits the primary, which replaces the lock with a commit record.
+This is the transaction's commit point. The other keys are committed later, by the same client or by any client that
+encounters their locks. `prewrite` describes the two faster commit protocols.
 
-A *pessimistic* transaction locks keys before it knows what to write (`pessimistic_locks`). Its prewrite turns these
-locks into real ones. The newest commit that it may have seen is its `for_update_ts`.
+A client that encounters a lock checks the primary. If the primary is committed, the client commits the lock too. If
+the primary lock has outlived its TTL, the client rolls it back and leaves a rollback record, which makes any delayed
+prewrite or commit of that transaction fail. Otherwise the client waits.
 
-Rules:
-- Each function reads the key's lock and records, and either adds edits to the draft or raises `TxnRefused`. A draft is
-  applied as a whole or not at all.
-- Every command may come twice, or late: a repeated one changes nothing and succeeds, a late one meets the record.
-- A record of a rollback may be dropped in favour of a later one on the same key (`collapse`) unless it is protected:
-  that of a primary, and one that another client caused by `cleanup` or by a check, stay.
-- A transaction that began exactly when another one committed shares the place of its rollback with that commit's
-  record, which is then marked (`has_overlapped_rollback`).
-- Physical time comes in the requests, so each replica decides the same.
+A *pessimistic* transaction locks keys before it knows what it will write (see `pessimistic_locks`), and its prewrite
+converts those locks to normal locks. Its `for_update_ts` is the timestamp of the newest commit that it may have seen.
 
-Keys are in their encoded form here. Waiting for locks is not done here (`lock_waiting`), nor reading (`reads`).
+- Each function reads the key's lock and write records, and then either buffers edits in `draft` or raises
+  `TxnRefused`. The edits are applied atomically.
+- Any command may be duplicated or delayed. A duplicate succeeds without changing anything, and a delayed command
+  finds the commit or rollback record.
+- A rollback record may be replaced by a later one on the same key (see `collapse`) unless it is protected. Rollbacks
+  of a primary are protected, as are rollbacks caused by another client's cleanup or status check.
+- If a transaction's start timestamp equals another's commit timestamp, their records would collide. The commit record
+  is then flagged with `has_overlapped_rollback`.
+- Physical time comes from the request, so every replica reaches the same result.
+
+All keys in this module are encoded. See `lock_waiting` for lock waits and `reads` for reads.
 """
 
 from __future__ import annotations
@@ -57,17 +58,17 @@ _WRITE_OF = {LockKind.PUT: WriteKind.PUT, LockKind.DELETE: WriteKind.DELETE, Loc
 
 
 def commit(draft: Draft, key: bytes, commit_ts: int) -> None:
-    """Replaces the lock by a record."""
+    """Commit the key by replacing the transaction's lock with a commit record."""
     lock = draft.own_lock(key)
     if lock is None:
         if not draft.fate(key).is_committed:
             raise TxnRefused(TxnLockNotFound(key, draft.start_ts, commit_ts))
-        return  # it came before, or another client has resolved the lock
+        return  # a duplicate request, or another client has already resolved the lock
     if commit_ts < lock.min_commit_ts:
         raise TxnRefused(CommitTsExpired(key, draft.start_ts, commit_ts, lock.min_commit_ts))
     if lock.kind is LockKind.PESSIMISTIC:
-        # Left over on a key that the transaction did not write in the end, or taken again by a late request after the
-        # commit: then a record of it would replace the one of the commit.
+        # The transaction never wrote this key, or a delayed request locked it again after the commit. Only release
+        # the lock, because a new write record could overwrite the real commit record.
         draft.release(key)
         return
     is_overlapped = commit_ts in lock.rollbacks
@@ -80,7 +81,10 @@ def commit(draft: Draft, key: bytes, commit_ts: int) -> None:
 
 
 def roll_back(draft: Draft, key: bytes, *, current_ts: int = 0, is_protected: bool = False) -> None:
-    """Ends the transaction on the key, whether it ever came there or not. With a time: only if its lock has expired."""
+    """Roll back the transaction on this key, even if it never locked the key.
+
+    If `current_ts` is given, an existing lock is rolled back only if it has expired by then.
+    """
     present = lock_on(draft.reading, key)
     if present is not None and present.start_ts == draft.start_ts:
         if current_ts and not has_expired(present, current_ts):
@@ -111,12 +115,12 @@ def roll_back_lock(draft: Draft, key: bytes, lock: Lock, *, collapses: bool) -> 
 
 
 def forbid(draft: Draft, key: bytes, foreign: Lock | None, *, is_protected: bool) -> None:
-    """Writes a rollback where the transaction has never been, so that its late prewrite fails."""
+    """Write a rollback record for a key that the transaction has not locked, so that a delayed prewrite fails."""
     fate = draft.fate(key)
     if not is_protected:
         collapse(draft, key)
     if is_protected and fate.covered is None and foreign is not None and _may_commit_at(foreign, draft.start_ts):
-        # If the holder of the lock commits at exactly this timestamp, its record has to carry the rollback too.
+        # If the lock holder commits at exactly this timestamp, its commit record must preserve the rollback.
         draft.put_lock(key, replace(foreign, rollbacks=(*foreign.rollbacks, draft.start_ts)))
     _write_rollback(draft, key, fate, is_protected=is_protected)
 
@@ -128,12 +132,12 @@ def _may_commit_at(lock: Lock, ts: int) -> bool:
 def _write_rollback(draft: Draft, key: bytes, fate: TxnRecord, *, is_protected: bool) -> None:
     if fate.covered is None:
         draft.put_write(key, draft.start_ts, rollback_of(draft.start_ts, is_protected=is_protected))
-    elif is_protected:  # the place is taken by another's commit
+    elif is_protected:  # another transaction's commit record already occupies this timestamp
         draft.put_write(key, draft.start_ts, replace(fate.covered.write, has_overlapped_rollback=True))
 
 
 def collapse(draft: Draft, key: bytes) -> None:
-    """Drops the rollback before this one: records of many failed attempts would slow down every reader."""
+    """Delete the preceding rollback record unless it is protected, so that failed attempts do not slow down reads."""
     before = newest_version(draft.reading, key, draft.start_ts - 1)
     if before is not None and before.write.kind is WriteKind.ROLLBACK and not before.write.is_protected:
         draft.delete_write(key, before.commit_ts)

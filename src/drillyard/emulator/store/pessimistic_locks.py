@@ -1,9 +1,10 @@
-"""Pessimistic locks: taken before it is known what will be written. They keep writers away, and no readers.
+"""Pessimistic locks, which a transaction acquires before prewrite. They block writers but not readers.
 
-A lock that is asked for with a timestamp older than the newest commit is a conflict, unless the request takes it by
-force (`accepts_conflict`): then the answer has the newest value and its timestamp. Such a request may come late, after
-its transaction was committed, and lock the key again. So a pessimistic lock alone never says that a transaction is
-alive: `resolution` checks the records first.
+A lock request fails with a write conflict if the key was committed after its `for_update_ts`. If the request forces
+the lock (`accepts_conflict`), it succeeds instead and returns the newest value with its timestamp.
+
+A forced request may arrive after its transaction has committed and lock the key again. A pessimistic lock therefore
+does not prove that its transaction is still running, and `resolution` checks the write records first.
 """
 
 from __future__ import annotations
@@ -36,7 +37,7 @@ from drillyard.emulator.store.refusals import (
 
 
 class PessimisticLock(Struct, frozen=True):
-    """The common values of all keys of one request."""
+    """The parameters shared by all keys in a pessimistic lock request."""
 
     primary: bytes
     ttl_ms: int
@@ -49,7 +50,11 @@ class PessimisticLock(Struct, frozen=True):
 
 
 class Locked(Struct, frozen=True):
-    """`value` is None for a key that does not exist. If only the existence was asked for, it is empty otherwise."""
+    """The result of locking one key.
+
+    `value` is None if the key does not exist. If the request only checks existence, an existing key has an empty
+    value.
+    """
 
     value: bytes | None = None
     conflict_ts: int = 0
@@ -109,7 +114,10 @@ def _conflict(draft: Draft, txn: PessimisticLock, key: bytes, newest: Version) -
 
 
 def _check_absence(draft: Draft, txn: PessimisticLock, key: bytes, newest: Version) -> None:
-    """A key that was written after the statement read it makes the client read again: what it has read is old."""
+    """Check that the key does not exist.
+
+    If the key was written after the statement read it, report a write conflict so that the client reads it again.
+    """
     try:
         check_absence(draft, key, newest)
     except TxnRefused as refused:
@@ -138,7 +146,7 @@ def _value_to_return(draft: Draft, txn: PessimisticLock, key: bytes, at: int, co
 
 
 def roll_back_pessimistic_lock(draft: Draft, key: bytes, for_update_ts: int) -> None:
-    """Releases a lock under which nothing was written; a lock that was renewed since stays."""
+    """Release the transaction's pessimistic lock, unless it was reacquired with a newer `for_update_ts`."""
     lock = draft.own_lock(key)
     if lock is not None and lock.kind is LockKind.PESSIMISTIC and lock.for_update_ts <= for_update_ts:
         draft.release(key)

@@ -1,17 +1,17 @@
-"""Prewrite: the first phase of a commit, for one key at a time, and how the whole request ends.
+"""Prewrite, the first phase of a commit.
 
-Each key of a request is checked first (`check`). When all of them may be written, `finish` writes them, in one of three
-ways:
+Every key in the request is checked first. If all checks pass, the keys are written using one of three protocols:
 
-- Two phases: a lock on each key, with the value under it. The client commits the primary in a second request.
-- Asynchronous commit: the same locks, but the transaction is committed as soon as all its keys are prewritten. The
-  client may report success then. The primary's lock lists the other keys, so that anybody can find out later.
-- One phase: no locks at all; the commit records are written at once. Only for transactions of a single request.
+- Two-phase commit (2PC) locks each key and stores its value. The client commits the primary in a second request.
+- Async commit writes the same locks, but the transaction counts as committed once all its keys are prewritten, and
+  the client may then report success. The primary lock lists the secondary keys, so that any client can determine the
+  outcome later.
+- One-phase commit (1PC) writes the commit records directly, without locks. The transaction must fit in one request.
 
-In the last two ways the store chooses the commit timestamp. It has to be above every timestamp at which a key may have
-been read without this transaction: the draft's `read_ts` is the highest one that the leader had served when the command
-was proposed. If a key does not allow that (`max_commit_ts`, or an earlier try that fell back), the whole request falls
-back to two phases, which the client learns from a timestamp of 0.
+For async commit and 1PC, the store chooses the commit timestamp. It must be higher than that of any read that did not
+see the transaction, so it is chosen above `read_ts`, the leader's highest read timestamp when the command was
+proposed. The whole request falls back to 2PC if that would exceed `max_commit_ts`, or if an earlier attempt fell
+back. A timestamp of 0 in the response signals the fallback.
 """
 
 from __future__ import annotations
@@ -49,15 +49,15 @@ from drillyard.emulator.store.refusals import (
     WriteConflict,
 )
 
-SLICE_KEYS = 64  # after which a long request lets others have the processor
+SLICE_KEYS = 64  # a large request yields to other work after this many keys
 
 
 class Op(Enum):
     PUT = "put"
     DELETE = "delete"
     LOCK = "lock"
-    INSERT = "insert"  # a put of a key that must not exist
-    CHECK_NOT_EXISTS = "check not exists"  # writes nothing at all
+    INSERT = "insert"  # a put that fails if the key exists
+    CHECK_NOT_EXISTS = "check not exists"  # only checks, and writes nothing
 
     @property
     def needs_absence(self) -> bool:
@@ -69,16 +69,16 @@ _WRITE_OF = {LockKind.PUT: WriteKind.PUT, LockKind.DELETE: WriteKind.DELETE, Loc
 
 
 class PessimisticCheck(Enum):
-    """The check in the prewrite of a pessimistic transaction. The numbers are those of PessimisticAction."""
+    """The check that a pessimistic prewrite runs on a key. The values match kvrpcpb's PessimisticAction."""
 
-    NOTHING = 0  # the key was not locked before, and needs no check: an index entry under a locked row
+    NOTHING = 0  # the key was not locked and needs no check, e.g. an index entry of a locked row
     OWN_LOCK = 1  # the key must still have this transaction's pessimistic lock
-    CONSTRAINTS = 2  # as if it were optimistic
+    CONSTRAINTS = 2  # check for conflicts as in an optimistic transaction
 
 
 class AssertionLevel(Enum):
     OFF = 0
-    FAST = 1  # where the record is read anyway
+    FAST = 1  # check only if the write record has to be read anyway
     STRICT = 2
 
 
@@ -91,7 +91,7 @@ class CommitProtocol(Enum):
 
 
 class Prewrite(Struct, frozen=True):
-    """The common values of all keys of one request."""
+    """The parameters shared by all keys in a prewrite request."""
 
     primary: bytes
     ttl_ms: int
@@ -102,9 +102,9 @@ class Prewrite(Struct, frozen=True):
     is_retry: bool = False
     assertion_level: AssertionLevel = AssertionLevel.OFF
     way: CommitProtocol = CommitProtocol.TWO_PHASES
-    is_async: bool = False  # may be set with ONE_PHASE, too
+    is_async: bool = False  # may also be set together with ONE_PHASE
     secondaries: tuple[bytes, ...] = ()
-    max_commit_ts: int = 0  # 0: no limit
+    max_commit_ts: int = 0  # 0 means no limit
 
     @property
     def is_pessimistic(self) -> bool:
@@ -116,30 +116,34 @@ class Mutation(Struct, frozen=True):
     key: bytes
     value: bytes = b""
     check: PessimisticCheck = PessimisticCheck.NOTHING
-    must_exist: bool | None = None  # an assertion of the client about what it expects to be there
+    must_exist: bool | None = None  # the client's assertion about whether the key exists, if any
     expected_for_update_ts: int | None = None
 
 
 class Prewritten(Struct, frozen=True):
-    """The result of a whole request: timestamps of 0 where the transaction needs a second phase."""
+    """The result of a prewrite request. Both timestamps are 0 if the transaction needs a second phase."""
 
     min_commit_ts: int = 0
     one_pc_commit_ts: int = 0
-    locked: tuple[KeyIsLocked, ...] = ()  # other transactions' locks; then nothing was written
+    locked: tuple[KeyIsLocked, ...] = ()  # conflicting locks; if there are any, nothing was written
 
 
 class _Checked(Struct):
-    """The keys of a request that may be written, as far as they are known."""
+    """The accumulated results of checking the keys in a prewrite request."""
 
-    writes: list[tuple[Mutation, Lock, bool]] = field(default_factory=list)  # the bool: over a pessimistic lock
-    repeated: list[Lock] = field(default_factory=list)  # locks that an earlier try of this request has left
+    # (mutation, new lock, whether it replaces a pessimistic lock)
+    writes: list[tuple[Mutation, Lock, bool]] = field(default_factory=list)
+    repeated: list[Lock] = field(default_factory=list)  # locks left by an earlier attempt at this request
     locked: list[KeyIsLocked] = field(default_factory=list)
     broken_assertion: TxnRefused | None = None
-    has_reads: bool = False  # keys that are only checked and get no lock
+    has_reads: bool = False  # some keys are only checked, not locked
 
 
 def prewrite(draft: Draft, txn: Prewrite, mutations: Iterator[Mutation]) -> Iterator[Prewritten | None]:
-    """Gives None after each slice of keys, and the result at last. Raises `TxnRefused` if nothing may be written."""
+    """Prewrite the mutations, yielding None after each batch of keys and then the result.
+
+    Raise `TxnRefused` if the request is rejected.
+    """
     checked = _Checked()
     for number, mutation in enumerate(mutations, 1):
         try:
@@ -151,7 +155,7 @@ def prewrite(draft: Draft, txn: Prewrite, mutations: Iterator[Mutation]) -> Iter
                 return
             if isinstance(refused.reason, KeyIsLocked):
                 checked.locked.append(refused.reason)
-            elif isinstance(refused.reason, AssertionFailed):  # any other error explains more
+            elif isinstance(refused.reason, AssertionFailed):  # deferred, as other errors are more informative
                 checked.broken_assertion = checked.broken_assertion or refused
             else:
                 raise
@@ -160,7 +164,7 @@ def prewrite(draft: Draft, txn: Prewrite, mutations: Iterator[Mutation]) -> Iter
     if checked.broken_assertion is not None:
         raise checked.broken_assertion
     result = _finish(draft, txn, checked)
-    if checked.locked:  # TiKV still answers with the timestamp that the other keys would have got
+    if checked.locked:  # TiKV still returns the min_commit_ts computed for the other keys
         draft.clear()
         has_others = checked.writes or checked.repeated or checked.has_reads
         result = Prewritten(result.min_commit_ts if has_others else 0, locked=tuple(checked.locked))
@@ -168,7 +172,10 @@ def prewrite(draft: Draft, txn: Prewrite, mutations: Iterator[Mutation]) -> Iter
 
 
 def _ended_before(draft: Draft, txn: Prewrite, key: bytes, refused: TxnRefused) -> Prewritten | None:
-    """A late or repeated request may come after its transaction was committed: that is a success, not a conflict."""
+    """Return a successful result if the error arose only because the transaction has already committed.
+
+    This happens with delayed or duplicate requests. Return None for a real conflict.
+    """
     reason = refused.reason
     is_newer = isinstance(reason, WriteConflict) and reason.conflict_commit_ts > reason.start_ts
     if is_newer or isinstance(reason, KeyIsLocked | PessimisticLockNotFound):
@@ -188,7 +195,7 @@ def _prewritten(txn: Prewrite, commit_ts: int) -> Prewritten:
     return Prewritten(commit_ts if txn.is_async else 0, commit_ts if txn.way is CommitProtocol.ONE_PHASE else 0)
 
 
-# ---- one key ----
+# ---- per-key checks ----
 
 
 def _check(draft: Draft, txn: Prewrite, mutation: Mutation, checked: _Checked) -> None:
@@ -217,7 +224,8 @@ def _check(draft: Draft, txn: Prewrite, mutation: Mutation, checked: _Checked) -
 def _refuse_foreign_lock(draft: Draft, txn: Prewrite, mutation: Mutation, present: Lock) -> None:
     if mutation.check is PessimisticCheck.OWN_LOCK:
         raise TxnRefused(PessimisticLockNotFound(mutation.key, draft.start_ts, LockLoss.TAKEN))
-    if txn.is_pessimistic:  # conflicts were settled when it took its locks: clients resolve this lock at once
+    # conflicts were settled during locking, so a TTL of 0 tells the client to resolve it now
+    if txn.is_pessimistic:
         present = replace(present, ttl_ms=0)
     raise TxnRefused(KeyIsLocked(mutation.key, present))
 
@@ -233,7 +241,10 @@ def _check_own_lock(draft: Draft, txn: Prewrite, mutation: Mutation, present: Lo
 
 
 def _check_unchanged(draft: Draft, mutation: Mutation) -> Version | None:
-    """A pessimistic lock can be lost. If nobody has written the key since the start, it makes no difference."""
+    """Check that a key whose pessimistic lock was lost has not been written since the transaction started.
+
+    Losing the lock is harmless in that case. Return the key's newest write record.
+    """
     newest = next(versions(draft.reading, mutation.key), None)
     if newest is not None and newest.commit_ts >= draft.start_ts:
         raise TxnRefused(PessimisticLockNotFound(mutation.key, draft.start_ts, LockLoss.KEY_CHANGED))
@@ -245,11 +256,11 @@ def _skips_checks(txn: Prewrite, mutation: Mutation) -> bool:
         return txn.skips_checks
     if mutation.check is PessimisticCheck.OWN_LOCK:
         return True
-    return mutation.check is PessimisticCheck.NOTHING and not txn.is_retry  # a retry may come after the commit
+    return mutation.check is PessimisticCheck.NOTHING and not txn.is_retry  # a retry may arrive after the commit
 
 
 def _check_newest(draft: Draft, txn: Prewrite, mutation: Mutation) -> Version | None:
-    """The newest record that counts. Raises `TxnRefused` if it is a conflict."""
+    """Return the key's newest relevant write record, or raise `TxnRefused` if it conflicts with the transaction."""
     for newest in versions(draft.reading, mutation.key):
         write = newest.write
         if newest.commit_ts == draft.start_ts and write.is_rollback_of_itself:
@@ -261,7 +272,7 @@ def _check_newest(draft: Draft, txn: Prewrite, mutation: Mutation) -> Version | 
                 raise _conflict(draft, txn, mutation, newest, ConflictReason.LAZY_UNIQUENESS_CHECK)
             if newest.commit_ts > txn.for_update_ts:
                 if write.kind is WriteKind.ROLLBACK:
-                    continue  # others may be rolled back here although the row is locked
+                    continue  # other transactions can leave rollback records even while the row is locked
                 raise TxnRefused(PessimisticLockNotFound(mutation.key, draft.start_ts, LockLoss.OTHER_KEY_CHANGED))
         if mutation.op.needs_absence:
             check_absence(draft, mutation.key, newest)
@@ -283,7 +294,10 @@ def check_absence(draft: Draft, key: bytes, newest: Version) -> None:
 
 
 def _check_assertion(draft: Draft, txn: Prewrite, mutation: Mutation, read: tuple[Version | None, ...]) -> None:
-    """`read` has the newest record if it was searched for."""
+    """Check the client's assertion about whether the key exists.
+
+    `read` holds the newest write record if it has already been looked up, and is empty otherwise.
+    """
     level = txn.assertion_level
     if mutation.must_exist is None or level is AssertionLevel.OFF or (level is AssertionLevel.FAST and not read):
         return
@@ -296,7 +310,7 @@ def _check_assertion(draft: Draft, txn: Prewrite, mutation: Mutation, read: tupl
     if exists == mutation.must_exist:
         return
     if _skips_checks(txn, mutation):
-        _check_newest(draft, txn, mutation)  # a conflict explains it better than a broken assertion
+        _check_newest(draft, txn, mutation)  # prefer reporting a write conflict to a failed assertion
     starts, commits = (version.write.start_ts, version.commit_ts) if version is not None else (0, 0)
     raise TxnRefused(AssertionFailed(mutation.key, draft.start_ts, mutation.must_exist, starts, commits))
 
@@ -320,7 +334,7 @@ def _lock_for(draft: Draft, txn: Prewrite, mutation: Mutation, present: Lock | N
     )
     if present is None:
         return lock
-    return replace(  # keep what heartbeats and readers have made of the pessimistic lock
+    return replace(  # preserve the updates that heartbeats and readers made to the pessimistic lock
         lock,
         ttl_ms=max(lock.ttl_ms, present.ttl_ms),
         for_update_ts=max(lock.for_update_ts, present.for_update_ts),
@@ -329,7 +343,7 @@ def _lock_for(draft: Draft, txn: Prewrite, mutation: Mutation, present: Lock | N
     )
 
 
-# ---- the whole request ----
+# ---- writing locks and commit records ----
 
 
 def _finish(draft: Draft, txn: Prewrite, checked: _Checked) -> Prewritten:
@@ -339,7 +353,7 @@ def _finish(draft: Draft, txn: Prewrite, checked: _Checked) -> Prewritten:
         if txn.max_commit_ts and _least_commit_ts(draft, txn, lock) > txn.max_commit_ts:
             return _committed_before(draft, txn, mutation.key) or _put_locks(draft, checked)
     if not all(lock.is_async for lock in checked.repeated):
-        return _put_locks(draft, checked)  # an earlier try fell back
+        return _put_locks(draft, checked)  # an earlier attempt fell back to two-phase commit
     if txn.way is CommitProtocol.ONE_PHASE:
         if checked.repeated and draft.rules < 1:
             return _put_locks(draft, checked)
@@ -354,7 +368,10 @@ def _put_locks(draft: Draft, checked: _Checked) -> Prewritten:
 
 
 def _put_async_locks(draft: Draft, txn: Prewrite, checked: _Checked) -> Prewritten:
-    """The answer is what the locks say, also where an earlier try has left them: others commit by them."""
+    """Write the async-commit locks and return their highest `min_commit_ts` in the result.
+
+    Locks left by an earlier attempt count too, because other clients derive the commit timestamp from the locks.
+    """
     commit_ts = max((lock.min_commit_ts for lock in checked.repeated), default=0)
     if checked.has_reads:
         commit_ts = max(commit_ts, txn.min_commit_ts, draft.start_ts + 1)
@@ -377,7 +394,7 @@ def _commit_at_once(draft: Draft, txn: Prewrite, checked: _Checked) -> Prewritte
 
 
 def _least_commit_ts(draft: Draft, txn: Prewrite, lock: Lock) -> int:
-    """Above every timestamp at which the key may have been read without this transaction."""
+    """Return the lowest commit timestamp that is above every read that may have missed this transaction."""
     return max(lock.min_commit_ts, draft.read_ts + 1, draft.start_ts + 1, txn.for_update_ts + 1)
 
 

@@ -1,8 +1,9 @@
-"""PD's steps for a region as proposals of its leader: changes of peers and of leadership, splits and merges.
+"""Turn PD's scheduling steps into Raft proposals: membership changes, leader transfers, splits and merges.
 
-Rules: a step that would stop the region, or that nobody could carry out, is declined in words and changes nothing. What
-is proposed takes effect when it is applied, if the epoch is still the one under which it was proposed. Merges have two
-more proposals than PD asks for: the target's, which completes one, and the source's, which undoes it.
+A step that is invalid or would make the region unavailable is rejected with a reason and changes nothing. A proposal
+takes effect when it is applied, provided that the region's epoch has not changed.
+
+PD only starts a merge. The store itself then proposes CommitMerge on the target or RollbackMerge on the source.
 """
 
 from __future__ import annotations
@@ -30,7 +31,10 @@ from drillyard.emulator.store.steps import ChangePeers, Merge, RegionStep, Split
 
 
 def carry_out(step: RegionStep, replica: Replica, here: Mapping[int, Replica]) -> str:
-    """`here`: all replicas of the store, by region. The answer is empty, or why the step is declined."""
+    """Propose a scheduling step. Return the rejection reason, or an empty string on success.
+
+    `here` maps region ids to the store's replicas.
+    """
     if isinstance(step.action, ChangePeers):
         return _change(replica, step.action.changes)
     if isinstance(step.action, TransferLeader):
@@ -43,7 +47,7 @@ def carry_out(step: RegionStep, replica: Replica, here: Mapping[int, Replica]) -
 
 
 def _change(replica: Replica, changes: tuple[PeerChange, ...]) -> str:
-    """Proposes a change of peers. The answer is empty, or why it is declined."""
+    """Propose a membership change. Return the rejection reason, or an empty string on success."""
     if replica.merging is not None:
         return "the region is being merged"
     try:
@@ -52,13 +56,13 @@ def _change(replica: Replica, changes: tuple[PeerChange, ...]) -> str:
         return str(refusal)
     mine = changed.peer(replica.me.id)
     if mine is None or mine.role is RegionPeerRole.LEARNER:
-        return "it would remove or demote the leader"
+        return "the change would remove or demote the leader"
     if not _would_work(replica, configuration_of(changed)):
-        return "the peers it would leave are not recent enough to make a quorum"
+        return "too few up-to-date peers would remain to form a quorum"
     try:
         replica.raft.propose_change(raft_change(changes), encode_change(changes, replica.region))
     except ProposalDropped as refusal:
-        return str(refusal) or "another change is under way"
+        return str(refusal) or "another membership change is in progress"
     return ""
 
 
@@ -67,27 +71,27 @@ def transfer(replica: Replica, to: Peer) -> str:
     if target is None or target.store_id != to.store_id:
         return f"peer {to.id} is not in the region"
     if target.role not in (RegionPeerRole.VOTER, RegionPeerRole.INCOMING_VOTER):
-        return f"peer {to.id} may not lead"
+        return f"peer {to.id} is a learner or is being demoted, so it cannot become the leader"
     if target.id == replica.me.id:
-        return "it leads already"
+        return "the peer is already the leader"
     if target.id not in replica.recent():
-        return f"peer {to.id} is not recent enough to lead"
+        return f"peer {to.id} is unresponsive or too far behind to become the leader"
     try:
         replica.raft.transfer_leader(target.id)
     except ProposalDropped as refusal:
-        return str(refusal) or "leadership is on its way to another peer"
+        return str(refusal) or "a leader transfer is in progress"
     return ""
 
 
 def _would_work(replica: Replica, configuration: Configuration) -> bool:
-    """Whether the log could still be committed at once under the new configuration."""
+    """True if the active, up-to-date peers would form a quorum in the new configuration."""
     recent = replica.recent()
     halves = [configuration.voters, configuration.outgoing]
     return all(len(half & recent) * 2 > len(half) for half in halves if half)
 
 
 def _split(replica: Replica, keys: tuple[bytes, ...], parts: tuple[SplitIds, ...]) -> str:
-    """Proposes to cut the region at the keys. Without parts it only checks whether it would."""
+    """Propose a split at the given keys. If `parts` is empty, only validate the split."""
     if replica.merging is not None:
         return "the region is being merged"
     try:
@@ -97,34 +101,34 @@ def _split(replica: Replica, keys: tuple[bytes, ...], parts: tuple[SplitIds, ...
         if parts:
             replica.raft.propose(encode_split(keys, parts, replica.region))
     except (ChangeRefused, ProposalDropped) as refusal:
-        return str(refusal) or "leadership is on its way to another peer"
+        return str(refusal) or "a leader transfer is in progress"
     return ""
 
 
 def _merge(source: Replica, wanted: Region, here: Mapping[int, Replica]) -> str:
-    """Proposes to end this region for the sake of the target."""
+    """Propose PrepareMerge on the source region. Return the rejection reason, or an empty string on success."""
     target = here.get(wanted.id)
     if target is None or not target.region.is_initialized or target.is_destroyed or target.is_installing:
-        return f"the target region {wanted.id} is not here"
+        return f"the target region {wanted.id} is not on this store"
     if any(other.merging is not None and other.merging.target.id == source.region.id for other in live(here)):
         return "another region is being merged into this one"
     if source.merging is not None or target.merging is not None:
-        return "one of the regions is being merged already"
+        return "one of the regions is already being merged"
     reason = merges.why_not(source.region, target.region, wanted)
     if reason:
         return reason
     least = merges.least_index(source.raft, source.settings)
     if not least:
-        return "some peer lacks too much of the log"
+        return "a peer's log is too far behind to merge"
     try:
         source.raft.propose(merges.encode_prepare(target.region, least, source.region))
     except ProposalDropped as refusal:
-        return str(refusal) or "leadership is on its way to another peer"
+        return str(refusal) or "a leader transfer is in progress"
     return ""
 
 
 def commit_merge(replica: Replica, source: Replica) -> None:
-    """Proposes to make the source, which has ended, a part of this region, if this peer leads."""
+    """Propose CommitMerge if `replica` leads the target region. The source must have applied PrepareMerge."""
     merging, ticks = source.merging, replica.watch.ticks
     assert merging is not None
     last_source, last_tick = replica.asked_to_merge
@@ -133,14 +137,14 @@ def commit_merge(replica: Replica, source: Replica) -> None:
         return
     entries = source.raft.entries(merging.min_index, merging.index)
     if len(entries) != merging.index - merging.min_index + 1:
-        return  # another replica of the source still has them
+        return  # the entries were compacted here, but another replica of the source still has them
     with contextlib.suppress(ProposalDropped):
         replica.raft.propose(merges.encode_commit(source.region, merging, entries, replica.region))
         replica.asked_to_merge = (source.region.id, ticks)
 
 
 def roll_back(source: Replica) -> None:
-    """Proposes to go on after a merge that cannot be committed any more."""
+    """Propose RollbackMerge for a merge that can no longer commit."""
     assert source.merging is not None
     if source.is_leader:
         with contextlib.suppress(ProposalDropped):

@@ -1,8 +1,9 @@
-"""Reads on their way: not asked about yet, asked about with the other peers, or waiting for their entry to be applied.
+"""Queue of pending read-index reads.
 
-Rules: all reads that have come since the last round of heartbeats share the next one. A read is answered once all
-that was committed when it was confirmed is applied, under the range that the reader knew. A read that cannot be
-confirmed any more is refused: it has had no effect. A confirmed round renews the leader's lease.
+A read waits for the next heartbeat round, then for a quorum to confirm the round, and then for its read index to be
+applied. All reads that arrive between two rounds share the next one. A confirmed round renews the leader lease.
+
+A read is rejected if its round can no longer be confirmed, or if the region's key range has changed in the meantime.
 """
 
 from __future__ import annotations
@@ -42,7 +43,7 @@ class ReadQueue:
         self._asks = 0
 
     def has_work(self, raft: Raft) -> bool:
-        """Whether a round can begin, or a read can be answered."""
+        """True if a read-index round can start or a read can be served."""
         return bool((self._unasked and not raft.is_reading) or (self._confirmed and self.is_due(raft.applied)))
 
     @property
@@ -53,7 +54,7 @@ class ReadQueue:
         self._unasked.append(_Read(ticket, version))
 
     def add_at(self, ticket: object, version: int, index: int) -> None:
-        """One that needs no round: it is answered when the entry of this index is applied."""
+        """Queue a read whose read index is already known. It completes once `index` is applied."""
         insort(self._confirmed, (index, [_Read(ticket, version)]), key=_index_of)
 
     def is_due(self, applied: int) -> bool:
@@ -95,7 +96,7 @@ class ReadQueue:
         return answers
 
     def fail(self, error: RegionError) -> list[Answer]:
-        """The replica is gone."""
+        """Fail all pending reads with `error`. This is called when the replica is destroyed."""
         waiting = [*self._unasked, *(read for asked in self._asked.values() for read in asked.reads)]
         waiting += [read for _, reads in self._confirmed for read in reads]
         self._unasked = []

@@ -1,17 +1,19 @@
-"""Reading as of a timestamp, and scanning a range in slices.
+"""MVCC point reads and range scans at a timestamp.
 
-A reader at T sees of each key the newest put or delete that was committed at or before T. A lock of a transaction that
-began at or before T may become a commit at or before T, so it stands in the way, unless it changes nothing (a lock or a
-pessimistic one), can only be committed after T (`min_commit_ts`), or the client knows that its transaction was rolled
-back or will commit later than T (`resolved`). A lock in the way whose transaction the client knows to be `committed` is
-read through. A reader of the newest version (`MAX_TS`) passes the lock of a primary, which is not committed yet; but
-not that of an asynchronous commit, which may be.
+A reader at timestamp T sees each key's newest put or delete committed at or before T. A lock whose transaction
+started at or before T blocks the read, because it may still commit at or before T. These are the exceptions:
 
-Isolation level RC checks no lock at all. RCCheckTS reads like RC, but refuses when there is anything newer than T.
+- The lock does not change the value (types Lock and Pessimistic).
+- The lock's `min_commit_ts` is after T.
+- The client knows that the transaction was rolled back or will commit after T (`Reader.resolved`).
+- The client knows that the transaction has committed (`Reader.committed`). The value is then read from the lock.
+- The read is at `MAX_TS` and the lock is a primary lock, so its transaction cannot have committed. This does not
+  apply to async commit.
 
-A scan is cut into slices by the caller: each call reads a bounded number of records and says where to go on, so that
-the caller can do something else in between. What is found depends on the state alone, not on where it is cut, as long
-as the state stays the same: the caller holds one view.
+Isolation level RC ignores locks. RCCheckTS reads like RC, but fails if it finds anything newer than T.
+
+Scans run in slices, so that the caller can do other work in between. Each call reads a bounded number of records and
+returns the remaining span. Slice boundaries do not affect the result, provided that the caller uses one snapshot.
 """
 
 from __future__ import annotations
@@ -44,11 +46,11 @@ from drillyard.wire import keys
 
 SLICE_RECORDS = 256
 SLICE_BYTES = 512 << 10
-_BEHIND = b"\xff" * 9  # behind all versions of a key
+_BEHIND = b"\xff" * 9  # suffix that sorts after all versions of a key
 
 
 class Reader(Struct, frozen=True):
-    """A read: its timestamp, and what the client knows of the locks that it met."""
+    """The parameters of an MVCC read: the state, the timestamp and how to treat locks."""
 
     reading: ReadableState
     at: int
@@ -59,7 +61,7 @@ class Reader(Struct, frozen=True):
 
 
 class FoundPair(Struct, frozen=True):
-    """A key that exists, or one of which that is not known because of a lock."""
+    """A scan result: a key with its value, or with the lock that blocked the read."""
 
     key: bytes
     value: bytes = b""
@@ -68,16 +70,16 @@ class FoundPair(Struct, frozen=True):
 
 class Slice(Struct, frozen=True):
     found: tuple[FoundPair, ...]
-    rest: Span | None  # where to go on; None: this was all
+    rest: Span | None  # the span that is left to scan, or None if the scan is complete
 
 
 class Value(Struct, frozen=True):
     value: bytes
-    commit_ts: int  # 0: read through the lock of a transaction that the client knows to be committed
+    commit_ts: int  # 0 if the value came from the lock of a transaction known to be committed
 
 
 def get(reader: Reader, key: bytes) -> Value | None:
-    """Raises `TxnRefused` with the lock that stands in the way."""
+    """Return the key's value at the reader's timestamp, or None. Raise `TxnRefused` if a lock blocks the read."""
     lock = None if reader.ignores_locks else lock_on(reader.reading, key)
     obstacle = None if lock is None else obstacle_of(reader, key, lock)
     if lock is not None and obstacle is not None:
@@ -93,7 +95,7 @@ def get(reader: Reader, key: bytes) -> Value | None:
 
 
 def obstacle_of(reader: Reader, key: bytes, lock: Lock) -> KeyIsLocked | WriteConflict | None:
-    """Why the key cannot be read under this lock. None: it can."""
+    """Return the error that this lock causes for the reader, or None if the lock can be ignored."""
     if lock.kind in (LockKind.LOCK, LockKind.PESSIMISTIC) or lock.start_ts in reader.resolved:
         return None
     if reader.refuses_newer:
@@ -108,7 +110,7 @@ def obstacle_of(reader: Reader, key: bytes, lock: Lock) -> KeyIsLocked | WriteCo
 def _refuse_newer(reader: Reader, key: bytes, newest: Version | None) -> None:
     if newest is not None and newest.commit_ts > reader.at:
         reason = ConflictReason.RC_CHECK_TS
-        named = keys.encode(versioned(key, newest.commit_ts))  # TiKV names the record's key, not the user's
+        named = keys.encode(versioned(key, newest.commit_ts))  # TiKV reports the versioned key, not the user key
         raise TxnRefused(WriteConflict(named, reader.at, 0, newest.commit_ts, b"", reason))
 
 
@@ -118,11 +120,14 @@ def _value_under(reader: Reader, key: bytes, lock: Lock) -> bytes | None:
     return long_value(reader.reading, key, lock.start_ts) if lock.short_value is None else lock.short_value
 
 
-# ---- slices ----
+# ---- range scans ----
 
 
 class _Window(Struct, frozen=True):
-    """Some keys in a row with their records; `newest first` within a key. None: too many, look them up one by one."""
+    """A run of consecutive keys, each with its write records from newest to oldest.
+
+    A key maps to None if it has too many records to fit. Its records must then be looked up separately.
+    """
 
     records: dict[bytes, tuple[Version, ...] | None]
     span: Span
@@ -143,7 +148,7 @@ def _window(reading: ReadableState, span: Span, reverse: bool) -> _Window:
         records_of[grouped[0][0]] = None
         edge = grouped[0][0]
     else:
-        del records_of[grouped[-1][0]]  # it may have more
+        del records_of[grouped[-1][0]]  # the scan may have cut off this key's records
         edge = grouped[-2][0]
     covered, rest = cut_behind(span, edge, reverse)
     return _Window(records_of, covered, rest)
@@ -155,7 +160,7 @@ def _parted(pair: Pair) -> tuple[bytes, Version]:
 
 
 def cut_behind(span: Span, key: bytes, reverse: bool) -> tuple[Span, Span | None]:
-    """The span up to and with all versions of the key, and what is left of it."""
+    """Split the span after the key's last version in scan order. Return the scanned part and the remainder."""
     if reverse:
         covered, rest = replace(span, start=max(key, span.start)), replace(span, end=key)
     else:
@@ -171,7 +176,7 @@ class ScanOptions(Struct, frozen=True):
 
 
 def scan_slice(reader: Reader, span: Span, wanted: ScanOptions) -> Slice:
-    """The next keys of the span that exist or are locked, at most `limit`."""
+    """Scan the next slice of the span, and return up to `limit` keys that exist or are locked."""
     window = _window(reader.reading, span, wanted.reverse)
     locks, window = _locks_in(reader, window, wanted.reverse)
     found: list[FoundPair] = []
@@ -190,7 +195,7 @@ def scan_slice(reader: Reader, span: Span, wanted: ScanOptions) -> Slice:
 
 
 def _locks_in(reader: Reader, window: _Window, reverse: bool) -> tuple[dict[bytes, Lock], _Window]:
-    """The locks of the window; if there are too many, a smaller window."""
+    """Return the locks in the window, and the window itself, shrunk if it has too many locks for one slice."""
     if reader.ignores_locks:
         return {}, window
     pairs = reader.reading.scan(replace(window.span, family=ColumnFamily.LOCK), SLICE_RECORDS, reverse)
@@ -215,7 +220,7 @@ def _read_key(reader: Reader, key: bytes, lock: Lock | None, window: _Window) ->
             value = _value_under(reader, key, lock)
             return None if value is None else FoundPair(key, value)
         if isinstance(obstacle, WriteConflict):
-            raise TxnRefused(obstacle)  # of the whole scan
+            raise TxnRefused(obstacle)  # fails the whole scan
         return FoundPair(key, blocked=obstacle)
     records = window.records.get(key, ())
     if reader.refuses_newer:
@@ -234,7 +239,7 @@ def _newest_change_in(records: tuple[Version, ...], at: int) -> Version | None:
     return next((record for record in records if record.commit_ts <= at and record.write.kind in changing), None)
 
 
-# ---- what resolving and garbage collection scan for ----
+# ---- scans for lock resolution and garbage collection ----
 
 
 class Locks(Struct, frozen=True):
@@ -243,7 +248,7 @@ class Locks(Struct, frozen=True):
 
 
 def locks_slice(reading: ReadableState, span: Span, max_ts: int) -> Locks:
-    """The next locks of transactions that began at or before `max_ts`."""
+    """Scan the next slice of the span for locks whose transactions started at or before `max_ts`."""
     pairs = reading.scan(replace(span, family=ColumnFamily.LOCK), SLICE_RECORDS)
     found = ((key, decode_lock(record)) for key, record in pairs)
     kept = tuple((key, lock) for key, lock in found if lock.start_ts <= max_ts)
@@ -257,7 +262,7 @@ class Garbage(Struct, frozen=True):
 
 
 def garbage_slice(reading: ReadableState, span: Span, safe_point: int) -> Garbage:
-    """The next keys of which the collection would drop something."""
+    """Scan the next slice of the span for keys that have versions to garbage-collect."""
     window = _window(reading, span, reverse=False)
     return Garbage(
         tuple(key for key, records in window.records.items() if records is None or _has_garbage(records, safe_point)),

@@ -1,4 +1,4 @@
-"""One turn of a replica: take its Raft node's output, apply what is committed, and return the work for the shell."""
+"""Process a replica's Raft `Ready`: apply the committed entries and return the work for the I/O layer."""
 
 from __future__ import annotations
 
@@ -34,9 +34,12 @@ from drillyard.emulator.store.upkeep import (
 
 
 def take_ready(replica: Replica, state: WritableState, box: Outbox, here: Mapping[int, Replica]) -> RegionReady:
-    """`here`: all replicas of the store, by their regions."""
+    """Process the replica's pending work and return the I/O that it needs.
+
+    `here` maps region ids to the store's replicas.
+    """
     raft, before, has_reads = replica.raft, replica.region, not replica.reads.is_empty
-    if replica.writes.gathered:  # first: they were checked against the range as it is now
+    if replica.writes.gathered:  # propose before applying, as the writes were validated against the current range
         replica.propose_gathered(box)
     if has_reads:
         box.answers += replica.reads.ask(raft, NotLeader(before.id, replica.leader))
@@ -101,13 +104,13 @@ def _forget_applied(replica: Replica) -> int:
 def _begin_install(
     replica: Replica, ready: Ready, state: WritableState, box: Outbox, here: Mapping[int, Replica]
 ) -> RegionReady:
-    """Delete the old data at once: the range may have shrunk, and nothing else would delete the rest.
+    """Start installing a snapshot, and destroy the local replicas of any regions that it has absorbed.
 
-    Regions that the snapshot says were merged into this one end here, too.
+    The old data is deleted now, because the range may have shrunk and nothing else would delete the keys outside it.
     """
     assert ready.snapshot is not None
     assert replica.incoming is not None
-    assert not ready.committed, "nothing can be applied beside a snapshot"
+    assert not ready.committed, "a Ready cannot have both a snapshot and committed entries"
     before, replica.region, replica.incoming = replica.region, replica.incoming, None
     assert configuration_of(replica.region) == ready.snapshot.configuration
     clear_region(state, before)

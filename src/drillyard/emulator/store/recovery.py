@@ -1,10 +1,9 @@
-"""A store's part of an unsafe recovery: carry out PD's plan, wait until it is applied, and report every replica.
+"""The store's side of unsafe recovery: execute PD's plan, wait until it is applied, and report all replicas.
 
-Rules:
-- A force leader is elected by the surviving peers alone and commits all that its log holds. It refuses clients.
-- Each piece of work is a generator that gets one turn in each tick. It decides by the replica's state, so a plan can be
-  repeated, and a new plan replaces the one under way.
-- Every wait ends. The report then shows what is left, and PD plans again.
+- A force leader is elected by the surviving peers alone and commits its entire log. It rejects client requests.
+- Each task is a generator that is advanced once per tick. Tasks act on the replica's current state, so a plan can
+  safely be repeated. A new plan replaces the plan in progress.
+- Every wait has a timeout. After a timeout, the report shows the unfinished state and PD makes a new plan.
 """
 
 from __future__ import annotations
@@ -24,14 +23,14 @@ from drillyard.emulator.store.region import PeerChange, Region, RegionPeerRole, 
 from drillyard.emulator.store.replica import Replica, live
 from drillyard.emulator.store.settings import StoreSettings
 
-PATIENCE = 6  # election timeouts, for each wait
-FORCED_MS = 300_000  # then a force leader gives up: PD may have forgotten the recovery
+PATIENCE = 6  # limit for each wait, in election timeouts
+FORCED_MS = 300_000  # a force leader steps down after this long, in case PD has abandoned the recovery
 
 Work = Iterator[None]
 
 
 class RecoveryLine(Struct, frozen=True):
-    """A line for the log, with TiKV's message."""
+    """A log line that uses TiKV's wording."""
 
     message: str
     fields: dict[str, object] = field(default_factory=dict)
@@ -39,10 +38,10 @@ class RecoveryLine(Struct, frozen=True):
 
 
 class ReplicaControls(Struct, frozen=True):
-    """What only the store can do to its replicas."""
+    """Callbacks through which recovery asks the store to wake, create and destroy replicas."""
 
     wake: Callable[[Replica], None]
-    create: Callable[[Region, int], Replica]  # with the peer's id
+    create: Callable[[Region, int], Replica]  # takes the region and the peer id
     destroy: Callable[[Replica], None]
 
 
@@ -54,12 +53,12 @@ class StoreRecovery:
         self._replicas = replicas
         self._controls = controls
         self._work: Work | None = None
-        self._forced: dict[Replica, int] = {}  # since which tick
+        self._forced: dict[Replica, int] = {}  # replica -> tick at which it entered force-leader mode
         self._ticks = 0
-        self._patience = 0  # in ticks
+        self._patience = 0  # limit for each wait, in ticks
 
     def begin(self, plan: ForcePlan | RepairPlan) -> None:
-        """The work begins with the next tick."""
+        """Accept a recovery plan. Execution starts on the next tick."""
         self._log("Unsafe recovery, received a recovery plan")
         self._work = self._carry_out(plan)
 
@@ -130,7 +129,7 @@ class StoreRecovery:
             replica.raft.set_failed(frozenset())
 
     def _demote(self, replica: Replica, failed: frozenset[int]) -> Work:
-        """First a merge or a joint state has to end. One entry is under way at a time."""
+        """Demote the failed voters, after finishing any merge or joint state. Propose one entry at a time."""
         if not is_force_leader(replica):
             self._warn("Unsafe recovery, demoting failed voters failed, since this peer is not forced leader", replica)
         while is_force_leader(replica):
@@ -149,14 +148,14 @@ class StoreRecovery:
             yield
 
     def _give_up_merge(self, source: Replica) -> None:
-        """Only where the target cannot decide it any more. Other merges end as always."""
+        """Roll back a merge that the target region can no longer decide. Other merges finish normally."""
         assert source.merging is not None
         here = (replica.region for replica in live(self._replicas))
         if fate_of(source.region.id, source.merging, here) is MergeStatus.UNDECIDED:
             self._log("failed to schedule merge, rollback in force leader state", source)
             proposals.roll_back(source)
 
-    # ---- replicas that begin and end ----
+    # ---- creating and destroying replicas ----
 
     def _create(self, region: Region) -> Work:
         peer = region.peer_on(self._store_id)
@@ -168,7 +167,7 @@ class StoreRecovery:
             return
         replica = self._controls.create(region, peer.id)
         self._log("Unsafe recovery, creating a peer", replica)
-        while not replica.is_leader:  # then it is on disk
+        while not replica.is_leader:  # once elected, the replica is known to be persisted
             yield
 
     def _destroy(self, replica: Replica) -> Work:
@@ -179,7 +178,7 @@ class StoreRecovery:
         while self._replicas.get(replica.region.id) is replica:
             yield
 
-    # ---- the log ----
+    # ---- logging ----
 
     def _log(self, message: str, replica: Replica | None = None, **fields: object) -> None:
         self.on_line(RecoveryLine(message, fields if replica is None else fields | _named(replica)))
@@ -200,7 +199,7 @@ def _until_applied(replica: Replica) -> Work:
 
 
 def _demotions(replica: Replica, failed: frozenset[int]) -> tuple[PeerChange, ...]:
-    """Failed voters become learners. A force leader that is a learner becomes a voter."""
+    """Return the changes that demote the failed voters, and that promote the force leader if it is a learner."""
     voters = (peer for peer in replica.region.peers if peer.role is RegionPeerRole.VOTER)
     changes = [PeerChange(ChangeKind.ADD_LEARNER, peer) for peer in voters if peer.id in failed - {replica.me.id}]
     if replica.me.role is RegionPeerRole.LEARNER:

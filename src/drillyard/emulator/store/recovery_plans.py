@@ -1,4 +1,4 @@
-"""What PD asks of a store in one round of an unsafe recovery, and what the store reports."""
+"""The plans that PD sends to a store during unsafe recovery, and the replica states that the store reports."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from drillyard.wire import drillpb
 
 
 class ForcePlan(Struct, frozen=True):
-    """The replicas of these regions are to lead without the failed stores. Earlier force leaders stay."""
+    """A plan that makes this store the force leader of the given regions. Existing force leaders are kept."""
 
     step: int
     failed_stores: frozenset[int] = frozenset()
@@ -19,12 +19,15 @@ class ForcePlan(Struct, frozen=True):
 
 
 class RepairPlan(Struct, frozen=True):
-    """Changes of regions, or none. Afterwards no replica of the store is a force leader."""
+    """A plan that creates and destroys replicas and demotes failed voters.
+
+    The plan may be empty. It always ends force leadership for all replicas on the store.
+    """
 
     step: int
     creates: tuple[Region, ...] = ()
     tombstones: tuple[int, ...] = ()
-    demotes: tuple[tuple[int, frozenset[int]], ...] = ()  # a region, and its failed peers
+    demotes: tuple[tuple[int, frozenset[int]], ...] = ()  # (region id, ids of its failed peers)
 
 
 class ReplicaState(Struct, frozen=True):
@@ -32,7 +35,7 @@ class ReplicaState(Struct, frozen=True):
     hard_state: HardState
     last_index: int
     is_force_leader: bool
-    has_commit_merge: bool  # in its log, and not applied yet
+    has_commit_merge: bool  # the log has an unapplied CommitMerge
 
 
 def state_of(replica: Replica) -> ReplicaState:

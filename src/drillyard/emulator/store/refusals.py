@@ -1,4 +1,4 @@
-"""Why the command of a transaction is refused: one value for each kind of error that clients distinguish."""
+"""Errors for rejected transaction commands, with one class for each error that clients distinguish."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ class KeyIsLocked(Struct, frozen=True):
 
 
 class ConflictReason(Enum):
-    """The numbers are those of kvrpcpb.WriteConflict.Reason."""
+    """The cause of a write conflict. The values match kvrpcpb.WriteConflict.Reason."""
 
     OPTIMISTIC = 1
     PESSIMISTIC_RETRY = 2
@@ -25,7 +25,7 @@ class ConflictReason(Enum):
 
 
 class WriteConflict(Struct, frozen=True):
-    """Another transaction has committed since, or this one was rolled back."""
+    """Another transaction has committed a newer version of the key, or this transaction was rolled back."""
 
     key: bytes
     start_ts: int
@@ -71,7 +71,7 @@ class AlreadyCommitted(Struct, frozen=True):
 
 
 class TxnLockNotFound(Struct, frozen=True):
-    """The lock to commit is gone: the transaction was rolled back. Clients retry the whole transaction."""
+    """A commit found no lock because the transaction was rolled back. Clients retry the whole transaction."""
 
     key: bytes
     start_ts: int
@@ -79,16 +79,16 @@ class TxnLockNotFound(Struct, frozen=True):
 
 
 class LockLoss(Enum):
-    """How it is known that a pessimistic lock is lost, in TiKV's words."""
+    """The reason why a pessimistic lock was not found. The values are TiKV's names."""
 
-    TAKEN = "LockTsMismatch"  # another transaction has the key
+    TAKEN = "LockTsMismatch"  # another transaction holds the lock
     RENEWED = "LockForUpdateTsMismatch"
     KEY_CHANGED = "LockMissingAmendFail"
-    OTHER_KEY_CHANGED = "NonLockKeyConflict"  # one without a lock of its own, like an index entry
+    OTHER_KEY_CHANGED = "NonLockKeyConflict"  # conflict on a key that was never locked, such as an index entry
 
 
 class PessimisticLockNotFound(Struct, frozen=True):
-    """The prewrite relies on a pessimistic lock that is lost, and the key may have changed since."""
+    """The prewrite relies on a pessimistic lock that was lost, so the key may have changed."""
 
     key: bytes
     start_ts: int
@@ -96,7 +96,7 @@ class PessimisticLockNotFound(Struct, frozen=True):
 
 
 class Aborted(Struct, frozen=True):
-    """Everything that has no error field of its own: clients give up."""
+    """An error that has no dedicated protobuf field. Clients abort the transaction."""
 
     text: str
 

@@ -1,8 +1,8 @@
-"""A region as a store knows it: its key range, its epoch and its peers; and the effect of membership changes.
+"""Region metadata (key range, epoch and peers), and how splits and membership changes update it.
 
-Rules: values are immutable, a change gives a new `Region`. A peer id never comes back once it was given away, so it
-names one replica for ever. The Raft configuration is never stored: it follows from the peers and their roles. Key
-bounds are compared as plain bytes, and an empty end means "to the end of the key space". Nothing here knows Raft's log.
+All values are immutable, so each change returns a new `Region`. Peer ids are never reused. The Raft configuration is
+not stored but derived from the peers' roles. Keys are compared as raw bytes, and an empty end key means the end of
+the key space. This module is independent of the Raft log.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from drillyard.emulator.store.state import FAMILIES, Span
 
 
 class RegionPeerRole(IntEnum):
-    """The numbers are those of metapb.RegionPeerRole."""
+    """A peer's role in its region. The values match metapb.PeerRole."""
 
     VOTER = 0
     LEARNER = 1
@@ -37,7 +37,7 @@ class Peer(Struct, frozen=True, array_like=True):
 
 
 class Epoch(Struct, frozen=True, array_like=True, order=True):
-    """`version` counts changes of the range, `conf_ver` changes of the peers."""
+    """A region epoch. `version` counts key range changes, and `conf_ver` counts membership changes."""
 
     version: Uint = 0
     conf_ver: Uint = 0
@@ -49,18 +49,22 @@ class PeerChange(Struct, frozen=True):
 
 
 class ChangeRefused(Exception):
-    """The membership change does not fit the region as it is now."""
+    """Raised when a membership change or split is invalid for the region's current state."""
 
 
 class Region(Struct, frozen=True):
-    """A region without peers is one whose first snapshot has not arrived yet: epoch and range are hearsay."""
+    """A region's metadata.
+
+    A region without peers is uninitialised, which means that its first snapshot has not arrived. Its epoch and range
+    are then only hints from another peer's message.
+    """
 
     id: int
     start: bytes = b""
     end: bytes = b""
     epoch: Epoch = Epoch()
     peers: tuple[Peer, ...] = ()
-    absorbed: tuple[int, ...] = ()  # the regions that were merged into this one, sorted; ids never come back
+    absorbed: tuple[int, ...] = ()  # sorted ids of the regions merged into this one; ids are never reused
 
     @property
     def is_initialized(self) -> bool:
@@ -74,7 +78,7 @@ class Region(Struct, frozen=True):
         return key >= self.start and (not self.end or key < self.end)
 
     def clip(self, start: bytes, end: bytes) -> tuple[bytes, bytes]:
-        """The part of [start, end) that is this region's; both ends may come back equal to say "nothing"."""
+        """Return the intersection of [start, end) with the region's range. Both bounds are equal if it is empty."""
         low = max(start, self.start)
         high = min(end, self.end) if end and self.end else end or self.end
         return (low, high) if not high or low < high else (low, low)
@@ -96,20 +100,20 @@ class Region(Struct, frozen=True):
 
 
 class SplitIds(Struct, frozen=True):
-    """The ids that a new region gets when one is split; the peers' in the order of the old region's."""
+    """The ids for a region created by a split. `peer_ids` is in the same order as the parent region's peers."""
 
     region_id: int
     peer_ids: tuple[int, ...]
 
 
 def split_region(region: Region, keys: tuple[bytes, ...], parts: tuple[SplitIds, ...]) -> tuple[Region, ...]:
-    """The region cut at the keys: the new ones from the left, then the old one with the rightmost part."""
+    """Split the region at the keys and return the parts in key order. The last part keeps the original id."""
     if not keys or list(keys) != sorted(set(keys)) or len(keys) != len(parts):
-        raise ChangeRefused("the keys are not in order, or not as many as the new regions")
+        raise ChangeRefused("the split keys are not in order, or their count differs from the number of new regions")
     if not all(region.has_key(key) and key > region.start for key in keys):
-        raise ChangeRefused("a key to split at is not inside the region")
+        raise ChangeRefused("a split key is not inside the region")
     if any(len(part.peer_ids) != len(region.peers) for part in parts):
-        raise ChangeRefused("a new region has not as many peers as the old one")
+        raise ChangeRefused("each new region must have the same number of peers as its parent")
     epoch = replace(region.epoch, version=region.epoch.version + len(parts))
     starts = (region.start, *keys)
     made = tuple(
@@ -126,7 +130,7 @@ def split_region(region: Region, keys: tuple[bytes, ...], parts: tuple[SplitIds,
 
 
 def configuration_of(region: Region) -> Configuration:
-    """The voters, by the peers' roles. In a joint state the plain voters count on both sides."""
+    """Derive the Raft configuration from the peers' roles. In a joint state, ordinary voters are in both sets."""
     of_role = {role: frozenset(peer.id for peer in region.peers if peer.role is role) for role in RegionPeerRole}
     voters, demoting = of_role[RegionPeerRole.VOTER], of_role[RegionPeerRole.DEMOTING_VOTER]
     return Configuration(
@@ -142,20 +146,23 @@ def raft_change(changes: Iterable[PeerChange]) -> ConfigurationChange:
 
 
 def change_peers(region: Region, changes: tuple[PeerChange, ...]) -> Region:
-    """The region after the change: none leaves the joint state, one is simple, two or more enter a joint state."""
+    """Return the region with the membership changes applied.
+
+    A single change is applied directly. Two or more changes enter a joint state, and an empty tuple leaves it.
+    """
     if not changes:
         return _leave_joint(region)
     if region.is_joint:
-        raise ChangeRefused("the region is in a joint state; only leaving it is possible")
+        raise ChangeRefused("the region must leave its joint state before any other change")
     joint = len(changes) > 1
     touched = [change.peer.id for change in changes]
     if len(set(touched)) != len(touched):
-        raise ChangeRefused("two changes name the same peer")
+        raise ChangeRefused("two changes refer to the same peer")
     peers = list(region.peers)
     for change in changes:
         peers = _change_one(peers, change, joint)
     if not any(peer.role in (RegionPeerRole.VOTER, RegionPeerRole.INCOMING_VOTER) for peer in peers):
-        raise ChangeRefused("no voter would be left")
+        raise ChangeRefused("the change would leave no voter")
     epoch = replace(region.epoch, conf_ver=region.epoch.conf_ver + len(changes))
     return replace(region, peers=tuple(peers), epoch=epoch)
 
@@ -204,7 +211,10 @@ def _leave_joint(region: Region) -> Region:
 
 
 def scattered(region_id: int, salt: int = 0) -> int:
-    """A number that is as good as drawn by chance, and the same for everybody: PD gives region ids away in strides."""
+    """Return a pseudo-random 64-bit hash of the region id that is the same on every store.
+
+    The ids themselves are poorly distributed, because PD allocates them at regular intervals.
+    """
     mixed = (region_id * 0x9E3779B97F4A7C15 + salt * 0xC2B2AE3D27D4EB4F) & _MASK
     mixed = ((mixed ^ (mixed >> 30)) * 0xBF58476D1CE4E5B9) & _MASK
     mixed = ((mixed ^ (mixed >> 27)) * 0x94D049BB133111EB) & _MASK
@@ -212,5 +222,5 @@ def scattered(region_id: int, salt: int = 0) -> int:
 
 
 def spans_of(region: Region) -> tuple[Span, ...]:
-    """All that a region holds, family by family."""
+    """Return the region's key range as one span per column family."""
     return tuple(Span(region.start, region.end, family) for family in FAMILIES)

@@ -1,4 +1,7 @@
-"""Which regions of a store have to be measured again, and the results. `here` is its replicas, by region."""
+"""Track which regions need their size measured, and record the results.
+
+The `here` argument maps region ids to the store's replicas.
+"""
 
 from __future__ import annotations
 
@@ -9,7 +12,7 @@ from drillyard.emulator.store.replica import Replica, live
 
 
 def unmeasured(here: Mapping[int, Replica]) -> list[Region]:
-    """Regions whose size is no longer known well enough."""
+    """Return the regions led by this store whose size needs to be measured again."""
     return [
         replica.region
         for replica in live(here)
@@ -18,14 +21,14 @@ def unmeasured(here: Mapping[int, Replica]) -> list[Region]:
 
 
 def _is_unmeasured(replica: Replica) -> bool:
-    """A region that seems too large is measured after every bit of growth."""
+    """True if the size estimate is stale, or if the region appears oversized and has been written to again."""
     growth = replica.growth
     is_large = replica.settings.split.is_exceeded(growth.size, growth.keys)
     return growth.is_stale or (is_large and growth.drift > 0)
 
 
 def measured(here: Mapping[int, Replica], region_id: int, size: int, keys: int) -> None:
-    """The shell has counted what the region holds."""
+    """Record a region's size and key count, as measured by the I/O layer."""
     replica = here.get(region_id)
     if replica is not None:
         growth = replica.growth
@@ -33,6 +36,6 @@ def measured(here: Mapping[int, Replica], region_id: int, size: int, keys: int) 
 
 
 def lose_measures(here: Mapping[int, Replica]) -> None:
-    """Data went without the regions' logs: how large they are is not known any more."""
+    """Invalidate all size estimates, after data was deleted without going through Raft."""
     for replica in here.values():
         replica.growth.is_unknown = True

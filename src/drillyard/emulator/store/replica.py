@@ -1,15 +1,16 @@
-"""One replica: the peer of one region on one store, on top of one Raft node.
+"""A replica: one region's peer on one store, built on a Raft node.
 
-It turns requests into log entries and reads, and keeps what is still to be answered. The functions of `ready`,
-`applying`, `envelopes`, `reports` and `proposals` work on its fields.
+A replica turns requests into log entries and reads, and tracks them until they complete. The functions in `ready`,
+`applying`, `envelopes`, `reports` and `proposals` operate on its fields.
 
-Rules:
-- `NotLeader` is given only before something was proposed. When leadership is lost, every proposal still in the log is
-  answered `StaleCommand`: it may yet be applied. A read never has an effect, so an aborted one is `NotLeader`.
-- Reads are confirmed in batches by the leader's read-index and answered once that index is applied, under the range
-  that the reader knew. While the leader has a lease, a read needs no round (see `lease`).
-- While a snapshot is being installed the replica gives no `Ready`.
-- It keeps no file, and no clock but that of its lease. Requests carry a ticket that means something to the shell only.
+- A write fails with `NotLeader` only if it was never proposed. When leadership is lost, pending proposals fail with
+  `StaleCommand`, because they may still be applied. Aborted reads fail with `NotLeader`, because they have no side
+  effects.
+- Reads are confirmed in batches with a read index. They are served once that index is applied, if the key range is
+  unchanged. A leader with a valid lease skips the confirmation (see `lease`).
+- A replica produces no `Ready` while it is installing a snapshot.
+- A replica does no I/O and uses a clock only for its lease. Each request has an opaque *ticket*, which the I/O layer
+  uses to deliver the response.
 """
 
 from __future__ import annotations
@@ -67,7 +68,7 @@ from drillyard.emulator.store.upkeep import (
 )
 from drillyard.emulator.store.write_queue import WriteQueue
 
-_SNAPSHOT = MessageKind.SNAPSHOT  # Python 3.11 takes ten times as long for the member of an enum
+_SNAPSHOT = MessageKind.SNAPSHOT  # cached, because enum member lookup is ten times slower on Python 3.11
 
 
 class Replica:
@@ -88,27 +89,28 @@ class Replica:
         self.writes = WriteQueue()
         self._lease = LeaderLease(now)
         self.reads = ReadQueue(self._lease)
-        self._read_tick: int | None = None  # of the last read
-        self.asked_to_merge: tuple[int, int] = (0, 0)  # the source and the tick when its CommitMerge was proposed
+        self._read_tick: int | None = None  # tick of the last read
+        self.asked_to_merge: tuple[int, int] = (0, 0)  # (source region id, tick) of the last CommitMerge proposal
         self.compaction_asked = 0
-        # For `ready` and `envelopes`:
-        self.has_led = False  # at the last turn
+        # State used by the `ready` and `envelopes` modules:
+        self.has_led = False  # whether this replica was the leader when its output was last processed
         self.is_record_due = not region.is_initialized
-        self.is_new = False  # an empty region of an unsafe recovery, of which nothing is written yet
-        self.incoming: Region | None = None  # of a snapshot
-        self.extra: list[Envelope] = []  # messages that do not come from Raft
+        self.is_new = False  # created empty by unsafe recovery and not yet persisted
+        self.incoming: Region | None = None  # region metadata from a received snapshot
+        self.extra: list[Envelope] = []  # outgoing messages that the Raft node did not generate
         self.known_peers: dict[int, Peer] = {}
-        # For `applying`:
-        self.backlog: deque[LogEntry] = deque()  # committed, and not applied yet
-        self.execution: TxnExecution | None = None  # of the first entry of the backlog, when it takes several turns
-        self.is_held = False  # by a merge whose source has not come to its end here
+        # State used by the `applying` module:
+        self.backlog: deque[LogEntry] = deque()  # entries that are committed but not yet applied
+        # the partly executed transaction command at the head of the backlog
+        self.execution: TxnExecution | None = None
+        self.is_held = False  # a CommitMerge is waiting for the local source replica to apply PrepareMerge
         self.compact_to = 0
-        self.made: list[NewReplica] = []  # by a split
+        self.made: list[NewReplica] = []  # replicas created by a split
         self.merged: list[tuple[Region, int]] = []
-        # For `reports`:
+        # State used by the `reports` module:
         self.reported: object = None
         self.has_reported_down = False
-        self.has_reported_pending = False  # PD waits for the report that the peer has caught up
+        self.has_reported_pending = False  # the last report had pending peers, so PD is waiting for an update
 
     # ---- requests ----
 
@@ -118,7 +120,7 @@ class Replica:
 
     @property
     def awaits_install(self) -> bool:
-        """A snapshot has come and is not taken up yet."""
+        """True if a snapshot has been received but its installation has not started."""
         return self.incoming is not None
 
     @property
@@ -126,7 +128,10 @@ class Replica:
         return self.region.peer(self.raft.leader) if self.raft.leader else None
 
     def write(self, ticket: object, context: Context, command: Proposal) -> RegionError | None:
-        """None: the answer comes with a later `ready`. An error: nothing was proposed."""
+        """Queue a write and return None. Its outcome is delivered later, with the ticket.
+
+        If an error is returned instead, nothing was proposed.
+        """
         if context.version != self.region.epoch.version:
             return EpochNotMatch((self.region,))
         if self.merging is not None:
@@ -138,7 +143,7 @@ class Replica:
         if len(data) > self.settings.max_entry_bytes:
             return RaftEntryTooLarge(self.region.id, len(data))
         if self.writes.size + len(data) > self.settings.max_pending_bytes and not self.writes.is_empty:
-            return ServerIsBusy("too many writes wait to be applied", backoff_ms=100)
+            return ServerIsBusy("too many writes are waiting to be applied", backoff_ms=100)
         try:
             self.writes.add(self.raft, ticket, data, may_share=isinstance(command, Write))
         except ProposalDropped:
@@ -152,7 +157,10 @@ class Replica:
             box.answers += self.writes.refuse_gathered(self._not_leader())
 
     def _not_leader(self) -> NotLeader:
-        """A leader refuses while leadership is on its way to another peer, which may not know it yet."""
+        """Build a `NotLeader` error.
+
+        During a leader transfer the error has no leader hint, because the transferee may not have taken over yet.
+        """
         return NotLeader(self.region.id, None if self.is_leader else self.leader)
 
     @property
@@ -160,7 +168,7 @@ class Replica:
         return self._lease.holds(self.raft)
 
     def is_readable(self, context: Context) -> bool:
-        """Whether the state may be read at once: under the lease, and with all that is committed applied.
+        """True if a read can be served immediately: the lease is valid and all committed entries are applied.
 
         Each call counts as a read for `was_read_lately`.
         """
@@ -170,7 +178,7 @@ class Replica:
         return is_current and self._lease.holds(raft) and raft.applied >= raft.commit
 
     def read(self, ticket: object, context: Context) -> Readable | RegionError | None:
-        """None: the ticket is answered by a later `ready`."""
+        """Start a read. Return its outcome, or None if the read was queued and will complete later."""
         if context.version != self.region.epoch.version:
             return EpochNotMatch((self.region,))
         if self.merging is not None:
@@ -184,14 +192,14 @@ class Replica:
         return None
 
     def read_at(self, ticket: object, context: Context, index: int) -> RegionError | None:
-        """Reads this replica, whoever leads, when it has applied the entry that the leader named for the request."""
+        """Queue a replica read, which completes once the read index obtained from the leader is applied locally."""
         if context.version != self.region.epoch.version:
             return EpochNotMatch((self.region,))
         self.reads.add_at(ticket, context.version, index)
         return None
 
     def recent(self) -> set[int]:
-        """Peers that could commit an entry at once, this one included."""
+        """Return the ids of the peers that are responsive and need no snapshot, including this peer."""
         return recent_peers(self.raft, self.watch, self.settings.raft.election_ticks)
 
     # ---- time and messages ----
@@ -207,10 +215,11 @@ class Replica:
             self._contact_peers()
 
     def _contact_peers(self) -> None:
-        """Without a leader for long: it may have been removed and not know it, and whoever does know will say so.
+        """Probe the other peers to find out whether this leaderless replica has been removed from the region.
 
-        A voter finds out when it asks for votes. A learner never asks, so all send an answer to a heartbeat that nobody
-        sent, in a term long past: Raft makes nothing of it.
+        A peer that knows of the removal responds to any message with a removal notice. A voter's vote requests would
+        trigger that, but a learner sends none. The probe is therefore a heartbeat reply with term 0, which Raft
+        ignores.
         """
         others = {peer.id: peer for peer in (*self.region.peers, *self.known_peers.values()) if peer.id != self.me.id}
         for peer in others.values():
@@ -227,14 +236,20 @@ class Replica:
 
     @property
     def was_read_lately(self) -> bool:
-        """Whether its lease is worth renewing. The last promise ends before the region may sleep."""
+        """True if the replica was read recently enough for its lease to be worth renewing.
+
+        Renewal stops early enough for the followers' lease promises to expire before the region can hibernate.
+        """
         if self._read_tick is None:
             return False
         options = self.settings.raft
         return self.watch.ticks - self._read_tick <= options.election_ticks - options.promise_ticks
 
     def accept_heartbeat(self, envelope: Envelope, *, promises: bool) -> bool:
-        """False: nothing has changed, and the envelope is to be taken as an ordinary one."""
+        """Try to handle a batched heartbeat on the fast path.
+
+        Return False, without changing anything, if it must be handled as an ordinary Raft message.
+        """
         if envelope.to.id != self.me.id or envelope.epoch != self.region.epoch or envelope.message is None:
             return False
         if self.rest.is_asleep or self.is_installing or self.is_destroyed:
@@ -255,7 +270,7 @@ class Replica:
 
     @property
     def is_idle(self) -> bool:
-        """Whether nobody waits for anything that this replica has to do or to say, beside Raft."""
+        """True if the replica has no pending requests, output or state changes outside its Raft node."""
         is_waited_for = not (self.writes.is_empty and self.reads.is_empty)
         has_something = self.is_record_due or self.extra or self.made or self.backlog or self.has_led != self.is_leader
         is_changing = self.is_installing or self.is_destroyed or self.awaits_install or self.merging is not None
@@ -289,7 +304,7 @@ class Replica:
         )
 
     def resume(self) -> None:
-        """Try again to apply entries that were held."""
+        """Allow entries that were blocked by a merge to be retried."""
         self.is_held = False
 
     def installed(self, number: int) -> None:

@@ -1,4 +1,4 @@
-"""A leader's report to PD about its region, and when one is due at once."""
+"""Build the region heartbeats that a leader sends to PD, and decide when to send one immediately."""
 
 from __future__ import annotations
 
@@ -18,7 +18,10 @@ from drillyard.emulator.store.upkeep import (
 
 
 def check_report_after(replica: Replica, work: RegionReady, box: Outbox) -> None:
-    """Most work changes nothing that PD decides by. A peer that is down, or no longer, is noticed by a tick."""
+    """Check whether a region heartbeat is due, but only if `work` could affect PD's scheduling.
+
+    Peers that go down or come back are detected on ticks instead.
+    """
     if replica.has_led and (
         work.has_record or work.compact_to or replica.has_reported_pending or replica.reported is None
     ):
@@ -35,7 +38,7 @@ def check_down_peers(replica: Replica, box: Outbox) -> None:
 
 
 def check_report(replica: Replica, box: Outbox) -> None:
-    """Asks for a heartbeat to PD at once if anything that PD decides by has changed."""
+    """Request an immediate region heartbeat if the term, region, pending peers or down peers have changed."""
     if replica.is_destroyed or not replica.has_led or not replica.is_leader:
         return
     pending = tuple(peer.id for peer in pending_peers(replica.region, replica.raft))
@@ -48,7 +51,10 @@ def check_report(replica: Replica, box: Outbox) -> None:
 
 
 def report(replica: Replica, *, may_be_candidate: bool = False) -> RegionReport | None:
-    """None unless it leads, or is about to. The written bytes and keys are those since the last report."""
+    """Build a region heartbeat and reset the counters for written bytes and keys.
+
+    Return None unless the replica is the leader, or `may_be_candidate` is set and the region has no leader.
+    """
     is_candidate = may_be_candidate and not replica.raft.leader
     if not (replica.is_leader or is_candidate) or not replica.region.is_initialized:
         return None

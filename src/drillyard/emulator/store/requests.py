@@ -1,4 +1,4 @@
-"""Clients' requests to a store: find the replica, check the request's context, and pass it on or refuse it."""
+"""Validate the context of each client request and route it to the right replica."""
 
 from __future__ import annotations
 
@@ -30,7 +30,10 @@ Result = TypeVar("Result")
 
 
 class Requests:
-    """`touched` and `mark_if_due` are the store's: they schedule a replica's next turn."""
+    """Routes client requests to a store's replicas.
+
+    The store supplies `touched` and `mark_if_due`, which schedule a replica for processing.
+    """
 
     def __init__(
         self,
@@ -47,7 +50,10 @@ class Requests:
         self._mark_if_due = mark_if_due
 
     def write(self, ticket: object, context: Context, command: Proposal) -> RegionError | None:
-        """None: the ticket is answered by a later `ready`. An error: nothing was proposed."""
+        """Queue a write and return None. `Store.ready` delivers its outcome later.
+
+        If an error is returned instead, nothing was proposed.
+        """
         replica = self._replica_for(context)
         if not isinstance(replica, Replica):
             return replica
@@ -58,7 +64,7 @@ class Requests:
         return self.with_neighbours(error)
 
     def read(self, ticket: object, context: Context) -> Readable | RegionError | None:
-        """None: the ticket is answered by a later `ready`, with `Readable` or an error."""
+        """Start a read. Return its outcome, or None if `Store.ready` will deliver the outcome later."""
         replica = self._replica_for(context)
         if not isinstance(replica, Replica):
             return replica
@@ -71,7 +77,7 @@ class Requests:
         return outcome
 
     def readable(self, context: Context) -> Region | None:
-        """The region, if it may be read at once. Otherwise `read` says why not, or when."""
+        """Return the region if it can be read immediately. Otherwise return None, and the caller should use `read`."""
         replica = self._replica_for(context)
         if not isinstance(replica, Replica) or not replica.is_readable(context):
             return None
@@ -79,7 +85,7 @@ class Requests:
         return replica.region
 
     def read_at(self, ticket: object, context: Context, index: int) -> RegionError | None:
-        """The same from this store's own replica, which need not lead, once it has applied the entry of this index."""
+        """Queue a read on the local replica, which may be a follower. It completes once `index` is applied."""
         replica = self._replica_for(context, may_follow=True)
         if not isinstance(replica, Replica):
             return replica
@@ -88,14 +94,14 @@ class Requests:
         return self.with_neighbours(error)
 
     def leader_for(self, context: Context) -> Peer | RegionError:
-        """Whom a replica asks before it is read itself."""
+        """Return the leader from which a follower read must request its read index."""
         replica = self._replica_for(context, may_follow=True)
         if not isinstance(replica, Replica):
             return replica
         return replica.leader or NotLeader(context.region_id)
 
     def refusal(self, context: Context) -> RegionError | None:
-        """The error that a request with this context would get now, if any."""
+        """Return the error that a request with this context would get now, or None."""
         replica = self._replica_for(context)
         if not isinstance(replica, Replica):
             return replica
@@ -104,7 +110,7 @@ class Requests:
         return None
 
     def missing(self, region: Region) -> RegionError | None:
-        """Why data of the region, as it was known, may not be read here any longer; None if it is all here."""
+        """Return an error if this version of the region is no longer fully readable on this store, or else None."""
         replica = self._replicas.get(region.id)
         if replica is None or replica.is_destroyed:
             return RegionNotFound(region.id)
@@ -115,7 +121,10 @@ class Requests:
         return None
 
     def check(self, context: Context, conf_ver: int) -> Region | RegionError:
-        """The region, if this store leads it and the request knows it as it is: for requests that change a region."""
+        """Validate a request that modifies a region.
+
+        Return the region if this store leads it and the epoch matches.
+        """
         replica = self._replica_for(context)
         if not isinstance(replica, Replica):
             return replica
@@ -140,7 +149,10 @@ class Requests:
         return replica
 
     def with_neighbours(self, outcome: Result) -> Result | EpochNotMatch:
-        """A client whose region changed its range gets all regions here that took part of it over."""
+        """Add the adjacent local regions to an `EpochNotMatch` error, and return any other outcome unchanged.
+
+        This tells the client which regions have taken over parts of the old key range.
+        """
         if not isinstance(outcome, EpochNotMatch):
             return outcome
         known = {region.id for region in outcome.regions}

@@ -1,13 +1,14 @@
-"""The requests of other clients about a transaction: find out its state, end it, and delete old versions.
+"""Transaction status checks, lock resolution and MVCC garbage collection.
 
-A client that meets a lock asks for the state of its primary (`check_txn_status`) and then resolves the lock by the
-answer. The primary decides alone, and checking it can decide it: an expired lock is rolled back, and where there is
-neither a lock nor a record, a protected rollback is written, so that the answer stays true. An asynchronous commit is
-decided by all its keys: the client asks for the others too (`check_secondary_locks`). Garbage collection keeps, at and
-below a safe point, one version of each key: the one that a reader at the safe point sees.
+A client that encounters a lock queries the status of its primary (`check_txn_status`) and resolves the lock
+accordingly. The check itself can decide the outcome. An expired primary lock is rolled back. If the primary has
+neither a lock nor a write record, a protected rollback is written so that the transaction can never commit. The
+outcome of an async commit depends on all its keys, so the client also calls `check_secondary_locks`.
 
-Rules: those of `percolator`. Locks at or below the safe point must have been resolved before garbage is collected; a
-key that still has one is left alone.
+Of a key's versions at or before the safe point, garbage collection keeps only the one that is visible at the safe
+point. Locks at or before the safe point must be resolved first, and keys that still have such a lock are skipped.
+
+The rules listed in `percolator` apply here too.
 """
 
 from __future__ import annotations
@@ -31,11 +32,11 @@ from drillyard.emulator.store.mvcc import (
 from drillyard.emulator.store.percolator import collapse, commit, forbid, has_expired, roll_back, roll_back_lock
 from drillyard.emulator.store.refusals import AlreadyCommitted, PrimaryMismatch, TxnNotFound, TxnRefused
 
-# ---- the state of a transaction ----
+# ---- transaction status ----
 
 
 class TxnStatusAction(Enum):
-    """The result of a check. The numbers are those of kvrpcpb.Action."""
+    """The action that a status check took. The values match kvrpcpb.Action."""
 
     NONE = 0
     TTL_EXPIRE_ROLLBACK = 1
@@ -46,7 +47,7 @@ class TxnStatusAction(Enum):
 
 
 class TxnStatus(Struct, frozen=True):
-    """Alive while it has a lock; else committed at `commit_ts`, or rolled back if that is 0."""
+    """A transaction's status: running if `lock` is set, committed if `commit_ts` is set, and otherwise rolled back."""
 
     lock: Lock | None = None
     commit_ts: int = 0
@@ -59,7 +60,7 @@ class StatusCheck(Struct, frozen=True):
     rolls_back_if_missing: bool = False
     resolves_pessimistic_lock: bool = False
     verifies_primary: bool = False
-    forces_two_phases: bool = False  # the client knows that an asynchronous commit fell back
+    forces_two_phases: bool = False  # the client knows that the async commit fell back to two-phase commit
 
 
 def check_txn_status(draft: Draft, key: bytes, check: StatusCheck) -> TxnStatus:
@@ -69,16 +70,17 @@ def check_txn_status(draft: Draft, key: bytes, check: StatusCheck) -> TxnStatus:
     if check.verifies_primary and plain_of(key) != present.primary:
         if check.resolves_pessimistic_lock or present.kind is not LockKind.PESSIMISTIC:
             raise TxnRefused(PrimaryMismatch(key, present))
-        # A prewritten lock names this key as the primary, so this is the right one, and its lock is of an earlier try.
+        # A prewrite lock points to this key, so it really is the primary. Its pessimistic lock is left over from an
+        # earlier attempt.
         status = _check_missing(draft, key, None, check)
         draft.release(key)
         return status
     if present.is_async and not check.forces_two_phases:
-        return TxnStatus(present)  # its secondaries decide
+        return TxnStatus(present)  # the outcome depends on the secondary locks
     if present.kind is LockKind.PESSIMISTIC:
         ended = _status_of(draft.fate(key))
         if ended is not None:
-            draft.release(key)  # taken by a late request
+            draft.release(key)  # the lock was acquired by a delayed request
             return ended
     if has_expired(present, check.current_ts):
         if check.resolves_pessimistic_lock and present.kind is LockKind.PESSIMISTIC:
@@ -90,7 +92,7 @@ def check_txn_status(draft: Draft, key: bytes, check: StatusCheck) -> TxnStatus:
 
 
 def _status_of(fate: TxnRecord) -> TxnStatus | None:
-    """None: nothing is recorded."""
+    """Convert a commit or rollback record to a status. Return None if there is neither."""
     if fate.is_committed:
         assert fate.version is not None
         return TxnStatus(commit_ts=fate.version.commit_ts)
@@ -98,7 +100,10 @@ def _status_of(fate: TxnRecord) -> TxnStatus | None:
 
 
 def _push(draft: Draft, key: bytes, lock: Lock, check: StatusCheck) -> TxnStatus:
-    """A reader need not wait for a transaction that can only commit after it. 0: its client does not allow that."""
+    """Push the lock's `min_commit_ts` past the reader's timestamp, so that the reader does not have to wait.
+
+    A `min_commit_ts` of 0 means that the lock's owner does not allow pushing.
+    """
     caller = check.caller_start_ts
     if lock.min_commit_ts and caller != MAX_TS and caller >= lock.min_commit_ts:
         lock = replace(lock, min_commit_ts=max(caller + 1, check.current_ts))
@@ -120,7 +125,7 @@ def _check_missing(draft: Draft, key: bytes, foreign: Lock | None, check: Status
 
 
 def heart_beat(draft: Draft, key: bytes, advised_ttl_ms: int) -> int:
-    """Lets the primary's lock live longer; the answer is how long it does."""
+    """Extend the primary lock's TTL and return the resulting TTL in milliseconds."""
     lock = draft.own_lock(key)
     if lock is None:
         raise TxnRefused(TxnNotFound(key, draft.start_ts))
@@ -130,14 +135,17 @@ def heart_beat(draft: Draft, key: bytes, advised_ttl_ms: int) -> int:
 
 
 class Secondaries(Struct, frozen=True):
-    """All the locks, or a commit, or (with neither) a rollback."""
+    """The result of CheckSecondaryLocks: all the locks, or a commit timestamp, or neither after a rollback."""
 
     locks: tuple[tuple[bytes, Lock], ...] = ()
     commit_ts: int = 0
 
 
 def check_secondary_locks(draft: Draft, keys: tuple[bytes, ...]) -> Secondaries:
-    """Whether all of these keys were prewritten; a key that was not is never going to be."""
+    """Check whether all the keys were prewritten.
+
+    The first key that is neither prewritten nor committed is rolled back, so that a delayed prewrite cannot succeed.
+    """
     locks: list[tuple[bytes, Lock]] = []
     for key in keys:
         present = lock_on(draft.reading, key)
@@ -156,11 +164,11 @@ def check_secondary_locks(draft: Draft, keys: tuple[bytes, ...]) -> Secondaries:
     return Secondaries(tuple(locks))
 
 
-# ---- resolving ----
+# ---- lock resolution ----
 
 
 def resolve(draft: Draft, key: bytes, commit_ts: int) -> None:
-    """Ends the transaction on a key whose lock somebody has met: commits it, or with 0 rolls it back."""
+    """Resolve the transaction's lock on the key: commit it, or roll it back if `commit_ts` is 0."""
     if commit_ts:
         commit(draft, key, commit_ts)
     else:
@@ -168,13 +176,13 @@ def resolve(draft: Draft, key: bytes, commit_ts: int) -> None:
 
 
 def resolve_if_locked(draft: Draft, key: bytes, commit_ts: int) -> None:
-    """The same for a lock that was found by a scan and may be gone by now."""
+    """Resolve a lock that a scan found, unless it has been released since."""
     if draft.own_lock(key) is not None:
         resolve(draft, key, commit_ts)
 
 
 def clean_up(draft: Draft, key: bytes, current_ts: int) -> int:
-    """Rolls back a transaction whose lock has expired; a commit that was there before is the answer instead."""
+    """Roll back a transaction whose lock has expired. Return 0, or the commit timestamp if it already committed."""
     try:
         roll_back(draft, key, current_ts=current_ts, is_protected=True)
     except TxnRefused as refused:
@@ -184,11 +192,11 @@ def clean_up(draft: Draft, key: bytes, current_ts: int) -> int:
     return 0
 
 
-# ---- garbage ----
+# ---- garbage collection ----
 
 
 def collect_garbage(draft: Draft, key: bytes, safe_point: int) -> None:
-    """Drops what no reader at or after the safe point can see."""
+    """Delete the key's versions that are invisible to all readers at or after the safe point."""
     lock = lock_on(draft.reading, key)
     if lock is not None and lock.start_ts <= safe_point:
         return

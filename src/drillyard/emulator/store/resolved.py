@@ -1,8 +1,12 @@
-"""Which entry a replica must have applied before its locks show every transaction that can commit by some time. Pure.
+"""Find the log index that a replica must apply before it can advance its resolved timestamp.
 
-All stores are asked for the positions of their replicas, after they have registered the timestamp as read. A leader is
-confirmed when a quorum knows no later term. A later leader then asks PD for a later timestamp before it chooses any. So
-what can commit by the timestamp is in the entries that the confirmed leader has committed. No region is woken for this.
+Once that index is applied, the replica's locks reveal every transaction that can still commit at or before the
+timestamp.
+
+Each store first records the timestamp as a read and then reports the Raft positions of its replicas. A leader is
+confirmed if a quorum has seen no later term. Any future leader fetches a newer timestamp from PD before it chooses
+commit timestamps, so the confirmed leader's commit index covers all such transactions. Hibernating regions are not
+woken.
 """
 
 from __future__ import annotations
@@ -26,7 +30,10 @@ def position_of(replica: Replica) -> drillpb.PeerPosition:
 
 
 def needed_index(replica: Replica, positions: Mapping[int, drillpb.PeerPosition]) -> int | None:
-    """None if no leader of the region, as it is here, is confirmed. `positions` are by peer."""
+    """Return the confirmed leader's commit index, or None if no leader with the replica's epoch is confirmed.
+
+    `positions` is keyed by peer id.
+    """
     epoch = replica.region.epoch
     known = [positions[peer.id] for peer in replica.region.peers if peer.id in positions]
     for leader in known:

@@ -1,10 +1,10 @@
-"""As of which timestamps a replica may be read without its leader: stale reads.
+"""Safe timestamps, up to which a replica can serve stale reads without contacting its leader.
 
-A region's leader names a safe timestamp together with a log entry: nothing will ever be committed at or before the
-timestamp that the entries up to this one do not show. A replica that has applied the entry may be read as of the safe
-timestamp, and of all earlier ones, whoever leads by then.
+The leader publishes a safe timestamp together with a log index. Every commit at or before the timestamp is reflected
+in the log up to that index. A replica that has applied the index can serve reads at or before the timestamp, even if
+the leader has since changed.
 
-The timestamps are kept up only for regions that somebody reads so. Pure: time is an argument.
+Safe timestamps are maintained only for regions that receive stale reads.
 """
 
 from __future__ import annotations
@@ -13,14 +13,14 @@ from collections.abc import Iterable
 
 from msgspec import Struct
 
-KEPT_S = 300.0  # after the last stale read
+KEPT_S = 300.0  # how long a region is tracked after its last stale read
 
 
 class _RegionTimestamps(Struct):
-    version: int  # of the region's range
+    version: int  # the region's epoch version
     used_s: float
-    ts: int = 0  # in effect
-    next_ts: int = 0  # in effect from the entry `next_index` on
+    ts: int = 0  # the current safe timestamp
+    next_ts: int = 0  # becomes the safe timestamp once `next_index` is applied
     next_index: int = 0
 
 
@@ -29,7 +29,7 @@ class SafeTimestamps:
         self._regions: dict[int, _RegionTimestamps] = {}
 
     def use(self, region_id: int, version: int, now_s: float) -> bool:
-        """Somebody reads the region; whether its timestamp has to be asked for now."""
+        """Record a stale read. Return True if the region is newly tracked, so its safe timestamp must be fetched."""
         known = self._regions.get(region_id)
         if known is None or known.version != version:
             self._regions[region_id] = _RegionTimestamps(version, now_s)
@@ -38,13 +38,17 @@ class SafeTimestamps:
         return False
 
     def learn(self, region_id: int, version: int, ts: int, index: int) -> None:
-        """A newer one waits until the last is in effect, so that a replica that lags behind gets on, too."""
+        """Record a safe timestamp that takes effect once `index` is applied.
+
+        The update is ignored while an earlier one is pending. Otherwise a lagging replica would never reach the
+        index.
+        """
         known = self._regions.get(region_id)
         if known is not None and known.version == version and known.ts == known.next_ts and ts > known.ts:
             known.next_ts, known.next_index = ts, index
 
     def get(self, region_id: int, version: int, applied: int) -> int:
-        """0: none yet."""
+        """Return the region's safe timestamp, or 0 if it has none yet."""
         known = self._regions.get(region_id)
         if known is None or known.version != version:
             return 0
@@ -53,7 +57,7 @@ class SafeTimestamps:
         return known.ts
 
     def in_use(self, now_s: float) -> Iterable[tuple[int, int]]:
-        """The regions, with their versions, whose timestamps should go on."""
+        """Drop the regions without recent stale reads, and return (region id, version) for the remaining ones."""
         for region_id in [one for one, known in self._regions.items() if known.used_s + KEPT_S < now_s]:
             del self._regions[region_id]
         return [(region_id, known.version) for region_id, known in self._regions.items()]

@@ -1,4 +1,4 @@
-"""How a store behaves. Times are in ticks unless the name says otherwise."""
+"""Store settings. Durations are in ticks unless the name has another unit."""
 
 from __future__ import annotations
 
@@ -15,16 +15,16 @@ class StoreSettings(Struct, frozen=True):
     tick_ms: int = 1000
     max_peer_down_s: int = 600
     log_gc_ticks: int = 3
-    log_gc_threshold: int = 50  # entries that every peer has before they are forgotten
-    log_gc_count_limit: int = 16384  # a longer log does not wait for peers that are silent
+    log_gc_threshold: int = 50  # compact the log once this many entries are replicated to every peer
+    log_gc_count_limit: int = 16384  # above this many entries, compaction stops waiting for unresponsive peers
     log_gc_bytes_limit: int = 16 << 20
     max_entry_bytes: int = 8 << 20
-    max_pending_bytes: int = 32 << 20  # proposed and not applied; beyond it the store is busy
-    max_lease_ms: int = 9000  # no lease is longer, whatever the election timeout allows
-    hibernate: bool = False  # settled regions sleep
-    merge_log_gap: int = 10  # entries that some peer of a region may lack when the region is to be merged
+    max_pending_bytes: int = 32 << 20  # limit on unapplied writes; further writes get ServerIsBusy
+    max_lease_ms: int = 9000  # upper bound on the leader lease, regardless of the election timeout
+    hibernate: bool = False  # let idle regions hibernate
+    merge_log_gap: int = 10  # maximum number of entries by which a peer may lag when a merge starts
     merge_check_ticks: int = 10
-    leader_missing_ticks: int = 7200  # after which PD is asked whether the peer is still one
+    leader_missing_ticks: int = 7200  # after this long without a leader, check with PD whether the peer was removed
     split: SplitLimits = field(default_factory=SplitLimits)
 
     @property

@@ -1,16 +1,15 @@
-"""The heartbeats of all awake regions that a store leads: one message to each other store, and one reply.
+"""Batch the Raft heartbeats of all awake leaders into one message and one reply per destination store.
 
-A heartbeat of its own costs two messages, and a `Ready` on both sides. With hundreds of regions that is more than their
-requests cost.
+An individual heartbeat costs two messages and a `Ready` on each side. With hundreds of regions, that exceeds the cost
+of serving client requests.
 
-Rules:
-- A follower that knows the sender as its leader is only named in the reply. Any other replica takes the heartbeat as an
-  ordinary message, and answers by itself.
-- Heartbeats renew the leases of regions that were read lately. Who is named in the reply has then made the same promise
-  as in a round of reads (see `lease`).
-- A reply repeats when the heartbeats were sent, and names the term of each follower. So the sender keeps nothing, and a
-  late or doubled reply cannot make a lease longer. A leader that restarts has another term.
-- A leader that asks its peers to sleep sends its own heartbeats.
+- A follower that already recognises the sender as its leader is simply listed in the batched reply. Any other replica
+  handles the heartbeat as an ordinary message and replies individually.
+- Heartbeats renew the leases of recently read regions. Each follower listed in the reply then makes the same promise
+  as in a read-index round (see `lease`).
+- The reply echoes the send time and includes each follower's term. The sender therefore keeps no state, and a late or
+  duplicate reply cannot extend a lease. After a restart, a leader has a different term.
+- A leader that is requesting hibernation sends individual heartbeats.
 """
 
 from __future__ import annotations
@@ -25,13 +24,13 @@ from drillyard.emulator.store.envelopes import take_heartbeats
 from drillyard.emulator.store.messages import Envelope
 from drillyard.emulator.store.replica import Replica
 
-MAX_HEARTBEATS = 256  # in one message, which is handled without a pause
+MAX_HEARTBEATS = 256  # limit per message, because a message is handled without yielding
 
 
 class SharedHeartbeats(Struct, frozen=True, array_like=True, tag=3):
-    sender: Uint  # stores
+    sender: Uint  # `sender` and `to` are store ids
     to: Uint
-    asked_at: float | None  # on the sender's clock; None: no promise is asked for
+    asked_at: float | None  # send time on the sender's clock, or None if no lease renewal is requested
     envelopes: tuple[Envelope, ...]
 
 
@@ -39,11 +38,11 @@ class HeartbeatReplies(Struct, frozen=True, array_like=True, tag=4):
     sender: Uint
     to: Uint
     asked_at: float | None
-    followers: tuple[tuple[Uint, Uint, Uint], ...]  # region, peer, term
+    followers: tuple[tuple[Uint, Uint, Uint], ...]  # (region id, peer id, term)
 
 
 def gather_heartbeats(store_id: int, replicas: Iterable[Replica], now: float) -> list[SharedHeartbeats]:
-    """Takes the heartbeats of those that lead, before they tick."""
+    """Collect the leaders' heartbeats into batches by destination store. Call this before ticking the replicas."""
     gathered: dict[tuple[int, float | None], list[Envelope]] = defaultdict(list)
     for replica in replicas:
         if replica.raft.is_leader and not (replica.rest.is_asking or replica.is_destroyed):

@@ -1,15 +1,16 @@
-"""How slow a store's disk is, from 1 to 100, by TiKV's rule. Pure.
+"""TiKV's slow score, which rates a store's disk from 1 (healthy) to 100 (slow).
 
-TiKV inspects its log's writer once in each `raftstore.inspect-interval`. An inspection times out if it still waits for
-the disk at the next one. After 30 inspections, timeouts raise the score, and double it if they were a tenth. Rounds
-without any take it from 100 back to 1 in five minutes.
+TiKV inspects its Raft log writer every `raftstore.inspect-interval`. An inspection times out if it is still waiting
+for the disk when the next one starts. After each round of 30 inspections, timeouts raise the score, and double it if
+at least 10% timed out. Without timeouts, the score falls from 100 to 1 in five minutes.
 
-Here no timer runs for single inspections: a sync counts as one timeout for each whole interval that it lasts.
+The emulator runs no individual inspections. Instead, an fsync counts as one timeout for each full interval that it
+takes.
 """
 
 from __future__ import annotations
 
-INSPECTIONS = 30  # of a round
+INSPECTIONS = 30  # inspections per round
 DOUBLING_SHARE = 0.1
 RECOVERY_S = 300
 BEST, WORST = 1.0, 100.0
@@ -20,7 +21,7 @@ class SlowScore:
         self.value = BEST
         self.interval_s = interval_s
         self._timeouts = 0
-        self._counted = 0  # timeouts of the present sync that earlier rounds have counted
+        self._counted = 0  # timeouts of the current fsync that earlier rounds have already counted
 
     @property
     def round_s(self) -> float:
@@ -31,7 +32,7 @@ class SlowScore:
         self._counted = 0
 
     def end_round(self, syncing_s: float = 0.0) -> None:
-        """`syncing_s` is the age of a sync that has not ended."""
+        """Update the score at the end of a round. `syncing_s` is how long the current fsync, if any, has taken."""
         self._count(syncing_s)
         if self._timeouts:
             self.value = min(WORST, self.value * (1 + min(1.0, self._timeouts / INSPECTIONS / DOUBLING_SHARE)))

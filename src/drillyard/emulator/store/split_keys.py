@@ -1,10 +1,12 @@
-"""Where a region is to be cut: keys found while its pairs go by, in order.
+"""Choose a region's split keys during an ordered scan of its data.
 
-Rules, as TiKV's: a region is cut when it holds more than `max_bytes` or `max_keys`, into parts of `split_bytes` or
-`split_keys`, into at most `new_regions` new ones at a time, and the last part is not made smaller than it has to be.
-On PD's wish it is cut in the middle by size. A key with a version behind it is cut to the key alone, so that the
-versions of one key stay together; a plain key that happens to resemble one is cut too, which does no harm.
-Unlike TiKV's, the middle is found in small regions as well: any two keys can be parted.
+As in TiKV, a region that exceeds `max_bytes` or `max_keys` is split into parts of `SplitLimits.split_bytes` or
+`SplitLimits.split_keys`. One split creates at most `SplitLimits.new_regions` regions and avoids an unnecessarily
+small last part. PD can also request a split into two halves by size. Unlike in TiKV, that works for any region with
+at least two keys.
+
+Timestamp suffixes are stripped from split keys, so that all versions of a key stay in one region. A raw key that
+happens to look like a versioned key is shortened too, which is harmless.
 """
 
 from __future__ import annotations
@@ -14,7 +16,7 @@ from msgspec import Struct
 from drillyard.emulator.store.region import Region
 from drillyard.wire import keys as key_codec
 
-MARKS = 256  # places that are remembered on the way to the middle
+MARKS = 256  # maximum number of keys sampled to find the middle of a region
 
 
 class SplitLimits(Struct, frozen=True):
@@ -29,7 +31,7 @@ class SplitLimits(Struct, frozen=True):
 
 
 class SplitMeasure:
-    """Cuts when one measure of a region is too large: its bytes, or its keys."""
+    """Finds the split keys for one limit, either size or key count."""
 
     __slots__ = ("_keys", "_limit", "_most", "_part", "_so_far")
 
@@ -37,7 +39,7 @@ class SplitMeasure:
         self._part = part
         self._limit = limit
         self._most = most
-        self._so_far = 0  # since the last cut
+        self._so_far = 0  # bytes or keys since the last split key
         self._keys: list[bytes] = []
 
     def pass_by(self, key: bytes, weight: int) -> None:
@@ -47,12 +49,12 @@ class SplitMeasure:
             self._so_far = weight
 
     def keys(self) -> list[bytes]:
-        """Without the last cut if what is behind it could stay with what is before."""
+        """Return the split keys, omitting the last one if the final two parts together are within the limit."""
         return self._keys if self._so_far + self._part >= self._limit else self._keys[:-1]
 
 
 class MiddleKeyFinder:
-    """Remembers keys at equal distances, wider ones as the region turns out larger."""
+    """Finds a region's middle key by sampling at regular intervals, which widen as the scan goes on."""
 
     __slots__ = ("_distance", "_marks", "_size")
 
@@ -70,7 +72,7 @@ class MiddleKeyFinder:
         self._size += size
 
     def key(self) -> bytes | None:
-        """The first remembered key behind the middle, or the last one before it."""
+        """Return the first sampled key past the middle, or else the last sample. Return None if there are too few."""
         if len(self._marks) < 2:
             return None
         half = self._size // 2
@@ -78,7 +80,7 @@ class MiddleKeyFinder:
 
 
 class RegionSurvey:
-    """One walk over a region: what it holds, and where it is to be cut."""
+    """Computes a region's size, key count and split keys in a single scan."""
 
     __slots__ = ("_middle", "_of_bytes", "_of_keys", "count", "size")
 
@@ -89,7 +91,7 @@ class RegionSurvey:
         self._middle = MiddleKeyFinder()
 
     def pass_by(self, key: bytes, size: int) -> None:
-        """The families come one after the other; only keys of the same one are in order."""
+        """Count one key. Column families are scanned one after another, so keys are ordered only within a family."""
         self.size += size
         self.count += 1
         self._of_bytes.pass_by(key, size)
@@ -113,6 +115,6 @@ def without_version(key: bytes) -> bytes:
 
 
 def valid_keys(region: Region, keys: list[bytes]) -> tuple[bytes, ...]:
-    """In order, each once, and inside the region."""
+    """Return the keys that are inside the region, sorted, deduplicated and without timestamp suffixes."""
     stripped = {without_version(key) for key in keys}
     return tuple(sorted(key for key in stripped if region.has_key(key) and key > region.start))

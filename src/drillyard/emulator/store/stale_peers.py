@@ -1,9 +1,11 @@
-"""Decide with PD's answer whether a replica that has had no leader for long still belongs to its region.
+"""Use PD's region metadata to decide whether a long-leaderless replica still belongs to its region.
 
-A peer that a newer epoch lacks is stale. So is one of a region that PD has forgotten while a newer region has its
-range: it was merged into that one. But a replica of the target that is behind may still be here, and needs the source;
-so the decision waits until no replica here is behind. PD may know only the target's children, and then shows the
-target as it was: a source that knows its target checks the target's replica itself.
+A peer is stale if a newer epoch of its region does not include it. It is also stale if its region has been merged
+away, which shows as PD no longer knowing the region while a newer region covers its range.
+
+A lagging local replica of the merge target may still need the source replica, so the second decision is postponed
+while any local replica is behind PD. PD's record of the target can itself be out of date if PD has only heard from
+regions split off it. A source that knows its target therefore also checks the local target replica directly.
 """
 
 from __future__ import annotations
@@ -21,7 +23,11 @@ from drillyard.emulator.store.steps import (
 def validity(
     replica: Replica, here: Mapping[int, Replica], known: Mapping[int, Region], covering: Region | None
 ) -> PeerValidity:
-    """From PD: `known`, the regions that have replicas here, and `covering`, the one with the replica's first key."""
+    """Decide whether the replica is still a member of its region.
+
+    `known` holds PD's metadata for the regions on this store. `covering` is the region that contains the replica's
+    start key, according to PD.
+    """
     mine, now = replica.region, known.get(replica.region.id)
     if now is None:
         is_newer = covering is not None and covering.epoch.version > mine.epoch.version
@@ -35,7 +41,7 @@ def validity(
 
 
 def _is_awaited(source: Replica, here: Mapping[int, Replica]) -> bool:
-    """Whether the target is here, and has not come to where the merge is decided."""
+    """True if the merge target has a local replica that has not yet applied the outcome of the merge."""
     merging = source.merging
     if merging is None or all(other.region.id != merging.target.id for other in live(here)):
         return False

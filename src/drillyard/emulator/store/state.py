@@ -1,9 +1,10 @@
-"""The users' pairs as the pure store sees them: three column families, each in the order of its keys.
+"""The store's interface to user data: three column families, each sorted by key.
 
-RawKV keeps its pairs in `default`. Transactions keep values in `default`, locks in `lock` and what was committed or
-rolled back in `write` (see `mvcc`). A region owns its range in all three families. What was written is read back at
-once, by scans too. `MemoryState` is for tests and simulations; a member's is made of its storage and of the batch that
-is being written.
+RawKV uses the "default" family. Transactions keep values in "default", locks in "lock", and commit and rollback
+records in "write" (see `mvcc`). A region owns its key range in all three families. Writes are immediately visible to
+gets and scans.
+
+Tests and simulations use `MemoryState`. A running member overlays the current write batch on its storage engine.
 """
 
 from __future__ import annotations
@@ -19,13 +20,13 @@ Pair = tuple[bytes, bytes]
 
 
 class ColumnFamily(IntEnum):
-    """The numbers are written to disk."""
+    """A column family. The values are part of the on-disk format."""
 
     DEFAULT = 0
     LOCK = 1
     WRITE = 2
 
-    __hash__ = int.__hash__  # that of an enum is written in Python
+    __hash__ = int.__hash__  # faster than Enum.__hash__, which is implemented in Python
 
 
 FAMILIES = tuple(ColumnFamily)
@@ -35,7 +36,7 @@ FAMILY_NAMES: Mapping[str, ColumnFamily] = {"": ColumnFamily.DEFAULT} | {
 
 
 class Span(Struct, frozen=True):
-    """The keys from `start` up to and without `end` of one family. An empty end is the end of the key space."""
+    """The key range [start, end) in one column family. An empty `end` means the end of the key space."""
 
     start: bytes
     end: bytes
@@ -46,11 +47,11 @@ class Span(Struct, frozen=True):
 
 
 class ReadableState(Protocol):
-    """The half of a state that does not change it; a view of a storage has it too."""
+    """Read-only access to key-value data. Storage snapshots also implement this protocol."""
 
     def get(self, key: bytes, family: ColumnFamily = ColumnFamily.DEFAULT) -> bytes | None: ...
     def scan(self, span: Span, limit: int, reverse: bool = False) -> list[Pair]:
-        """The first pairs of the span, or the last ones from its end backwards."""
+        """Return up to `limit` pairs from the start of the span, or backwards from its end if `reverse` is set."""
 
 
 class WritableState(ReadableState, Protocol):
@@ -60,7 +61,7 @@ class WritableState(ReadableState, Protocol):
 
 
 class MemoryState:
-    """All of it in memory."""
+    """An in-memory `WritableState` for tests and simulations."""
 
     def __init__(self) -> None:
         self.pairs: dict[ColumnFamily, dict[bytes, bytes]] = {family: {} for family in FAMILIES}

@@ -1,4 +1,4 @@
-"""PD's steps for a store's regions, and its verdict on a peer without a leader."""
+"""The scheduling steps that PD sends to a store, and the result of validating a leaderless peer with PD."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ class TransferLeader(Struct, frozen=True):
 
 
 class Split(Struct, frozen=True):
-    """Without parts it only asks whether it would be carried out: the new ids come from PD."""
+    """A step that splits the region. Without `parts` (the new ids from PD), the split is only validated."""
 
     keys: tuple[bytes, ...]
     parts: tuple[SplitIds, ...] = ()
@@ -37,7 +37,7 @@ class Split(Struct, frozen=True):
 
 
 class Merge(Struct, frozen=True):
-    """Ends the region, and makes it a part of this one, which has to be exactly so."""
+    """A step that merges the region into `target`, whose epoch must match exactly."""
 
     target: Region
 
@@ -46,7 +46,7 @@ class Merge(Struct, frozen=True):
 
 
 class Unsupported(Struct, frozen=True):
-    """A step that this store knows of and does not carry out."""
+    """A step that the store recognises but does not implement."""
 
     name: str
 
@@ -55,7 +55,7 @@ class Unsupported(Struct, frozen=True):
 
 
 class RegionStep(Struct, frozen=True):
-    """A step of PD for one region, and the epoch and peer that it is meant for."""
+    """A PD scheduling step, with the region, epoch and peer that it is addressed to."""
 
     region_id: int
     epoch: Epoch
@@ -64,7 +64,7 @@ class RegionStep(Struct, frozen=True):
 
 
 class PeerValidity(Enum):
-    """On a peer that has had no leader for long; the words are those of TiKV's metric."""
+    """The result of validating a leaderless peer with PD. The values are TiKV's metric labels."""
 
     VALID = "peer valid"
     STALE = "peer stale"

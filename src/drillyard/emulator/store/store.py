@@ -1,20 +1,19 @@
-"""A store: every replica that lives on one member, and the rules between them. Pure: tick, step, ready.
+"""A store: the state machine that manages all replicas on one TiKV member.
 
-The shell brings time (`tick`), Raft messages (`step`), clients' requests (`requests`) and PD's steps
-(`apply_step`), then takes `ready` until there is none, and reports what became durable. It also carries what stores
-send each other for many regions at once (`take_messages`, `on_message`).
+The I/O layer feeds in time (`tick`), Raft messages (`step`), client requests (`Store.requests`) and PD's scheduling
+steps (`apply_step`). It then drains `Store.ready` and reports which writes have become durable. It also delivers the
+store-level messages that cover many regions (`take_messages` and `on_message`).
 
-Rules:
-- A replica is made by a message from a peer of its region, and never again under the same or a lower peer id once it
-  was destroyed: PD gives each peer id away once, so `tombstones` keeps the highest dead id for each region.
-- A replica leaves when it applies its own removal, when a newer peer of the region on this store is spoken to, or when
-  a peer with a newer epoch says that it is out.
-- PD's steps are taken only by the leader and only under exactly the epoch that they name: PD repeats them, and a
-  repeated step must have no effect. A step that is declined says why, and changes nothing.
-- A split is an entry of the region's log: each store that applies it has the new regions' replicas from then on, all
-  at the same place of their logs.
-- A merge is decided by two logs (see `merging` and `merge_progress`).
-- An unsafe recovery makes and destroys replicas on PD's word alone (see `recovery`).
+- A replica is created by a message from a peer in its region. Once destroyed, it is never recreated with the same or
+  a lower peer id. PD never reuses peer ids, so `tombstones` only needs the highest destroyed id per region.
+- A replica is destroyed when it applies its own removal, when a message arrives for a newer peer of the region on
+  this store, or when a peer with a newer epoch reports that it was removed.
+- Only the leader accepts a scheduling step, and only at the step's exact epoch, because PD resends steps and
+  duplicates must have no effect. A rejected step returns a reason and changes nothing.
+- A split is an entry in the region's log. Each store that applies it creates replicas of the new regions, all at the
+  same log position.
+- A merge involves the logs of two regions (see `merging` and `merge_progress`).
+- Unsafe recovery creates and destroys replicas on PD's instruction, bypassing Raft (see `recovery`).
 """
 
 from __future__ import annotations
@@ -64,7 +63,7 @@ StoreMessage = Pulse | SharedHeartbeats | HeartbeatReplies
 
 
 class RestoredReplica(Struct, frozen=True):
-    """One replica as found on disk."""
+    """A replica's state as loaded from disk."""
 
     region: Region
     peer_id: int
@@ -73,7 +72,7 @@ class RestoredReplica(Struct, frozen=True):
 
 
 class StoreReady(Struct, frozen=True):
-    """One region's work, and what there is to say. Answers: each ticket with its outcome, in order."""
+    """One region's I/O work, plus log messages (`notes`) and ordered (ticket, outcome) pairs for finished requests."""
 
     work: RegionReady
     answers: tuple[Answer, ...]
@@ -89,14 +88,15 @@ class Store:
         tombstones: Mapping[int, int] | None = None,
         now: Callable[[], float] = no_clock,
     ) -> None:
-        """`now`: seconds on a clock that never goes back, for leases."""
+        """Create an empty store. `now` returns the monotonic time in seconds and is used for leader leases."""
         self.id = store_id
         self.settings = settings
         self.replicas: dict[int, Replica] = {}
-        self.on_election: Callable[[int, ElectionEvent], None] | None = None  # with the region; set before `restore`
+        # Called with the region id for each election event. Set this before calling `restore`.
+        self.on_election: Callable[[int, ElectionEvent], None] | None = None
         self._random_below = random_below
         self._now = now
-        self._promised = settings.raft.promise_ticks  # what replicas may have promised before this store began
+        self._promised = settings.raft.promise_ticks  # ticks left on any lease promise made before a restart
         self._box = Outbox(tombstones=dict(tombstones or {}))
         self._touched: dict[int, None] = {}
         self._hibernation = Hibernation((store_id, settings), self.replicas, self._touch)
@@ -111,11 +111,11 @@ class Store:
 
     @property
     def tombstones(self) -> dict[int, int]:
-        """The highest peer id that died here, for each region."""
+        """The highest peer id destroyed on this store, by region id."""
         return self._box.tombstones
 
     def reconfigure(self, settings: StoreSettings) -> None:
-        """Other timings and limits from now on, for every replica."""
+        """Apply new settings to the store and all its replicas."""
         self.settings = settings
         self._hibernation.reconfigure(settings)
         for replica in self.replicas.values():
@@ -123,7 +123,7 @@ class Store:
             replica.raft.reconfigure(settings.raft)
 
     def restore(self, found: RestoredReplica) -> Replica:
-        """Takes up a replica from disk, or the first region that was just written there."""
+        """Add a replica that was loaded from disk or has just been created."""
         peer = found.region.peer(found.peer_id) or Peer(found.peer_id, self.id)
         is_alone = [voter.id for voter in found.region.peers] == [found.peer_id]
         promised = 0 if is_alone else max(found.raft.promised, self._promised)
@@ -135,7 +135,7 @@ class Store:
         replica.growth.is_unknown = found.region.is_initialized
         self.replicas[found.region.id] = replica
         if is_alone:
-            raft.campaign()  # nobody else can have led meanwhile
+            raft.campaign()  # the only peer, so there cannot be another leader
         self._touched[found.region.id] = None
         self._hibernation.contact(replica)
         return replica
@@ -144,7 +144,7 @@ class Store:
 
     @property
     def awake(self) -> Set[int]:
-        """The regions whose replicas here do not sleep."""
+        """The ids of the regions whose local replicas are not hibernating."""
         return self._hibernation.awake
 
     def tick(self) -> None:
@@ -169,7 +169,7 @@ class Store:
         if raft.is_leader:
             reports.check_down_peers(replica, self._box)
         elif raft.leader and raft.applied == raft.commit and replica.merging is None:
-            return  # most replicas: a follower that has nothing to do
+            return  # the common case: a follower with nothing to do
         replica.resume()
         self._mark_if_due(replica)
         if replica.merging is not None and replica.watch.ticks % self.settings.merge_check_ticks == 0:
@@ -183,7 +183,10 @@ class Store:
         self._touch(replica.region.id)
 
     def _mark_if_due(self, replica: Replica) -> None:
-        """Much of what is said to a replica, such as an acknowledgement that decides nothing, leaves nothing to do."""
+        """Schedule the replica if it has work to do.
+
+        Many messages, such as redundant acknowledgements, create none.
+        """
         region_id = replica.region.id
         if region_id not in self._touched and (
             replica.has_ready or replica.has_reported_pending or replica.is_destroyed
@@ -191,13 +194,13 @@ class Store:
             self._touched[region_id] = None
 
     def take_messages(self) -> list[StoreMessage]:
-        """For other stores, to be sent at once."""
+        """Remove and return the queued store-level messages, which the caller should send immediately."""
         messages, self._messages = self._messages, []
         messages += self._hibernation.take_pulses()
         return messages
 
     def on_message(self, message: StoreMessage) -> tuple[Envelope, ...]:
-        """What comes back is to be sent at once."""
+        """Handle a store-level message, and return any replies to send immediately."""
         if message.to != self.id:
             return ()
         if isinstance(message, Pulse):
@@ -229,7 +232,7 @@ class Store:
         return tuple(answers)
 
     def step(self, envelope: Envelope) -> tuple[Envelope, ...]:
-        """Takes a message from another store; what comes back is to be sent at once."""
+        """Handle a Raft message from another store, and return any replies to send immediately."""
         if envelope.to.store_id != self.id:
             return ()
         self._hibernation.on_contact(envelope.sender.store_id)
@@ -242,7 +245,7 @@ class Store:
         if replica is not None and envelope.to.id > replica.me.id:
             if not replica.is_installing:
                 self._destroy(replica)
-            return ()  # the sender will say it again when the old replica is gone
+            return ()  # the sender will retry after the old replica has been destroyed
         if replica is None:
             if envelope.message.kind not in CREATING_KINDS or must_wait_for_split(
                 envelope, self.replicas, self._pending_votes
@@ -262,11 +265,11 @@ class Store:
         return ()
 
     def _create_replica(self, envelope: Envelope) -> Replica:
-        """A replica that holds nothing yet; the leader will send it a snapshot.
+        """Create an uninitialised replica, to which the leader will send a snapshot.
 
-        It carries the epoch of the sender, under which it is in the region: a peer that does not know of it yet
-        has an older one, and must not take it for removed. By the range that was spoken of it learns what became of
-        the region when nobody speaks to it any more.
+        The replica adopts the sender's epoch, so that peers with an older epoch do not mistake it for a removed peer.
+        It also keeps the message's key range, so that it can look up the region in PD if its peers stop contacting
+        it.
         """
         start, end = envelope.range or (b"", b"")
         unknown = Region(envelope.region_id, start, end, envelope.epoch)
@@ -293,7 +296,7 @@ class Store:
         self._hibernation.suspect(store_id)
         for region_id, replica in self.replicas.items():
             if replica.rest.is_asleep:
-                continue  # nothing was under way
+                continue  # a hibernating replica has no messages in flight
             peer = replica.region.peer_on(store_id)
             if peer is not None and replica.is_leader:
                 replica.raft.report_unreachable(peer.id)
@@ -311,7 +314,7 @@ class Store:
         return replica is not None and replica.is_leader
 
     def announce(self, region_id: int, index: int) -> None:
-        """A follower waits until it may apply this entry; its leader here notifies it at once."""
+        """Make the local leader announce the commit of `index` without delay, because a follower is waiting for it."""
         replica = self.replicas.get(region_id)
         if replica is not None:
             replica.raft.announce(index)
@@ -320,26 +323,26 @@ class Store:
     # ---- PD ----
 
     def apply_step(self, step: RegionStep) -> str:
-        """Carries out one of PD's steps. The answer is empty, or why the step is declined."""
+        """Execute a PD scheduling step. Return the rejection reason, or an empty string on success."""
         replica = self.replicas.get(step.region_id)
         if replica is None or replica.is_destroyed:
-            return "the region is not here"
+            return "the region is not on this store"
         if not replica.is_leader or replica.me.id != step.peer_id:
             return "this peer does not lead the region"
         if replica.raft.failed:
-            return "the region is in an unsafe recovery"
+            return "unsafe recovery is in progress for the region"
         if step.epoch != replica.region.epoch:
-            return f"the step is for epoch {_show(step.epoch)}, the region is at {_show(replica.region.epoch)}"
+            return f"the step is for epoch {_show(step.epoch)}, but the region is at {_show(replica.region.epoch)}"
         self._hibernation.pass_time(replica)
-        replica.propose_gathered(self._box)  # they came first
+        replica.propose_gathered(self._box)  # the batched writes arrived before this step
         reason = proposals.carry_out(step, replica, self.replicas)
-        if not reason:  # PD repeats what is declined: that is no work
+        if not reason:  # PD resends rejected steps, which must not keep the region awake
             self._hibernation.wake(replica, has_work=True)
             self._touched[step.region_id] = None
         return reason
 
     def reports_due(self) -> set[int]:
-        """The regions that are to be reported to PD at once."""
+        """Return and clear the ids of the regions that need an immediate heartbeat to PD."""
         due, self._box.reports_due = self._box.reports_due, set()
         return due
 
@@ -351,7 +354,7 @@ class Store:
         return reports.report(replica, may_be_candidate=may_be_candidate)
 
     def leaderless(self) -> list[tuple[Region, int]]:
-        """Replicas, with their peers' ids, of which PD is to say whether they still belong to their regions."""
+        """Return (region, peer id) for each replica that has been leaderless long enough to be validated with PD."""
         limit = self.settings.leader_missing_ticks
         return [
             (replica.region, replica.me.id)
@@ -362,11 +365,11 @@ class Store:
     def validate(
         self, region_id: int, peer_id: int, known: Mapping[int, Region], covering: Region | None
     ) -> PeerValidity:
-        """Destroy a leaderless replica if PD's answer shows that it is stale (see `stale_peers`)."""
+        """Destroy a leaderless replica if PD's response shows that it is stale (see `stale_peers`)."""
         replica = self._same(region_id, peer_id)
         if replica is None or replica.is_destroyed or replica.is_installing or replica.leaderless_ticks == 0:
             return PeerValidity.VALID
-        replica.leaderless_ticks = 0  # it is asked again after as long
+        replica.leaderless_ticks = 0  # validate again after another full interval
         found = validity(replica, self.replicas, known, covering)
         if found is PeerValidity.STALE:
             self._destroy(replica)
@@ -380,19 +383,19 @@ class Store:
 
     @property
     def has_output(self) -> bool:
-        """Whether there is anything to take: by `ready`, `take_messages` or `reports_due`."""
+        """True if `Store.ready`, `take_messages` or `Store.reports_due` has anything to return."""
         return bool(self._touched or self._messages or self._box.reports_due or self._hibernation.has_pulses)
 
     def has_new_snapshot(self, region_id: int) -> bool:
-        """Whether a snapshot of the region has come that no `ready` has dealt with yet."""
+        """True if the region has received a snapshot that `Store.ready` has not processed yet."""
         replica = self.replicas.get(region_id)
         is_due = replica is not None and replica.awaits_install and not replica.is_destroyed
         return is_due and region_id in self._touched
 
     def ready(self, state: WritableState) -> Iterable[StoreReady]:
-        """The work of every region that has some, one at a time: carry each out before taking the next.
+        """Yield the pending work of each region. The caller must execute each item before requesting the next.
 
-        Who stops half-way finds the rest later.
+        If the caller stops early, the next call yields the remaining work.
         """
         for region_id in tuple(self._touched):
             del self._touched[region_id]
@@ -420,14 +423,13 @@ class Store:
                     if replica.has_ready:
                         self._touched[region_id] = None
             elif replica.has_reported_pending:
-                reports.check_report(
-                    replica, self._box
-                )  # the answer that caught it up may have left nothing else to do
+                reports.check_report(replica, self._box)  # a pending peer may have caught up without producing a Ready
 
     def _create_from_split(self, made: NewReplica, leads: bool) -> None:
-        """A region that was cut off one here, whose beginning the shell writes with the split.
+        """Create the replica of a newly split region. The I/O layer persists it in the same batch as the split.
 
-        Who led the old region asks for votes at once: the others apply the split at about the same time.
+        The parent region's leader starts an election immediately, because the other peers apply the split at about
+        the same time.
         """
         region = made.region
         known = self.replicas.get(region.id)
@@ -477,7 +479,7 @@ class Store:
             self._touched[region_id] = None
 
     def _same(self, region_id: int, peer_id: int) -> Replica | None:
-        """The replica that the shell means, unless it was destroyed meanwhile."""
+        """Return the replica with this region id and peer id, or None if it has been removed or replaced."""
         replica = self.replicas.get(region_id)
         return replica if replica is not None and replica.me.id == peer_id else None
 

@@ -1,15 +1,14 @@
-"""The commands of transactions in a region's log: from a client's request to a draft, and from its result to an answer.
+"""Encode transaction requests as Raft commands, execute them and build their responses.
 
-A command is judged when it is applied, like a compare-and-swap: it then reads what the entries before it have written,
-every replica reads the same and does the same, and nothing has to be held in memory between judging and writing. That
-is nearly all the concurrency control between commands. Two things belong to the leader alone and are not in the log:
-waiting for locks (`lock_waiting`), and which timestamps have been read (`concurrency`). The highest of these travels in
-the command, because asynchronous and one-phase commits have to be later.
+Like a compare-and-swap, a command is evaluated when it is applied. It sees the writes of all earlier entries, every
+replica gets the same result, and no latches are needed between checking and writing. Only two parts of concurrency
+control live on the leader, outside the log: lock waits (`lock_waiting`) and read timestamps (`concurrency`). Each
+command includes the highest read timestamp, because async and one-phase commits must commit after it.
 
-Rules: keys travel plain and are encoded here, before anything reads them. A command belongs to its region with all
-its keys or not at all, and takes effect with all of them or not at all. A long one is judged in slices, so that others
-get the processor; nothing else is applied to its region meanwhile. A malformed request or damaged data on disk is an
-answer, never a failure of the store.
+- Requests contain user keys, which this module encodes before use.
+- All keys of a command must be in its region, and the command is applied atomically.
+- A large command runs in slices so that other work can proceed. Nothing else is applied to its region in between.
+- A malformed request or corrupt data produces an error response and never crashes the store.
 """
 
 from __future__ import annotations
@@ -51,29 +50,29 @@ Count = Callable[[bytes, bytes | None], None]
 
 
 class Transact(Struct, frozen=True):
-    """A command to be proposed. `keys` are all that it touches, encoded."""
+    """A transaction command that is ready to be proposed. `keys` holds all the encoded keys that it touches."""
 
     record: drillpb.Transaction
     keys: tuple[bytes, ...]
-    may_fill_disk: bool = False  # the client wants it also where the disk is almost full: it frees space in the end
+    may_fill_disk: bool = False  # the client allows this on an almost full disk, because it eventually frees space
 
 
 class Transacted(Struct, frozen=True):
-    """The outcome. `blocked`: the first lock of another transaction that stood in the way."""
+    """The outcome of a transaction command. `blocked` is the first conflicting lock that it encountered."""
 
-    answer: Any  # the message of the kind's response
+    answer: Any  # the kvrpcpb response message
     released: tuple[Released, ...] = ()
     blocked: KeyIsLocked | None = None
-    applied: Draft | None = None  # None: the command was refused
+    applied: Draft | None = None  # None if the command was rejected
 
 
-Steps = Iterator[Message | Transacted | None]  # None after each slice of keys, the answer at last
+Steps = Iterator[Message | Transacted | None]  # yields None after each slice of keys, then the response
 
 
 def transact(kind: Kind, request: Any, *, read_ts: int = 0, is_retry: bool = False) -> Transact:
-    """The command for a client's request, which is left as it is.
+    """Build the command for a client request, without modifying the request.
 
-    `read_ts`: the highest timestamp that was read on this leader; without it no commit is asynchronous or in one phase.
+    `read_ts` is the leader's highest read timestamp. If it is 0, async commit and one-phase commit are disabled.
     """
     stripped = type(request)()
     stripped.CopyFrom(request)
@@ -86,13 +85,13 @@ def transact(kind: Kind, request: Any, *, read_ts: int = 0, is_retry: bool = Fal
 
 
 def garbage_of(encoded: Iterable[bytes], safe_point: int) -> Transact:
-    """The command that drops the old versions of some keys, which are given encoded."""
+    """Build the command that garbage-collects old versions of the given encoded keys."""
     found = tuple(encoded)
     return Transact(drillpb.Transaction(kind=Kind.COLLECT_GARBAGE, keys=found, safe_point=safe_point), found)
 
 
 class TxnExecution:
-    """One command while it is being applied."""
+    """The incremental execution of one transaction command."""
 
     def __init__(self, record: drillpb.Transaction, state: WritableState) -> None:
         self._state = state
@@ -104,13 +103,13 @@ class TxnExecution:
             return
         rule = _RULES[record.kind]
         request = rule.request.FromString(record.request)
-        self.keys = tuple(map(keys.encode, rule.keys(request)))  # encoded
+        self.keys = tuple(map(keys.encode, rule.keys(request)))
         self._response = rule.response
         self._draft = Draft(state, rule.start_ts(request), record.read_ts, record.rules)
         self._steps = rule.apply(self._draft, request)
 
     def advance(self, count: Count) -> Transacted | None:
-        """Judges the next slice of keys. With the last one, all changes are written and the outcome is given."""
+        """Process the next slice of keys. After the last slice, write all changes and return the outcome."""
         try:
             answer = next(self._steps)
         except TxnRefused as refused:
@@ -118,7 +117,7 @@ class TxnExecution:
             return Transacted(_refusal(self._response, refused.reason), blocked=blocked)
         except MvccDamaged as damaged:
             return Transacted(_refusal(self._response, Aborted(f"damaged data: {damaged}")))
-        except (ValueError, OverflowError) as error:  # meaningless numbers, such as an unknown op or a time before 0
+        except (ValueError, OverflowError) as error:  # e.g. an unknown op or a negative timestamp
             return Transacted(_refusal(self._response, Aborted(f"malformed request: {error}")))
         if answer is None:
             return None
@@ -134,12 +133,12 @@ class TxnExecution:
         return Transacted(answer, tuple(draft.released), applied=draft)
 
 
-# ---- one rule for each kind ----
+# ---- command handlers ----
 
 
 def _collect(draft: Draft, encoded: tuple[bytes, ...], safe_point: int) -> Steps:
     for number, key in enumerate(encoded, 1):
-        with contextlib.suppress(MvccDamaged):  # bytes that are no version are no garbage either
+        with contextlib.suppress(MvccDamaged):  # skip data that is not a valid MVCC record
             resolution.collect_garbage(draft, key, safe_point)
         if number % SLICE_KEYS == 0:
             yield None
@@ -182,7 +181,7 @@ def _prewrite(draft: Draft, request: kvrpcpb.PrewriteRequest) -> Steps:
 
 
 def _mutations(request: kvrpcpb.PrewriteRequest) -> Iterator[Mutation]:
-    """A pessimistic prewrite writes only as many of its mutations as it has actions: a client has to send them."""
+    """Yield the request's mutations. A pessimistic prewrite skips any that lack a `pessimistic_actions` entry."""
     if not request.for_update_ts:
         for packed in request.mutations:
             yield _mutation(packed, PessimisticCheck.NOTHING, None)
@@ -216,7 +215,7 @@ def _mutation(packed: kvrpcpb.Mutation, check: PessimisticCheck, expected_for_up
 
 
 def _each(draft: Draft, request: Any, do: Callable[[Draft, bytes], None]) -> Iterator[None]:
-    """Does the same for each key of the request."""
+    """Call `do` for each key in the request, yielding after each slice of keys."""
     for number, key in enumerate(request.keys, 1):
         do(draft, keys.encode(key))
         if number % SLICE_KEYS == 0:
@@ -266,7 +265,7 @@ def _lock(draft: Draft, request: kvrpcpb.PessimisticLockRequest) -> Steps:
 
 
 def is_forced(request: kvrpcpb.PessimisticLockRequest) -> bool:
-    """Whether the lock is to be taken in spite of newer commits."""
+    """True if the request acquires the lock even when the key has newer commits."""
     return request.wake_up_mode == kvrpcpb.PessimisticLockWakeUpMode.WakeUpModeForceLock
 
 
@@ -325,7 +324,7 @@ def _check_txn_status(draft: Draft, request: kvrpcpb.CheckTxnStatusRequest) -> S
     if status.lock is not None:
         answer.lock_ttl = status.lock.ttl_ms
         answer.lock_info.CopyFrom(lock_info(key, status.lock))
-        answer.lock_info.key = status.lock.primary  # also where another key was asked about
+        answer.lock_info.key = status.lock.primary  # even if the request was for a different key
     yield answer
 
 
@@ -396,7 +395,7 @@ _RULES: dict[Kind, _Rule] = {
 }
 
 
-# ---- answers ----
+# ---- responses ----
 
 
 def _refusal(response: Any, reason: Reason) -> Message:

@@ -1,10 +1,12 @@
-"""A leader's knowledge of the other peers, and its conclusions: who is recent, down or pending, and how much of
-the log may be forgotten.
+"""Track the health of a leader's peers, and decide how much of the Raft log can be compacted.
 
-Rules: time is counted in this replica's own ticks. A peer is *recent* when it answered within an election timeout and
-the log can bring it up to date; *pending* when only a snapshot can; *down* when it has been silent for long. The log
-is kept for every peer that lacks some of it, until it has grown long: then only for peers that answer, and when it
-is much too long for none. Nothing here changes a replica.
+A peer is *active* if it has responded within an election timeout and can catch up from the log. It is *pending* if it
+needs a snapshot, and *down* if it has not responded for `max_peer_down_s`. Time is measured in the replica's ticks.
+
+Log entries are normally kept until every peer has them. Once the log exceeds its limit, they are kept only for
+responsive peers. At `MUCH_TOO_LONG` times the limit, the log is compacted regardless of the peers.
+
+This module does not modify replicas.
 """
 
 from __future__ import annotations
@@ -17,12 +19,12 @@ from drillyard.emulator.raft import Raft
 from drillyard.emulator.store.region import Peer, Region
 from drillyard.emulator.store.settings import StoreSettings
 
-MUCH_TOO_LONG = 4.0  # times the limit of the log
-FORGET_AT_ONCE = 2000  # entries; the rest follows when they are gone
+MUCH_TOO_LONG = 4.0  # at this multiple of the log limit, compaction stops waiting for any peer
+FORGET_AT_ONCE = 2000  # maximum entries per compaction; a longer log is compacted in several rounds
 
 
 class PeerWatch:
-    """When each other peer last sent a message."""
+    """Tracks when a message was last received from each peer."""
 
     __slots__ = ("_last_contact", "ticks")
 
@@ -34,15 +36,15 @@ class PeerWatch:
         self._last_contact[peer_id] = self.ticks
 
     def expect(self, peer_id: int) -> None:
-        """A new peer: it is silent from now on, not since ever."""
+        """Start tracking a new peer, treating the current tick as its last contact."""
         self._last_contact.setdefault(peer_id, self.ticks)
 
     def expect_all(self, peers: Iterable[Peer]) -> None:
-        """Leadership begins: earlier messages do not count."""
+        """Reset every peer's last contact to the current tick. This is called when the replica becomes the leader."""
         self._last_contact = {peer.id: self.ticks for peer in peers}
 
     def pass_time(self, ticks: int, silences: Mapping[int, int]) -> None:
-        """So much time went by unnoticed, and each peer's store has been silent for so long."""
+        """Advance the clock after hibernation. `silences` maps peer ids to ticks since their store's last message."""
         self.ticks += ticks
         for peer_id, silence in silences.items():
             self._last_contact[peer_id] = max(self._last_contact.get(peer_id, 0), self.ticks - silence)
@@ -59,18 +61,18 @@ class PeerWatch:
 
 
 class HibernationState(Struct):
-    """How far a replica is on its way to sleep (see `hibernation`)."""
+    """A replica's hibernation state (see `hibernation`)."""
 
     is_asleep: bool = False
-    is_asking: bool = False  # a leader asks its peers with each heartbeat
-    is_used: bool = False  # it had work since its leader was elected, or since it slept: more may follow
+    is_asking: bool = False  # the leader is requesting hibernation in its heartbeats
+    is_used: bool = False  # the region has had work since it last elected a leader or hibernated
     unused_ticks: int = 0
-    since: int = 0  # the store's tick up to which time has passed for a sleeper
-    agreed: set[int] = field(default_factory=set)  # peers that said that they sleep
+    since: int = 0  # store tick to which the hibernating replica's clock has been advanced
+    agreed: set[int] = field(default_factory=set)  # ids of the peers that acknowledged the hibernation request
 
 
 def recent_peers(raft: Raft, watch: PeerWatch, within: int) -> set[int]:
-    """Peers that could commit an entry at once, this one included."""
+    """Return the ids of the peers that are responsive and need no snapshot, including the local peer."""
     truncated = raft.first_index - 1
     recent = {
         peer_id
@@ -81,7 +83,7 @@ def recent_peers(raft: Raft, watch: PeerWatch, within: int) -> set[int]:
 
 
 def pending_peers(region: Region, raft: Raft) -> tuple[Peer, ...]:
-    """Peers that the log cannot bring up to date: they wait for a snapshot, or are installing one."""
+    """Return the peers that cannot catch up from the log, and are waiting for a snapshot or installing one."""
     truncated = raft.first_index - 1
     progress = raft.progress()
     return tuple(
@@ -92,13 +94,13 @@ def pending_peers(region: Region, raft: Raft) -> tuple[Peer, ...]:
 
 
 def down_peers(region: Region, me: int, watch: PeerWatch, settings: StoreSettings) -> tuple[tuple[Peer, int], ...]:
-    """With the seconds."""
+    """Return (peer, seconds since last contact) for each peer that is down."""
     silent = ((peer, watch.silence(peer.id) * settings.tick_ms // 1000) for peer in region.peers if peer.id != me)
     return tuple((peer, seconds) for peer, seconds in silent if seconds >= settings.max_peer_down_s)
 
 
 def forgettable(raft: Raft, watch: PeerWatch, settings: StoreSettings) -> int:
-    """Up to where a leader should propose to forget the log; 0 for nowhere."""
+    """Return the index up to which the leader should compact the log, or 0 if no compaction is due."""
     fullness = max(
         raft.log_bytes / settings.log_gc_bytes_limit,
         (raft.applied - raft.first_index) / settings.log_gc_count_limit,

@@ -1,10 +1,10 @@
-"""Writes on their way: gathered for the next entry, or proposed and waiting for it to be applied.
+"""Queue of pending writes, which are either batched for the next log entry or proposed and not yet applied.
 
-Rules:
-- Writes without a condition that come in one turn share one entry, as in TiKV. They were checked against the same
-  range, so they have the same outcome. Encoded commands in a row are one command with all their mutations.
-- Writes are proposed in the order in which they came.
-- A write that is only gathered has had no effect. One that was proposed may be applied after its leader is gone.
+- Unconditional writes that arrive together share one log entry, as in TiKV. They were validated against the same key
+  range, so they have the same outcome. Their protobuf encodings are concatenated, which yields one command with all
+  their mutations.
+- Writes are proposed in arrival order.
+- A write that is only batched has had no effect. A proposed write may still be applied after its leader is deposed.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from drillyard.emulator.raft.types import LogEntry
 from drillyard.emulator.store.errors import RegionError, StaleCommand
 from drillyard.emulator.store.messages import Answer, Outcome
 
-SHARED_BYTES = 16 << 10  # of an entry that several writes share
+SHARED_BYTES = 16 << 10  # maximum size of a log entry that batches several writes
 
 
 class _Proposed(Struct, frozen=True):
@@ -32,9 +32,9 @@ class WriteQueue:
     __slots__ = ("_data", "_proposed", "gathered", "size")
 
     def __init__(self) -> None:
-        self.gathered: list[object] = []  # tickets
-        self.size = 0  # bytes of all that is not answered
-        self._data = bytearray()  # the commands of `gathered`
+        self.gathered: list[object] = []  # tickets of the batched writes that are not yet proposed
+        self.size = 0  # total bytes of all pending writes
+        self._data = bytearray()  # the encoded commands of the batched writes
         self._proposed: deque[_Proposed] = deque()
 
     @property
@@ -42,7 +42,7 @@ class WriteQueue:
         return not (self.gathered or self._proposed)
 
     def add(self, raft: Raft, ticket: object, data: bytes, *, may_share: bool) -> None:
-        """Raises `ProposalDropped`; then nothing of this write is kept."""
+        """Batch or propose a write. If this raises `ProposalDropped`, the write is discarded."""
         if may_share and not raft.transferee and len(data) <= SHARED_BYTES:
             if len(self._data) + len(data) > SHARED_BYTES:
                 self.propose(raft)
@@ -54,7 +54,7 @@ class WriteQueue:
         self.size += len(data)
 
     def propose(self, raft: Raft) -> None:
-        """Makes an entry of the gathered writes. Raises `ProposalDropped`; then they are still gathered."""
+        """Propose the batched writes as one entry. If this raises `ProposalDropped`, they stay in the batch."""
         if self.gathered:
             term, index = raft.propose(bytes(self._data), is_urgent=False)
             self._proposed.append(_Proposed(term, index, len(self._data), self.gathered))
@@ -62,7 +62,7 @@ class WriteQueue:
             self._data.clear()
 
     def settle(self, entry: LogEntry, outcome: Outcome, answers: list[Answer]) -> None:
-        """The entry was applied with this outcome."""
+        """Complete the writes up to an applied entry, and append their outcomes to `answers`."""
         while self._proposed and self._proposed[0].index <= entry.index:
             proposed = self._proposed.popleft()
             self.size -= proposed.size
