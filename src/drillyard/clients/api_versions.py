@@ -1,6 +1,7 @@
-"""Find a cluster's API version by one read of a key that the caller will use, and switch its client to it.
+"""Detect a cluster's API version and switch the client to it.
 
-A store reports a wrong version only as the text of an error. With version 2 the default keyspace is used.
+Detection takes a single read of a key that the caller is going to use. It relies on the error text, which is the only
+way a store reports a version mismatch. With API version 2, the client uses the default keyspace.
 """
 
 from __future__ import annotations
@@ -14,7 +15,7 @@ _TXN_SPACE = b"x\0\0\0"
 
 
 async def negotiate_raw(requests: RegionRequests, key: bytes, until: float) -> RawKeys:
-    """The form of RawKV's keys on this cluster."""
+    """Detect the API version and return the matching RawKV key codec."""
     answer = await requests.ask(key, "raw_get", kvrpcpb.RawGetRequest(key=key), until)
     if kind_of_text(answer.error) != OTHER_API:
         return RawKeys()
@@ -23,11 +24,14 @@ async def negotiate_raw(requests: RegionRequests, key: bytes, until: float) -> R
 
 
 async def negotiate_transactions(requests: RegionRequests, key: bytes, until: float) -> bytes:
-    """The prefix of transactional keys on this cluster. Raises `NotDone` if it has no transactions."""
+    """Detect the API version and return the prefix for transactional keys.
+
+    Raises `NotDone` if the cluster does not support transactions.
+    """
     answer = await requests.ask(key, "get", kvrpcpb.GetRequest(key=key, version=1), until)
     kind = kind_of_text(answer.error.abort)
     if kind == NO_TRANSACTIONS:
-        raise NotDone(kind, "a cluster of API version 1 with storage.enable-ttl has no transactions")
+        raise NotDone(kind, "API version 1 with storage.enable-ttl does not support transactions")
     if kind != NEEDS_KEYSPACE:
         return b""
     requests.use_api_v2()

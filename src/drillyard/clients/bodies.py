@@ -1,4 +1,4 @@
-"""The members' JSON answers as records. Anything may be in them: what does not fit raises `CallFailed`."""
+"""Parse members' JSON responses into records. Unexpected content raises `CallFailed`."""
 
 from __future__ import annotations
 
@@ -40,15 +40,15 @@ def store(entry: Any) -> StoreSeen:
 
 
 def _is_tiflash(label: Any) -> bool:
-    """Its compute nodes have the engine `tiflash_compute`."""
+    """True if the label marks a TiFlash store. This includes compute nodes, whose engine is `tiflash_compute`."""
     return optional(label, "key") == "engine" and str(optional(label, "value")).startswith("tiflash")
 
 
 def list_head(text: str) -> dict[str, Any]:
-    """A list of regions that was cut off: its count, and the regions that are whole."""
+    """Parse a truncated region list. Return the total count and the regions that were received in full."""
     begun = _LIST_HEAD.match(text)
     if begun is None:
-        raise CallFailed(calls.MALFORMED, "the answer is too large, and no list of regions")
+        raise CallFailed(calls.MALFORMED, "the response is too large and is not a region list")
     regions, at, decoder = [], begun.end(), json.JSONDecoder()
     with suppress(ValueError, RecursionError):
         while (at := text.find("{", at)) > 0:
@@ -68,7 +68,7 @@ def region(entry: Any) -> RegionSeen:
 
 
 def late_stores(entry: Any) -> set[int]:
-    """The stores of a region's pending and down peers."""
+    """Return the IDs of the stores that host a region's pending or down peers."""
     peers = [*items(entry.get("pending_peers")), *(field(down, "peer") for down in items(entry.get("down_peers")))]
     return {number(field(peer, "store_id")) for peer in peers}
 
@@ -82,12 +82,12 @@ def _peer(entry: Any) -> PeerSeen:
     try:
         role = PeerRole(field(entry, "role_name"))
     except ValueError as error:
-        raise CallFailed(calls.MALFORMED, f"the answer holds a peer with {error}") from error
+        raise CallFailed(calls.MALFORMED, f"invalid peer in the response: {error}") from error
     return PeerSeen(number(field(entry, "id")), number(field(entry, "store_id")), role)
 
 
 def size(text: Any) -> int:
-    """Bytes of a size as the servers write it ("98.3GiB", or a number); 0 for anything else."""
+    """Convert a size such as "98.3GiB" or a plain number to bytes. Return 0 if it cannot be parsed."""
     found = re.fullmatch(r"(\d+(?:\.\d+)?)(?:([KMGTP]?)i?B)?", str(text))
     return int(float(found[1]) * 1024 ** " KMGTP".index(found[2] or " ")) if found else 0
 
@@ -95,7 +95,7 @@ def size(text: Any) -> int:
 def field(body: Any, *path: str) -> Any:
     for name in path:
         if not isinstance(body, dict) or name not in body:
-            raise CallFailed(calls.MALFORMED, f"the answer has no {name!r}")
+            raise CallFailed(calls.MALFORMED, f"the response has no field {name!r}")
         body = body[name]
     return body
 
@@ -108,11 +108,11 @@ def items(value: Any) -> list[Any]:
     if value is None:
         return []
     if not isinstance(value, list):
-        raise CallFailed(calls.MALFORMED, "the answer holds no list where one belongs")
+        raise CallFailed(calls.MALFORMED, "expected a list in the response")
     return value
 
 
 def number(value: Any) -> int:
     if not isinstance(value, int) or isinstance(value, bool):
-        raise CallFailed(calls.MALFORMED, f"the answer holds {value!r} where a number belongs")
+        raise CallFailed(calls.MALFORMED, f"expected a number in the response, got {value!r}")
     return value

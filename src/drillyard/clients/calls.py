@@ -1,7 +1,7 @@
-"""How a call to a member can fail to bring an answer. One exception for every client, with words for people.
+"""The `CallFailed` exception that all clients raise, and shared helpers for addresses.
 
-Rules: `kind` is for programs and stays stable; `text` says what happened and where. A call that failed says nothing
-about the member's health; that is for the judge.
+A failure's `kind` is a stable identifier for programs, and its `text` is a human-readable description. A failed call
+does not by itself mean that the member is unhealthy. The health checks decide that.
 """
 
 from __future__ import annotations
@@ -12,9 +12,11 @@ from collections.abc import Callable
 from drillyard.errors import RuntimeRefusal
 from drillyard.model.observation import BAD_CERTIFICATE
 
-Dial = Callable[[str], str]  # where to connect for an address, host:port both; raises OSError when there is no way
+# Maps a member's advertised host:port to the host:port to connect to. Raises OSError if there is no route.
+Dial = Callable[[str], str]
 
-# After each call: the address that was asked (empty: none was found), the seconds that it took, and its failure.
+# Called after each request with the target address (empty if none was found), the duration in seconds, and the
+# failure, if any.
 OnCall = Callable[[str, float, "CallFailed | None"], None]
 
 REFUSED = "refused"
@@ -28,8 +30,11 @@ PAUSED = "paused"
 
 
 class CallFailed(RuntimeRefusal):
-    """A member gave no usable answer. `member` names it where the caller knows it and its own caller does not.
-    `is_sent` is False when certainly nothing was sent, so that the call can be repeated."""
+    """A member did not return a usable response.
+
+    `member` optionally identifies the member for callers further up the stack. `is_sent` is False if the request was
+    definitely not sent and is therefore safe to retry.
+    """
 
     def __init__(self, kind: str, text: str, member: str = "") -> None:
         super().__init__(text)
@@ -44,36 +49,36 @@ def timed_out(address: str, timeout_s: float) -> CallFailed:
 
 
 def other_cluster(address: str) -> CallFailed:
-    """Ports are used again: who listens at a known address may belong to another cluster."""
+    """Return the error for an address that now belongs to a different cluster, which happens when ports are reused."""
     return CallFailed(STATUS, f"another cluster answers at {address}")
 
 
 def from_os_error(address: str, error: OSError) -> CallFailed:
-    """The operating system's refusal, without its numbers where it has a plain word."""
+    """Convert an OSError to a `CallFailed` with a readable message."""
     if isinstance(error, ssl.SSLCertVerificationError):
-        return CallFailed(BAD_CERTIFICATE, f"the certificate of {address} is refused: {error.verify_message}")
+        return CallFailed(BAD_CERTIFICATE, f"the certificate of {address} failed verification: {error.verify_message}")
     if isinstance(error, ConnectionRefusedError):
-        return CallFailed(REFUSED, f"nothing listens at {address}")
+        return CallFailed(REFUSED, f"nothing is listening at {address}")
     if isinstance(error, ConnectionError):
         return CallFailed(BROKEN, f"{address} closed the connection")
     return CallFailed(BROKEN, f"{address}: {error.strerror or error}")
 
 
 def split_address(address: str) -> tuple[str, int]:
-    """host:port, the host of an IPv6 address without its brackets."""
+    """Split "host:port" into host and port, removing the brackets from an IPv6 address."""
     host, _, port = address.rpartition(":")
     return host.strip("[]"), int(port)
 
 
 def strip_scheme(url: str) -> str:
-    """host:port of a URL as PD lists it."""
+    """Return the host:port part of a URL reported by PD."""
     return url.split("://", 1)[-1].rstrip("/")
 
 
 def directly(address: str) -> str:
-    """The dial for members that are reached at the addresses by which they are known."""
+    """The default `Dial`, which connects to the advertised address unchanged."""
     return address
 
 
 def uncounted(address: str, took_s: float, failure: CallFailed | None) -> None:
-    """The `OnCall` of a client whose calls nobody counts."""
+    """The default `OnCall`, which records nothing."""

@@ -1,7 +1,8 @@
-"""Garbage collection as its clients drive it: the safe points of services, and one round of the collector.
+"""Client-driven MVCC garbage collection: set service safe points and run a GC round.
 
-Rules: the safe point never passes that of a service. Locks before it are resolved first, because their transactions'
-records may be dropped then. The stores drop old versions when they see the new safe point.
+The GC safe point never advances past a service safe point. Older locks are resolved before it advances, because GC
+may delete the transaction records needed to resolve them. Stores delete old versions once they see the new safe
+point.
 """
 
 from __future__ import annotations
@@ -32,19 +33,22 @@ async def timestamp_before(client: TxnClient, seconds: float) -> int:
 
 
 async def hold(client: TxnClient, service: str, safe_point: int, ttl_s: int) -> OldestNeed:
-    """Keep the versions from this timestamp on, for so long; 0 gives them up. PD takes none below the lowest."""
+    """Protect versions from `safe_point` onwards against GC for `ttl_s` seconds. A TTL of 0 removes the protection.
+
+    Return the lowest service safe point. PD ignores a new safe point below that minimum.
+    """
     request = pdpb.UpdateServiceGCSafePointRequest(service_id=service.encode(), TTL=ttl_s, safe_point=safe_point)
     answer = await client.requests.pd.call(PD.UpdateServiceGCSafePoint, request)
     return OldestNeed(answer.service_id.decode(errors="replace"), answer.min_safe_point)
 
 
 async def collect(client: TxnClient, keep_s: float) -> OldestNeed:
-    """Move the safe point up to so long ago, or to what a service needs."""
+    """Advance the GC safe point to `keep_s` seconds ago, or to the lowest service safe point if that is older."""
     wanted = await timestamp_before(client, keep_s)
     oldest = await hold(client, COLLECTOR, wanted, FOREVER_S)
     safe_point = min(wanted, oldest.safe_point)
     locks = [lock for lock in await old_locks(client, keep_s) if lock.lock_version <= safe_point]
     if (await client.locks.resolve(locks, 0, client.until())).wait_s:
-        raise NotDone("locked", "a transaction from before the safe point is still alive")
+        raise NotDone("locked", "a transaction that started before the safe point is still running")
     moved = await client.requests.pd.call(PD.UpdateGCSafePoint, pdpb.UpdateGCSafePointRequest(safe_point=safe_point))
     return OldestNeed(oldest.service, moved.new_safe_point)

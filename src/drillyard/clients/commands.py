@@ -1,12 +1,13 @@
-"""Requests to stores over BatchCommands: one stream to each store carries all of them, many in one message.
+"""Send requests to stores in batches, over one BatchCommands stream per store.
 
-Rules: what is asked for in one turn of the event loop goes out together, which costs much less than a call for each.
-Each request has a time by which its answer is wanted. A request that certainly never left fails with `calls.REFUSED`,
-any other without an answer with `calls.TIMED_OUT` or `calls.BROKEN`; nothing is sent twice. A stream on which a
-request's time passed while nothing at all arrived gets no further requests. They go over a new connection: after a cut
-in the network an old one can stay silent long after the way is free again.
+Requests made in the same event loop iteration share a message, which is much cheaper than one call each. Every
+request has a deadline and is sent at most once. It fails with `calls.REFUSED` if it was definitely not sent, and with
+`calls.TIMED_OUT` or `calls.BROKEN` if it was sent but got no response.
 
-Not here: which store to ask, and what an answer means.
+If a request times out and the stream has received nothing in the meantime, later requests use a new connection. The
+old connection could stay silent long after a network partition has healed.
+
+The caller chooses the store and interprets the response.
 """
 
 from __future__ import annotations
@@ -25,13 +26,13 @@ from drillyard.wire.rpc import Channel, ClientStream, RpcError
 from drillyard.wire.services import TIKV
 
 CONNECT_S = 1.0
-MESSAGE_BYTES = 4 << 20  # a message takes no more requests once it is this large
-SWEEP_S = 0.05  # between two checks for requests whose time has passed
+MESSAGE_BYTES = 4 << 20  # stop adding requests to a batch once it reaches this size
+SWEEP_S = 0.05  # interval between checks for expired requests
 
 
 @dataclass(slots=True)
 class _Waiting:
-    """A request without an answer."""
+    """A request that is waiting for its response."""
 
     answer: asyncio.Future[Any]
     asked: float
@@ -40,7 +41,7 @@ class _Waiting:
 
 
 class CommandStreams:
-    """A stream to each store that is asked, by its address."""
+    """A pool of BatchCommands streams, one per store address."""
 
     def __init__(self, dial: Dial = directly) -> None:
         self._dial = dial
@@ -51,12 +52,15 @@ class CommandStreams:
             stream.close()
 
     def reconnect(self, address: str) -> None:
-        """Ask it over a new connection from now on."""
+        """Use a new connection for future requests to this address."""
         if (stream := self._streams.pop(address, None)) is not None:
             stream.retire()
 
     async def ask(self, address: str, arm: str, request: Any, until: float) -> Any:
-        """The answer to a request; `arm` is the command's name in BatchCommands, `until` by the event loop's clock."""
+        """Send a request and return the response.
+
+        `arm` is the command's field name in BatchCommands, and `until` is the deadline in event loop time.
+        """
         stream = self._streams.get(address)
         if stream is None or not stream.is_good:
             if stream is not None:
@@ -82,7 +86,7 @@ class CommandStream:
 
     @property
     def is_good(self) -> bool:
-        """Whether a request should go this way."""
+        """True if the stream can take new requests."""
         return not (self._is_silent or self._task.done())
 
     def ask(self, arm: str, request: Any, until: float) -> asyncio.Future[Any]:
@@ -94,7 +98,7 @@ class CommandStream:
         return answer
 
     def retire(self) -> None:
-        """Close it once its requests are answered, or their time is over."""
+        """Close the stream once all pending requests have completed or timed out."""
         self._is_retired = True
         if not self._waiting:
             self.close()
@@ -119,7 +123,7 @@ class CommandStream:
                 finally:
                     sending.cancel()
         except TimeoutError:
-            why = f"{self._address} accepts no connection"
+            why = f"timed out connecting to {self._address}"
         except RpcError as error:
             why = str(error)
         finally:
@@ -148,7 +152,7 @@ class CommandStream:
                 self._has_unsent.clear()
             try:
                 await stream.send(message)
-            except RpcError:  # whoever reads the answers sees why
+            except RpcError:  # the task that reads responses reports the error
                 return
 
     def _answered(self, number: int, answer: Any) -> None:
@@ -157,7 +161,7 @@ class CommandStream:
             return
         arm = answer.WhichOneof("cmd")
         if arm is None:
-            waiting.answer.set_exception(CallFailed(calls.STATUS, f"{self._address} does not know the command"))
+            waiting.answer.set_exception(CallFailed(calls.STATUS, f"{self._address} does not support the command"))
         else:
             waiting.answer.set_result(getattr(answer, arm))
 
@@ -166,7 +170,7 @@ class CommandStream:
         late = [number for number, each in self._waiting.items() if each.until <= now or each.answer.done()]
         for number in late:
             waiting = self._waiting.pop(number)
-            if waiting.answer.done():  # nobody waits for it any more
+            if waiting.answer.done():  # the caller was cancelled
                 continue
             self._is_silent = self._is_silent or self._last_received < waiting.asked
             late_by = calls.timed_out(self._address, waiting.until - waiting.asked)

@@ -1,4 +1,4 @@
-"""The forms of etcd's JSON gateway in PD. `ClusterAccess.etcd` sends the requests."""
+"""Build requests for PD's etcd JSON gateway and parse its responses. `ClusterAccess.etcd` sends the requests."""
 
 from __future__ import annotations
 
@@ -21,24 +21,24 @@ def decoded(text: str) -> bytes:
 
 
 def result_of(answer: HttpAnswer, member: str) -> dict[str, Any]:
-    """Raises CallFailed."""
+    """Return the JSON body of a successful response, or raise CallFailed."""
     if not isinstance(found := answer.json(), dict) or answer.status != 200:
         raise CallFailed(calls.STATUS, f"{member}: {found.get('error') if isinstance(found, dict) else answer.text}")
     return found
 
 
 def number_in(found: dict[str, Any]) -> int:
-    """The first value of a range, as PD writes ids; 0 if there is none."""
+    """Decode the first value of a range response as a big-endian ID. Return 0 if the range is empty."""
     return int.from_bytes(decoded((found.get("kvs") or [{}])[0].get("value", "")), "big")
 
 
 def under(prefix: str) -> dict[str, str]:
-    """The range of a prefix that ends with a slash."""
+    """Return the range of all keys under `prefix`, which must end with a slash."""
     return {"key": coded(prefix), "range_end": coded(f"{prefix[:-1]}0")}
 
 
 def texts_in(found: dict[str, Any], prefix: str) -> dict[str, str]:
-    """The values of a range, by their keys without the prefix."""
+    """Decode a range response into a dict of strings, with `prefix` removed from the keys."""
     pairs = (
         [decoded(one.get(part, "")).decode(errors="replace") for part in ("key", "value")]
         for one in found.get("kvs", ())

@@ -1,11 +1,10 @@
-"""A small HTTP/1.1 client over asyncio and h11, for the members' HTTP interfaces and for webhooks.
+"""A small asyncio HTTP/1.1 client, built on h11, for members' HTTP APIs and for webhooks.
 
-Rules: connections are kept and reused, several at a time when asked at once; a kept connection that turns out closed is
-replaced once, because a GET may be repeated. Other requests (`send`) have a new connection each. Redirects are never
-followed: each member answers for itself. Bodies are bounded. Every failure is a `CallFailed`. A general client library
-costs 0.4 s to import, a tenth of `up`.
+GET requests use a connection pool and are retried if a pooled connection turns out to be closed. `send` always opens
+a new connection. Redirects are not followed, so a response always comes from the member that was queried. Response
+size is limited, and every failure raises `CallFailed`.
 
-Not here: what the answers mean.
+A general-purpose client library would take 0.4 s to import, a tenth of the run time of `drillyard up`.
 """
 
 from __future__ import annotations
@@ -32,16 +31,16 @@ Headers = tuple[tuple[str, str], ...]
 class HttpAnswer:
     status: int
     body: bytes
-    is_cut: bool = False  # only its head was asked for, and there is more
+    is_cut: bool = False  # the body was truncated to the requested `head_bytes`
 
     def json(self) -> Any:
         try:
             return json.loads(self.body)
         except ValueError as error:
-            raise CallFailed(calls.MALFORMED, f"the answer is no JSON: {_start(self.body)!r}") from error
+            raise CallFailed(calls.MALFORMED, f"the response is not JSON: {_start(self.body)!r}") from error
 
     def success(self) -> Any:
-        """The JSON of a 200. Raises CallFailed for any other status."""
+        """Return the parsed JSON body. Raises CallFailed unless the status is 200."""
         if self.status != 200:
             raise CallFailed(calls.STATUS, f"HTTP {self.status}: {self.text}")
         return self.json()
@@ -52,7 +51,7 @@ class HttpAnswer:
 
 
 class HttpClient:
-    """Requests to one member, known by its address and reached where `dial` says at each new connection."""
+    """An HTTP client for one member. `dial` resolves the member's address for each new connection."""
 
     def __init__(self, address: str, dial: Dial = directly, *, is_tls: bool = False) -> None:
         self.address = address
@@ -62,7 +61,7 @@ class HttpClient:
         self._is_closed = False
 
     async def get(self, path: str, *, timeout_s: float, headers: Headers = (), head_bytes: int = 0) -> HttpAnswer:
-        """With `head_bytes` the connection is closed after so many bytes of the body."""
+        """Send a GET request. If `head_bytes` is set, read at most that much of the body and then disconnect."""
         return await self._bounded(self._get(_Request("GET", path, b"", headers, head_bytes)), timeout_s)
 
     async def send(
@@ -75,7 +74,7 @@ class HttpClient:
         headers: Headers = (),
         head_bytes: int = 0,
     ) -> HttpAnswer:
-        """A request on a new connection, with a body of JSON. It is sent once, whatever happens."""
+        """Send a request with an optional JSON body on a new connection. The request is never retried."""
         request = _Request(method, path, b"" if body is None else json.dumps(body).encode(), headers, head_bytes)
         try:
             return await self._bounded(self._open(request), timeout_s)
@@ -95,7 +94,7 @@ class HttpClient:
             raise CallFailed(calls.MALFORMED, f"{self.address} does not speak HTTP: {error}") from error
 
     async def get_json(self, path: str, *, timeout_s: float, headers: Headers = ()) -> Any:
-        """The decoded body of a 200; any other status is a failure that quotes the body."""
+        """Send a GET request and return the parsed JSON. Any status but 200 raises an error that quotes the body."""
         answer = await self.get(path, timeout_s=timeout_s, headers=headers)
         if answer.status != 200:
             raise CallFailed(calls.STATUS, f"{self.address} answered HTTP {answer.status}: {answer.text}")
@@ -144,11 +143,11 @@ class _Request:
     body: bytes = b""
     headers: Headers = ()
     head_bytes: int = 0
-    is_sent: bool = False  # at least a part of it
+    is_sent: bool = False  # at least part of the request has been written
 
 
 class _Stale(Exception):
-    """The peer closed the connection before it said a word."""
+    """The server closed the connection without sending any data."""
 
 
 class _Connection:
@@ -187,7 +186,7 @@ class _Connection:
                 if 0 < request.head_bytes < size:
                     return HttpAnswer(status, b"".join(parts)[: request.head_bytes], is_cut=True)
                 if size > MOST_BYTES:
-                    text = f"the answer to {request.path} is larger than {MOST_BYTES >> 20} MiB"
+                    text = f"the response to {request.path} is larger than {MOST_BYTES >> 20} MiB"
                     raise CallFailed(calls.MALFORMED, text)
             elif isinstance(event, h11.EndOfMessage | h11.ConnectionClosed):
                 break
@@ -200,5 +199,5 @@ class _Connection:
 
 
 def _start(body: bytes) -> str:
-    """The beginning of a body, on one line."""
+    """Return the first 200 bytes of a body as a single line of text."""
     return " ".join(body[:200].decode("utf-8", "replace").split())

@@ -1,8 +1,8 @@
-"""Locks of transactions that began long ago, and an end for those whose clients are known to be gone.
+"""Find the locks of old transactions, and roll back transactions whose clients are known to be dead.
 
-Rules: the primary's key is rolled back first, whatever time its lock still has, and the others after it. If it was
-committed meanwhile, the others follow it, as for any client that meets them. An asynchronous commit is
-left alone: it may have been acknowledged to its client.
+The primary key is rolled back first, regardless of its lock's TTL, and then the secondary keys. If the primary has
+been committed in the meantime, normal lock resolution commits the secondaries. Async-commit transactions are skipped,
+because their clients may already have been told that the commit succeeded.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ AT_ONCE = 1000
 
 
 async def old_locks(client: TxnClient, older_s: float) -> list[kvrpcpb.LockInfo]:
-    """All locks of transactions that began at least so long ago, in the order of their keys."""
+    """Return the locks of all transactions that started at least `older_s` seconds ago, in key order."""
     oldest = await client.timestamps.get(client.until()) - (int(older_s * 1000) << LOGICAL_BITS)
     at, found = b"", list[kvrpcpb.LockInfo]()
     while oldest > 0:
@@ -38,7 +38,7 @@ async def old_locks(client: TxnClient, older_s: float) -> list[kvrpcpb.LockInfo]
 
 
 async def _scan(client: TxnClient, at: bytes, oldest: int) -> tuple[Sequence[kvrpcpb.LockInfo], bytes]:
-    """The first locks from a key on in its region, and the end of that region."""
+    """Scan one batch of locks from key `at` within its region. Return the locks and the region's end key."""
     until = client.until()
     pauses = Pauses(until)
     while True:
@@ -46,7 +46,7 @@ async def _scan(client: TxnClient, at: bytes, oldest: int) -> tuple[Sequence[kvr
         try:
             route = await client.requests.find(at)
             answer = await client.requests.attempt(route, "scan_lock", request, until)
-            if answer.HasField("error"):  # mostly a lock that is being written
+            if answer.HasField("error"):  # usually caused by a lock that is still being written
                 raise NotDone(calls.STATUS, f"{route.address}: {error_text(answer.error)}")
             return answer.locks, route.end
         except NotDone as failure:

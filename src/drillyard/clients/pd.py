@@ -1,10 +1,10 @@
-"""A client of one PD member: its gRPC and its own /health, asked as they are and answered as they answer.
+"""A client for a single PD member's gRPC API and /health endpoint.
 
-Rules: one `PdClient` speaks to one member and never to another, so that every PD can be asked for itself. gRPC
-GetMembers and the root /health come from the member asked (the latter after a read through its own quorum). Every
-failure is a `CallFailed`.
+A `PdClient` never retries or fails over, so each member can be probed individually. The member serves GetMembers and
+/health itself instead of forwarding them to the leader. Responses are returned uninterpreted, and every failure
+raises `CallFailed`.
 
-Not here: what the answers mean, retries, and the HTTP API under /pd/api/v1 (`pd_api`).
+For the HTTP API under /pd/api/v1, see `pd_api`.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ T = TypeVar("T")
 
 
 class PdClient:
-    """One PD member, by its client address; `dial` says where that is reached."""
+    """A client for the PD member at `address`. `dial` resolves the address for each new connection."""
 
     def __init__(self, name: str, address: str, dial: Dial = directly) -> None:
         self.name = name
@@ -39,21 +39,21 @@ class PdClient:
     # --- HTTP --------------------------------------------------------------------------------------------------------
 
     async def own_health(self, *, timeout_s: float) -> HttpAnswer:
-        """The member's own /health: it reads through its own quorum before it says so."""
+        """Query the member's /health endpoint. The member performs a quorum read before it reports itself healthy."""
         return await self._http.get("/health", timeout_s=timeout_s)
 
     # --- gRPC --------------------------------------------------------------------------------------------------------
 
     async def members(self, *, timeout_s: float) -> pdpb.GetMembersResponse:
-        """The members of PD and their leader, in this member's own view."""
+        """Return the PD members and the leader as this member sees them."""
         call = self._channel.unary(services.PD.GetMembers, pdpb.GetMembersRequest(), timeout_s=timeout_s)
         view = await self._ask(call, timeout_s)
         if view.header.HasField("error"):
-            raise CallFailed(calls.STATUS, f"{self.address} answered: {view.header.error.message}")
+            raise CallFailed(calls.STATUS, f"{self.address} returned an error: {view.header.error.message}")
         return view
 
     async def timestamps(self, cluster_id: int, count: int, *, timeout_s: float) -> list[tuple[int, int]]:
-        """`count` timestamps, asked for one after the other on one stream, each (physical ms, logical)."""
+        """Request `count` timestamps sequentially on one stream. Return them as (physical ms, logical) pairs."""
         return await self._ask(self._timestamps(cluster_id, count), timeout_s)
 
     async def region(self, cluster_id: int, key: bytes, *, timeout_s: float) -> pdpb.GetRegionResponse:
@@ -61,7 +61,7 @@ class PdClient:
         return await self._ask(self._channel.unary(services.PD.GetRegion, request, timeout_s=timeout_s), timeout_s)
 
     async def scan_regions(self, cluster_id: int, limit: int, *, timeout_s: float) -> pdpb.ScanRegionsResponse:
-        """The first regions of the key space, at most `limit`."""
+        """Return up to `limit` regions from the start of the key space."""
         request = pdpb.ScanRegionsRequest(header=_header(cluster_id), limit=limit)
         return await self._ask(self._channel.unary(services.PD.ScanRegions, request, timeout_s=timeout_s), timeout_s)
 
@@ -70,7 +70,7 @@ class PdClient:
         return await self._ask(self._channel.unary(services.PD.GetStore, request, timeout_s=timeout_s), timeout_s)
 
     async def call(self, method: Method[Any, Any], request: Any, cluster_id: int, *, timeout_s: float) -> Any:
-        """Any unary method. The request gets its header."""
+        """Fill in the request header and call a unary method."""
         request.header.CopyFrom(_header(cluster_id))
         return await self._ask(self._channel.unary(method, request, timeout_s=timeout_s), timeout_s)
 
@@ -81,7 +81,7 @@ class PdClient:
                 await stream.send(pdpb.TsoRequest(header=_header(cluster_id), count=1))
                 answer = await stream.recv()
                 if answer is None:
-                    raise CallFailed(calls.BROKEN, f"{self.address} ended the timestamp stream")
+                    raise CallFailed(calls.BROKEN, f"{self.address} closed the timestamp stream")
                 granted.append((answer.timestamp.physical, answer.timestamp.logical))
         return granted
 
@@ -90,12 +90,12 @@ class PdClient:
 
 
 def channel_to(address: str, dial: Dial) -> Channel:
-    """A channel to the member that is known by this address."""
+    """Create a gRPC channel to the member that advertises `address`."""
     return Channel(*calls.split_address(address), dial=lambda: calls.split_address(dial(address)))
 
 
 async def ask(call: Awaitable[T], address: str, timeout_s: float) -> T:
-    """A gRPC call, every failure of it raised as a `CallFailed`."""
+    """Await a gRPC call with a timeout, and convert any failure to `CallFailed`."""
     try:
         async with asyncio.timeout(timeout_s):
             return await call

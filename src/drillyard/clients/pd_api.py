@@ -1,8 +1,9 @@
-"""PD's HTTP API, typed. Every failure is a `CallFailed`; `pd_requests` says what is repeated.
+"""A typed client for PD's HTTP API. Every failure raises `CallFailed`. See `pd_requests` for the retry policy.
 
-A new leader of a real PD serves for a while before it has loaded its schedulers: mostly 3 seconds, at most 5 minutes.
-Meanwhile it lists none, answers 404 for each, and a scheduler that is added overwrites the stored one. Its
-configuration names them from the beginning. So all that is about schedulers waits until they are loaded.
+A newly elected leader of a real PD serves requests before it has loaded its schedulers, typically for 3 seconds and
+at most for 5 minutes. During that time it lists no schedulers and returns 404 for each of them, and adding a
+scheduler overwrites the stored version. Its configuration is complete from the start, so the scheduler methods wait
+until every configured scheduler has been loaded.
 """
 
 from __future__ import annotations
@@ -21,17 +22,17 @@ from drillyard.model.observation import CountSeen, PdHealthSeen, StoreSeen
 from drillyard.system.waiting import Clock, Deadline
 
 EVICTION, GRANT = "evict-leader-scheduler", "grant-leader-scheduler"
-OF_STORES = (EVICTION, GRANT)  # schedulers that work on single stores
+OF_STORES = (EVICTION, GRANT)  # schedulers that target individual stores
 SLOW_EVICTION = "evict-slow-store-scheduler"
 LONGEST_LOADING_S = 330.0
 QUICK_S = 2.5
 CHECK_BYTES = 64 << 10
-REMOVALS = 3  # tries to remove a scheduler: a leader may change between the check and the removal
+REMOVALS = 3  # attempts to remove a scheduler; PD's leader may change between the check and the removal
 
 
 @dataclass(frozen=True, slots=True)
 class ListedPd:
-    """A member of PD. One that has not started yet has no name."""
+    """An entry in PD's member list. The name is empty if the member has not started yet."""
 
     name: str
     peer_urls: tuple[str, ...]
@@ -42,7 +43,10 @@ class ListedPd:
 
 @dataclass(frozen=True, slots=True)
 class ListedScheduler:
-    """A scheduler, or its part for one store. `has_ranges`: it is limited to ranges of keys there."""
+    """A scheduler, or one store's entry in a per-store scheduler.
+
+    `has_ranges` is true if the entry is restricted to certain key ranges.
+    """
 
     name: str
     store_id: int = 0
@@ -50,7 +54,7 @@ class ListedScheduler:
 
     @property
     def full_name(self) -> str:
-        """By which this part alone is removed."""
+        """The name to pass to PD to remove only this entry."""
         return f"{self.name}-{self.store_id}" if self.store_id else self.name
 
 
@@ -62,26 +66,26 @@ class PdApi:
 
     @classmethod
     def of_member(cls, address: str, dial: Dial, timeout_s: float) -> PdApi:
-        """Asks this member alone, and once. Close it."""
+        """Create a client that queries a single member without retries. The caller must close it."""
         return cls(ToMember(address, dial, timeout_s), Clock())
 
     def patient(self) -> PdApi:
-        """The same, but waits for a new leader's schedulers as long as that can take."""
+        """Return a client that waits the maximum time a new leader can take to load its schedulers."""
         return PdApi(self._requests, self._clock, LONGEST_LOADING_S)
 
     def close(self) -> None:
         self._requests.close()
 
     async def request(self, method: str, path: str, body: object = None) -> Any:
-        """Any request that is safe to repeat, with PD's own JSON."""
+        """Send a request that is safe to retry, and return PD's JSON response."""
         return await self._requests.send(PdRequest(method, path, body))
 
     async def request_once(self, method: str, path: str, body: object = None) -> Any:
-        """The same for one that may not be safe to repeat."""
+        """Send a request at most once, and return PD's JSON response."""
         return await self._requests.send(PdRequest(method, path, body, once=True))
 
     async def read_quickly(self, path: str, head_bytes: int = 0) -> Any:
-        """A GET that all members get together: the first answer counts."""
+        """Send a GET request to all members concurrently and return the first successful response."""
         return await self._requests.send(
             PdRequest("GET", path, timeout_s=QUICK_S, is_to_all=True, head_bytes=head_bytes)
         )
@@ -95,7 +99,10 @@ class PdApi:
         return bodies.number(await self._get("/cluster", "id"))
 
     async def health(self, own_within_s: float | None = None) -> PdHealthSeen:
-        """Which members the leader reaches; with `own_within_s`, which ones the member that is asked reaches."""
+        """Return which members the leader can reach.
+
+        If `own_within_s` is set, return the queried member's own view instead, with that timeout.
+        """
         headers = (("PD-Allow-follower-handle", "true"),) if own_within_s else ()
         return bodies.health(
             await self._requests.send(PdRequest("GET", "/health", headers=headers, timeout_s=own_within_s))
@@ -117,23 +124,26 @@ class PdApi:
         )
 
     async def leader(self) -> str:
-        """Empty while there is none."""
+        """Return the leader's name, or an empty string if there is no leader."""
         return next((one.name for one in await self.members() if one.is_leader), "")
 
     async def transfer_leader(self, name: str) -> Any:
         return await self.request("POST", f"/leader/transfer/{quote(name, safe='')}")
 
     async def resign(self) -> None:
-        """Sent once, because a repetition would reach the next leader. Only `leader` says whether it had an effect."""
+        """Ask the leader to resign. Errors are ignored, so call `leader` to see whether it worked.
+
+        The request is not retried, because a retry could make the next leader resign too.
+        """
         with suppress(CallFailed):
             await self._requests.send(PdRequest("POST", "/leader/resign", once=True))
 
     async def remove_member(self, name: str, timeout_s: float) -> None:
-        """Remove a PD, after another one leads instead."""
-        deadline, refused = Deadline.after(self._clock, timeout_s), "it does not give up the lead"
+        """Remove a PD member. If it is the leader, make it resign first."""
+        deadline, refused = Deadline.after(self._clock, timeout_s), "it is still the leader"
         while member := next((one for one in await self.members() if one.name == name), None):
             if not deadline.left_s:
-                raise CallFailed(calls.STATUS, f"PD does not remove {name}: {refused}")
+                raise CallFailed(calls.STATUS, f"PD did not remove {name}: {refused}")
             if member.is_leader:
                 await self.resign()
             else:
@@ -150,16 +160,16 @@ class PdApi:
         return tuple(bodies.store(entry) for entry in bodies.items(await self._get(path, "stores")))
 
     async def remove_store(self, store_id: int, *, is_destroyed: bool = False) -> Any:
-        """`is_destroyed`: it is lost for good, with what it held."""
+        """Start removing a store. Set `is_destroyed` if the store and its data are permanently lost."""
         return await self.request("DELETE", f"/store/{store_id}{'?force=true' if is_destroyed else ''}")
 
     async def is_retired(self, store_id: int) -> bool:
-        """Whether PD would refuse the store: it is removed, or was declared lost for good."""
+        """True if PD would reject the store because it was removed or declared physically destroyed."""
         listed = (bodies.field(one, "store") for one in bodies.items(await self._get("/stores", "stores")))
         return not any(one["id"] == store_id and not one.get("physically_destroyed") for one in listed)
 
     async def keep_store(self, store_id: int) -> None:
-        """Take the removal of a store back."""
+        """Cancel a store's removal."""
         await self.request("POST", f"/store/{store_id}/state?state=Up")
 
     async def remove_tombstones(self) -> None:
@@ -168,15 +178,19 @@ class PdApi:
     # ---- regions ----
 
     async def regions(self, limit: int, start: bytes = b"") -> list[Any]:
-        """In the order of their keys, as PD lists them. `/regions` would be all of them, whatever limit it is given."""
+        """Return up to `limit` regions in key order. This uses `/regions/key` because `/regions` ignores the limit."""
         return bodies.items(await self._get(f"/regions/key?key={quote(start)}&limit={limit}", "regions"))
 
     async def region_count(self) -> int:
         return bodies.number(await self._get("/regions/count", "count"))
 
     async def region_check(self, kind: str, most_named: int, ignored: Collection[int] = ()) -> CountSeen:
-        """PD takes no limit for these lists, and each can have all regions. Regions whose late replicas are all on
-        `ignored` stores do not count; those that are not read are then taken to be like those that are."""
+        """Count the regions listed by one of PD's region checks, and include the IDs of up to `most_named` of them.
+
+        PD has no limit parameter for these lists, which can contain every region, so only the first `CHECK_BYTES` are
+        read. A region is not counted if all of its pending and down peers are on `ignored` stores. In that case the
+        total is extrapolated from the regions that were read.
+        """
         body = await self._requests.send(PdRequest("GET", f"/regions/check/{kind}", head_bytes=CHECK_BYTES))
         read, count = bodies.items(bodies.optional(body, "regions")), bodies.number(bodies.field(body, "count"))
         counting = [one for one in read if not ignored or bodies.late_stores(one).difference(ignored)]
@@ -197,7 +211,7 @@ class PdApi:
         return await self._get("/config")
 
     async def setting(self, name: str) -> Any:
-        """By its section and key, such as "replication.max-replicas"."""
+        """Return a setting by its dotted name, such as "replication.max-replicas"."""
         return await self._get("/config", *name.split("."))
 
     async def change_setting(self, name: str, value: object) -> None:
@@ -209,7 +223,7 @@ class PdApi:
     # ---- schedulers ----
 
     async def schedulers(self) -> tuple[ListedScheduler, ...]:
-        """One that works on single stores is listed once for each."""
+        """List the schedulers. A per-store scheduler appears once for each of its stores."""
         found = []
         for name in await self._loaded_schedulers():
             stores = await self._get(f"/scheduler-config/{name}/list") if name in OF_STORES else None
@@ -219,17 +233,23 @@ class PdApi:
         return tuple(found)
 
     async def evicted_as_slow(self) -> tuple[int, ...]:
-        """The stores that `SLOW_EVICTION` keeps leaders away from. PD 8.1 shows them only in its configuration."""
+        """Return the IDs of the stores whose leaders the slow-store scheduler has evicted.
+
+        PD 8.1 reports these stores only in its configuration.
+        """
         payload = bodies.optional(bodies.optional(await self.config(), "schedule"), "schedulers-payload")
         settings = bodies.optional(payload, SLOW_EVICTION) or await self._get(f"/scheduler-config/{SLOW_EVICTION}/list")
         return tuple(bodies.optional(settings, "evict-stores") or ())
 
     async def schedulers_named(self, name: str) -> tuple[ListedScheduler, ...]:
-        """What `remove_scheduler` removes by this name."""
+        """Return the scheduler entries that `remove_scheduler` would remove for this name."""
         return tuple(one for one in await self.schedulers() if name in (one.name, one.full_name))
 
     async def add_scheduler(self, name: str, store_id: int = 0) -> Any:
-        """Adding a store to a scheduler that has it changes nothing; PD itself would add the range of all keys."""
+        """Add a scheduler, or add a store to a per-store scheduler.
+
+        If the scheduler already has the store, no request is sent, because PD would extend the entry to all keys.
+        """
         full_name = ListedScheduler(name, store_id).full_name
         was_there = bool(await self.schedulers_named(full_name))
         if was_there and store_id:
@@ -241,13 +261,16 @@ class PdApi:
         except PdRefusal:
             if was_there or not await self.schedulers_named(full_name):
                 raise
-        return None  # PD refused the repetition of a request that it had carried out
+        return None  # the first attempt succeeded, and PD rejected the retry as a duplicate
 
     async def remove_scheduler(self, name: str) -> Any:
-        """Returns when PD no longer lists it: the answer alone proves nothing, because a new leader answers 404."""
+        """Remove a scheduler and verify that PD no longer lists it.
+
+        The response alone is not conclusive, because a new leader returns 404 until it has loaded its schedulers.
+        """
         path, answer, why = f"/schedulers/{quote(name, safe='')}", None, "it is still listed"
         if not await self.schedulers_named(name):
-            return await self.request("DELETE", path)  # PD's own refusal
+            return await self.request("DELETE", path)  # let PD report the error
         for _ in range(REMOVALS):
             try:
                 answer = await self.request("DELETE", path)
@@ -256,7 +279,7 @@ class PdApi:
             if not await self.schedulers_named(name):
                 return answer
             await asyncio.sleep(RETRY_S)
-        raise CallFailed(calls.STATUS, f"PD does not remove {name}: {why}")
+        raise CallFailed(calls.STATUS, f"PD did not remove {name}: {why}")
 
     async def is_evicted(self, store_id: int) -> bool:
         return bool(await self.schedulers_named(ListedScheduler(EVICTION, store_id).full_name))
@@ -265,7 +288,7 @@ class PdApi:
         await self.add_scheduler(EVICTION, store_id)
 
     async def allow_leaders(self, store_id: int) -> None:
-        """End the eviction of a store's leaders, if there is one."""
+        """Stop evicting leaders from a store. Do nothing if no eviction is active."""
         if await self.is_evicted(store_id):
             await self.remove_scheduler(ListedScheduler(EVICTION, store_id).full_name)
 
@@ -274,7 +297,8 @@ class PdApi:
         while True:
             names = [str(name) for name in bodies.items(await self._get("/schedulers"))]
             configured = bodies.items(bodies.optional(await self._get("/config/schedule"), "schedulers-v2"))
-            kinds = [one["type"] for one in configured if not one["disable"]]  # each is a part of its scheduler's name
+            # A scheduler's type is a substring of its name.
+            kinds = [one["type"] for one in configured if not one["disable"]]
             if all(any(kind in name for name in names) for kind in kinds):
                 return names
             if not deadline.left_s:

@@ -1,8 +1,8 @@
-"""PD's members as one service: questions go to whichever of them leads.
+"""A gRPC client that finds the PD leader and sends requests to it.
 
-Rules: a leader that did not serve is given up with `lost`, and searched for again with the next question, at all
-members at once; an answer that names another leader is believed first. Only one cluster is ever asked: that of
-`cluster_id`, or the first that answers. One attempt a question; every failure is a `CallFailed`.
+After a failed request, `lost` clears the cached leader. The next request queries all members concurrently and prefers
+a response that reports a different leader. The client is pinned to one cluster: `cluster_id` if given, otherwise the
+first cluster that responds. Requests are not retried, and every failure raises `CallFailed`.
 """
 
 from __future__ import annotations
@@ -19,11 +19,11 @@ from drillyard.wire.method import Method
 
 T = TypeVar("T")
 
-TIMEOUT_S = 1.0  # PD answers from memory
+TIMEOUT_S = 1.0  # short, because PD serves these requests from memory
 
 
 class PdGroup:
-    """The members of one cluster, by the client addresses of some of them; `dial` says where an address is reached."""
+    """A client for a cluster's PD leader. `addresses` may be any subset of the members' client addresses."""
 
     def __init__(
         self, addresses: Sequence[str], *, timeout_s: float = TIMEOUT_S, dial: Dial = directly, cluster_id: int = 0
@@ -40,7 +40,7 @@ class PdGroup:
             client.close()
 
     def reconnect(self, address: str) -> None:
-        """Ask the member over a new connection from now on."""
+        """Use a new connection for future requests to this member."""
         if (client := self._clients.get(address)) is not None:
             client.close()
             self._clients[address] = PdClient(address, address, self._dial)
@@ -52,22 +52,25 @@ class PdGroup:
         return self._leader
 
     def lost(self) -> None:
-        """The leader did not serve."""
+        """Clear the cached leader after a failed request."""
         self._leader, self._former = None, self._leader or self._former
 
     async def region(self, key: bytes) -> pdpb.GetRegionResponse:
-        """The region that holds a key, in the form in which PD orders keys, and its leader."""
+        """Return the region that contains `key`, and its leader.
+
+        The key must be encoded like PD's region boundaries.
+        """
         found = await self._ask(lambda pd: pd.region(self.cluster_id, key, timeout_s=self._timeout_s))
         if not found.region.id:
-            raise CallFailed(calls.STATUS, f"PD knows no region of the key {key!r}")
+            raise CallFailed(calls.STATUS, f"PD reports no region for key {key!r}")
         if not found.leader.id:
-            raise CallFailed(calls.NO_LEADER, f"PD knows no leader of region {found.region.id}")
+            raise CallFailed(calls.NO_LEADER, f"PD reports no leader for region {found.region.id}")
         return found
 
     async def store(self, store_id: int) -> metapb.Store:
         found = await self._ask(lambda pd: pd.store(self.cluster_id, store_id, timeout_s=self._timeout_s))
         if not found.store.address:
-            raise CallFailed(calls.STATUS, f"PD knows no address of store {store_id}")
+            raise CallFailed(calls.STATUS, f"PD reports no address for store {store_id}")
         return found.store
 
     async def call(self, method: Method[Any, Any], request: Any) -> Any:
@@ -80,7 +83,7 @@ class PdGroup:
         except CallFailed:
             self.lost()
             raise
-        header: pdpb.ResponseHeader = getattr(answer, "header")  # noqa: B009 (each answer has one)
+        header: pdpb.ResponseHeader = getattr(answer, "header")  # noqa: B009 (every response has a header)
         if header.HasField("error"):
             self.lost()
             raise CallFailed(calls.STATUS, f"PD: {header.error.message}")
@@ -89,7 +92,7 @@ class PdGroup:
     async def _find(self) -> PdClient:
         asking = [asyncio.ensure_future(client.members(timeout_s=self._timeout_s)) for client in self._clients.values()]
         named: PdClient | None = None
-        failure = CallFailed(calls.NO_LEADER, "no PD member names a leader")
+        failure = CallFailed(calls.NO_LEADER, "no PD member reports a leader")
         try:
             for next_answer in asyncio.as_completed(asking):
                 try:

@@ -1,13 +1,13 @@
-"""How a request reaches PD's HTTP API, and the one rule for repeating it.
+"""Routing and retry policy for requests to PD's HTTP API.
 
-Every member passes a request on to the leader. A request goes to each running member in turn, round after round, until
+Every member forwards requests to the leader. A request is tried on each running member in turn, repeatedly, until:
 
-- one answers it, or refuses it for a reason other than an election;
-- too few members run to elect a leader, and each of them was asked; or
-- the patience is over.
+- a member responds successfully, or rejects the request for a reason other than a leader election;
+- every running member has been tried, and too few are running to elect a leader; or
+- the retry timeout expires.
 
-So a request must be safe to repeat. One that is not (`once`) is repeated only if certainly nothing was sent. A read can
-go to all members of a round together (`is_to_all`), so that a silent member delays nothing.
+Requests must therefore be idempotent. A request marked `once` is retried only if it was definitely not sent. A read
+marked `is_to_all` goes to all members concurrently, so that an unresponsive member causes no delay.
 """
 
 from __future__ import annotations
@@ -24,14 +24,16 @@ from drillyard.clients.http import Headers, HttpAnswer, HttpClient
 from drillyard.system.waiting import Clock, Deadline
 
 API = "/pd/api/v1"
-RESOURCES = "/resource-manager/api/v1/config"  # it confirms a change in plain text
+RESOURCES = "/resource-manager/api/v1/config"  # this API responds to changes with plain text instead of JSON
 KEYSPACES = "/pd/api/v2/keyspaces"
-CALLER = "drillyard"  # our name in PD's audit log
-_NAMED = (("X-Caller-ID", CALLER), ("component", CALLER))  # as PD reads it since 7.6, and before
+CALLER = "drillyard"  # identifies Drillyard in PD's audit log
+# PD 7.6 and later read the first, older versions the second
+_NAMED = (("X-Caller-ID", CALLER), ("component", CALLER))
 ANSWER_S = 5.0
-PATIENCE_S = 30.0  # for an election, on a busy machine
+PATIENCE_S = 30.0  # long enough for a leader election on a busy machine
 RETRY_S = 0.2
-# PD has no field for these, and answers 500 as it does for most refusals.
+# Error texts that indicate a leader election. PD returns status 500 for these and for most other errors, so only the
+# text distinguishes them.
 _OF_ELECTIONS = (
     b"redirect",
     b"ErrNotBootstrapped",
@@ -44,7 +46,7 @@ _OF_CONNECTIONS = (calls.REFUSED, calls.TIMED_OUT, calls.BROKEN)
 
 
 class PdRefusal(CallFailed):
-    """PD answered, and not with success."""
+    """PD responded with an error status."""
 
     def __init__(self, address: str, answer: HttpAnswer) -> None:
         super().__init__(calls.STATUS, f"{address} answered HTTP {answer.status}: {answer.text}")
@@ -55,13 +57,13 @@ class PdRefusal(CallFailed):
 @dataclass(frozen=True, slots=True)
 class PdRequest:
     method: str
-    path: str  # under /pd/api/v1, or a whole one under RESOURCES or KEYSPACES
+    path: str  # relative to /pd/api/v1, unless it starts with `RESOURCES` or `KEYSPACES`
     body: object = None
     once: bool = False
     headers: Headers = ()
-    timeout_s: float | None = None  # for one answer, instead of the usual time
+    timeout_s: float | None = None  # overrides the default timeout per attempt
     is_to_all: bool = False
-    head_bytes: int = 0  # of a list of regions only so much is read
+    head_bytes: int = 0  # if set, read only this many bytes of a region list
 
     @property
     def whole_path(self) -> str:
@@ -70,20 +72,23 @@ class PdRequest:
 
 class PdRequests(Protocol):
     async def send(self, request: PdRequest) -> Any:
-        """The JSON of a success. Raises CallFailed."""
+        """Send the request and return the JSON response. Raises CallFailed."""
 
     def close(self) -> None: ...
 
 
 class ToMember:
-    """Questions to one member, each asked once, on connections that are kept: for probes, which measure that member."""
+    """Sends GET requests to one member over pooled connections, without retries.
+
+    Probes use this to measure a member.
+    """
 
     def __init__(self, address: str, dial: Dial, timeout_s: float) -> None:
         self._http = HttpClient(address, dial)
         self._timeout_s = timeout_s
 
     async def send(self, request: PdRequest) -> Any:
-        assert request.method == "GET", "probes change nothing"
+        assert request.method == "GET", "probes must be read-only"
         timeout_s = request.timeout_s or self._timeout_s
         answer = await self._http.get(
             request.whole_path, timeout_s=timeout_s, headers=request.headers, head_bytes=request.head_bytes
@@ -96,7 +101,7 @@ class ToMember:
 
 @dataclass(frozen=True, slots=True)
 class RunningPds:
-    """The members that can be asked now, by their client addresses."""
+    """The client addresses of the PD members that are currently running."""
 
     addresses: tuple[str, ...]
     dial: Dial
@@ -105,14 +110,18 @@ class RunningPds:
 
 @dataclass(frozen=True, slots=True)
 class ToLeader:
-    """Requests by the rule above. `running` is asked before each round, because another program may have the port of a
-    member that has ended."""
+    """Sends requests to the PD leader through any running member, retrying during elections.
+
+    `running` is called before each round of attempts, because another program may have taken the port of a member
+    that has exited.
+    """
 
     running: Callable[[], Awaitable[RunningPds]]
     clock: Clock
     patience_s: float = PATIENCE_S
-    failed: list[str] = field(default_factory=list)  # these are asked last, the latest at the end
-    check_change: Callable[[], None] = lambda: None  # raises when nothing but GET may be sent
+    # addresses to try last, ordered by the time of their last failure
+    failed: list[str] = field(default_factory=list)
+    check_change: Callable[[], None] = lambda: None  # raises if only GET requests are allowed
 
     async def send(self, request: PdRequest) -> Any:
         deadline = Deadline.after(self.clock, self.patience_s)
@@ -120,7 +129,7 @@ class ToLeader:
             pds = await self.running()
             if request.method != "GET":
                 self.check_change()
-            failure = CallFailed(calls.NOT_RUNNING, "no PD member runs")
+            failure = CallFailed(calls.NOT_RUNNING, "no PD member is running")
             ranked = sorted(pds.addresses, key=self._rank)
             for address in ranked[:1] if request.is_to_all else ranked:
                 try:
@@ -137,7 +146,7 @@ class ToLeader:
             await asyncio.sleep(RETRY_S)
 
     def close(self) -> None:
-        """No connection is kept."""
+        """Do nothing, because connections are not pooled."""
 
     def _rank(self, address: str) -> int:
         return self.failed.index(address) if address in self.failed else -1
@@ -157,7 +166,7 @@ async def _send(address: str, dial: Dial, request: PdRequest) -> Any:
 
 
 async def _send_to_all(pds: RunningPds, request: PdRequest) -> Any:
-    """The first success, or the last failure."""
+    """Send the request to all members concurrently. Return the first success, or raise the last failure."""
     asking = [asyncio.ensure_future(_send(address, pds.dial, request)) for address in pds.addresses]
     try:
         answers = asyncio.as_completed(asking)

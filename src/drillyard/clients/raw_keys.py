@@ -1,8 +1,8 @@
-"""RawKV's keys in three forms: as a program has them, as they travel, and as regions are ordered by them.
+"""Convert RawKV keys between user keys, wire keys (sent in requests) and region keys (used as region boundaries).
 
-With API version 1 all three are the same. With version 2 a key travels behind `r` and the number of its keyspace, here
-the default one, and regions are ordered by the encoded form. A range without bounds is all that RawKV has, in every
-keyspace.
+With API version 1 the three forms are identical. With version 2, the wire key is prefixed with `r` and the ID of the
+default keyspace, and the region key is the memcomparable encoding of the wire key. An unbounded range covers the
+RawKV data of all keyspaces.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ _SPACE, _BEHIND_SPACE = b"r\0\0\0", b"r\0\0\1"
 
 
 class RawKeys:
-    """API version 1."""
+    """The key codec for API version 1, which leaves keys unchanged."""
 
     api_version = kvrpcpb.APIVersion.V1
 
@@ -22,23 +22,23 @@ class RawKeys:
         return key
 
     def sent_range(self, start: bytes, end: bytes) -> tuple[bytes, bytes]:
-        """An empty end is the end of all keys."""
+        """Convert a range of user keys to wire keys. An empty `end` means no upper bound."""
         return start, end
 
     def received(self, key: bytes) -> bytes:
         return key
 
     def place(self, sent: bytes) -> bytes:
-        """Where a key that is sent lies among the regions."""
+        """Convert a wire key to the form used in region boundaries."""
         return sent
 
     def at(self, place: bytes) -> bytes:
-        """The key to send that lies there: the end of a region, to go on from."""
+        """Convert a region boundary to a wire key, for example to continue a scan in the next region."""
         return place
 
 
 class KeyspaceKeys(RawKeys):
-    """API version 2, in the default keyspace."""
+    """The key codec for the default keyspace of API version 2."""
 
     api_version = kvrpcpb.APIVersion.V2
 

@@ -1,12 +1,13 @@
-"""Requests to the leaders of regions, with an honest word about what failed.
+"""Send requests to region leaders, and distinguish definite failures from unknown outcomes.
 
-Rules: a request that failed raises `NotDone` if it certainly changed nothing, and `MaybeDone` if it may have been
-applied, or may be yet. What is repeated, until its time is over, depends on its `RequestEffect`; a write that may have
-been applied never is, unless the protocol makes a repetition harmless. A store refuses before it proposes, except with
-the errors in `_AFTER_PROPOSAL`. Each refusal corrects what is believed about the region, so that the next attempt goes
-elsewhere.
+A failed request raises `NotDone` if it definitely had no effect, and `MaybeDone` if it may have been applied or may
+still be. Its `RequestEffect` determines which failures are retried until the deadline. A write that may have been
+applied is retried only if it is idempotent.
 
-Errors about keys, such as locks, are answers here; what they mean is for the caller.
+A region error means that the store rejected the request before proposing it to Raft, except for the errors in
+`_AFTER_PROPOSAL`. Region errors also update the region cache, so that the next attempt is rerouted.
+
+Key errors, such as lock conflicts, are returned in the response for the caller to handle.
 """
 
 from __future__ import annotations
@@ -26,40 +27,41 @@ from drillyard.wire import errorpb, kvrpcpb
 from drillyard.wire import keys as codec
 
 _AFTER_PROPOSAL = frozenset({"stale_command", "region_not_found", "undetermined_result"})
-_SAME_LEADER = frozenset(  # errors that say nothing against the route
+_SAME_LEADER = frozenset(  # errors that do not invalidate the cached route
     {"server_is_busy", "max_timestamp_not_synced", "read_index_not_ready", "disk_full", "proposal_in_merging_mode"}
 )
 ENTRY_TOO_LARGE = "raft_entry_too_large"
 _FINAL = frozenset({ENTRY_TOO_LARGE, "flashback_in_progress"})
-PATIENCE_S = 1.0  # a store that is silent for so long may no longer lead the region: what can be repeated is
+# Timeout per attempt for retryable requests. A store that is silent for this long may no longer be the leader.
+PATIENCE_S = 1.0
 FIRST_PAUSE_S, LONGEST_PAUSE_S = 0.005, 0.1
 
 
 class RequestEffect(Enum):
     READ = "read"
-    WRITE = "write"  # sent again only if it certainly was not applied
-    IDEMPOTENT = "idempotent"  # a write that may be applied twice: those of the transaction protocol
+    WRITE = "write"  # retried only if it was definitely not applied
+    IDEMPOTENT = "idempotent"  # a write that is safe to apply twice, such as a transaction command
 
 
 class NotDone(CallFailed):
-    """It certainly changed nothing."""
+    """The request failed and definitely had no effect."""
 
-    is_final = False  # it would fail again
+    is_final = False  # true if a retry would fail in the same way
 
 
 class MaybeDone(CallFailed):
-    """It may have been applied, or may be yet."""
+    """The outcome is unknown. The request may have been applied, or may be applied later."""
 
 
 class Pauses:
-    """How long to wait before each next attempt: not at all before the first."""
+    """Exponential backoff with a deadline. The first retry is immediate."""
 
     def __init__(self, until: float) -> None:
         self._until = until
         self._next_s = 0.0
 
     async def rest(self) -> bool:
-        """Wait; false if no time would be left after it."""
+        """Sleep before the next retry. Return False without sleeping if the delay would reach the deadline."""
         if asyncio.get_running_loop().time() + self._next_s >= self._until:
             return False
         await asyncio.sleep(self._next_s)
@@ -68,7 +70,11 @@ class Pauses:
 
 
 class RegionRequests:
-    """`encode` is the form in which PD orders the keys of this client. `patience_s`: see `PATIENCE_S`."""
+    """Routes requests to region leaders and retries them where that is safe.
+
+    `encode` converts keys to the form used in region boundaries. `patience_s` is the timeout per attempt for
+    retryable requests.
+    """
 
     def __init__(
         self,
@@ -88,7 +94,7 @@ class RegionRequests:
         self._api_version = kvrpcpb.APIVersion.V1
 
     def use_api_v2(self) -> None:
-        """From now on send requests of API version 2. The caller puts the keyspace before each key."""
+        """Switch to API version 2. The caller must prefix each key with its keyspace."""
         self._api_version = kvrpcpb.APIVersion.V2
         self.regions = Regions(self.pd, codec.encode)
 
@@ -97,14 +103,14 @@ class RegionRequests:
         self.pd.close()
 
     def reconnect(self, address: str) -> None:
-        """The member of this address is reached elsewhere from now on."""
+        """Drop the connections to a member, so that the next request resolves its address again."""
         self._streams.reconnect(address)
         self.pd.reconnect(address)
 
     async def ask(
         self, key: bytes, command: str, request: Any, until: float, effect: RequestEffect = RequestEffect.READ
     ) -> Any:
-        """The answer of the leader of the key's region. `until` is a time of the event loop's clock."""
+        """Send a request to the leader of the key's region. `until` is the deadline in event loop time."""
         pauses, worst = Pauses(until), None
         while True:
             try:
@@ -122,8 +128,10 @@ class RegionRequests:
         until: float,
         effect: RequestEffect = RequestEffect.READ,
     ) -> list[Any]:
-        """The answers about all keys: one request to each region that has some of them, all at once. A region that
-        refused is asked again for its keys, wherever they are then."""
+        """Group the keys by region, send one request per region concurrently, and return the responses.
+
+        If a request fails, its keys are regrouped and retried.
+        """
         pauses, worst, left = Pauses(until), None, list(keys)
         answers: list[Any] = []
         while True:
@@ -160,9 +168,9 @@ class RegionRequests:
     async def attempt(
         self, route: Route, command: str, request: Any, until: float, effect: RequestEffect = RequestEffect.READ
     ) -> Any:
-        """One attempt at the very peer that the route names."""
+        """Send a request to the route's peer, without retrying."""
         if asyncio.get_running_loop().time() >= until:
-            raise NotDone(calls.TIMED_OUT, f"no time was left to ask {route.address}")
+            raise NotDone(calls.TIMED_OUT, f"the deadline expired before the request to {route.address} was sent")
         passed = tuple(request.context.resolved_locks)
         request.context.CopyFrom(route.context())
         request.context.resolved_locks.extend(passed)
@@ -212,5 +220,5 @@ def _may_repeat(failure: NotDone | MaybeDone, effect: RequestEffect) -> bool:
 
 
 def _worse(one: NotDone | MaybeDone | None, other: NotDone | MaybeDone) -> NotDone | MaybeDone:
-    """The outcome of all attempts together: one that may have been done makes the whole uncertain."""
+    """Combine the failures of two attempts. If either outcome is unknown, the overall outcome is unknown."""
     return one if isinstance(one, MaybeDone) and not isinstance(other, MaybeDone) else other

@@ -1,8 +1,8 @@
-"""Where keys are: the regions that were asked for, each with the peer that leads it and its store's address.
+"""The region cache, which maps a key to its region, the region's leader and the leader's store address.
 
-Rules: PD is asked once for a region, by whoever needs it first. What was learnt stays until `forget` or `lead`; a new
-region replaces all that it overlaps. `encode` gives keys the form in which PD orders them: that of transactional keys
-differs from the keys themselves.
+A region is fetched from PD on first use and cached until `forget` removes it or `lead` updates it. A new entry
+replaces all entries that it overlaps. `encode` converts keys to the form used in region boundaries, which is
+memcomparable for transactional keys.
 """
 
 from __future__ import annotations
@@ -26,17 +26,17 @@ class Regions:
         self._pd = pd
         self._encode = encode
         self._starts: list[bytes] = []
-        self._routes: list[Route] = []  # in the order of their starts
-        self._addresses: dict[int, str] = {}  # by store
+        self._routes: list[Route] = []  # sorted by start key
+        self._addresses: dict[int, str] = {}  # keyed by store ID
         self._asking = asyncio.Lock()
 
     async def find(self, key: bytes) -> Route:
-        """The route to a key. Raises `CallFailed` when PD does not know it."""
+        """Return the route for a key. Raises `CallFailed` if the lookup in PD fails."""
         encoded = self._encode(key)
         return self._known(encoded) or await self._look_up(encoded)
 
     async def group(self, keys: Iterable[bytes]) -> list[tuple[Route, list[bytes]]]:
-        """The keys by their regions, in the order in which they were given."""
+        """Group keys by region, preserving their order."""
         groups: dict[int, tuple[Route, list[bytes]]] = {}
         for key in keys:
             route = await self.find(key)
@@ -44,14 +44,14 @@ class Regions:
         return list(groups.values())
 
     def forget(self, route: Route) -> None:
-        """This was not where the region is."""
+        """Remove a stale route and its store address from the cache."""
         self._addresses.pop(route.peer.store_id, None)
         at = self._index(route)
         if at is not None:
             del self._starts[at], self._routes[at]
 
     async def lead(self, route: Route, peer: metapb.Peer) -> None:
-        """Another peer leads the region."""
+        """Record that `peer` is the region's new leader."""
         address = await self._address(peer.store_id)
         at = self._index(route)
         if at is not None:

@@ -1,13 +1,13 @@
-"""A small RawKV client that never retries in silence: one call, one attempt, one outcome.
+"""A minimal RawKV client that makes one attempt per call and reports its outcome.
 
-Rules: an outcome is `OK` (it happened), `FAILED` (it certainly did not) or `UNKNOWN` (a write that may or may not have
-happened). That is what a history needs to be judged, and what a probe needs to be honest. A region error or a lost
-connection makes the client forget what it believed about the region, so that the caller's next call looks it up again.
-A region error counts as `FAILED`, because a store refuses before it proposes, except for the few that it also gives
-after that (`_AFTER_PROPOSAL`). An error text can mean anything, so a write that gets one is `UNKNOWN`. Scans and delete
-ranges go region by region and stop at the first that fails.
+The outcome is `OK`, `FAILED` (definitely not applied) or `UNKNOWN` (a write that may have been applied). History
+checkers and probes depend on this distinction, so the client has no retries or backoff.
 
-Not here: retries, back-off, transactions.
+A region error counts as `FAILED`, because the store rejects the request before proposing it to Raft. The exceptions
+are listed in `_AFTER_PROPOSAL`. A write that fails with a free-text error is `UNKNOWN`.
+
+A region error or a lost connection invalidates the cached route, so the next call looks the region up again. Scans
+and range deletions proceed region by region and stop at the first failure. For transactions, see `txn`.
 """
 
 from __future__ import annotations
@@ -28,17 +28,17 @@ from drillyard.wire import errorpb, kvrpcpb, metapb, services
 from drillyard.wire.method import Method
 from drillyard.wire.rpc import Channel
 
-# The region errors of a write that may have been proposed, and may be applied yet.
+# After these region errors, a write may already have been proposed and may still be applied.
 _AFTER_PROPOSAL = ("stale_command", "region_not_found", "undetermined_result")
-# Kinds of an outcome. Region errors have the names of their fields in errorpb.
-ERROR = "error"  # a text of the store's alone
+# Values of `CallResult.kind`. Region errors use their errorpb field names.
+ERROR = "error"  # an unrecognised free-text error from the store
 DISK_FULL = "disk_full"
 NO_SUCH_FAMILY = "no_such_family"
-OTHER_API = "other_api_version"  # the store takes requests of API version 2 alone
-NEEDS_KEYSPACE = "needs_keyspace"  # a store of API version 2 refuses a transaction on a key without a keyspace
-NO_TRANSACTIONS = "no_transactions"  # API version 1 with TTL
+OTHER_API = "other_api_version"  # the store accepts only API version 2
+NEEDS_KEYSPACE = "needs_keyspace"  # API version 2 rejects transactional keys that have no keyspace prefix
+NO_TRANSACTIONS = "no_transactions"  # API version 1 with TTL enabled does not support transactions
 KEY_TOO_LARGE = "key_too_large"
-# Errors that a store reports as text alone, and their kinds.
+# Patterns that classify the errors that a store reports only as text.
 _KINDS_BY_TEXT = (
     (re.compile(r"invalid cf name|InvalidCf|cf is deprecated|CfDeprecated"), NO_SUCH_FAMILY),
     (re.compile(r"Api version in request does not match.*storage: V2|storage_api_version: V2, req_api"), OTHER_API),
@@ -47,13 +47,13 @@ _KINDS_BY_TEXT = (
     (re.compile(r"max key size exceeded|Key size exceeds|KeyTooLarge", re.IGNORECASE), KEY_TOO_LARGE),
     (re.compile(r"no space left on device|disk ?(?:is )?full", re.IGNORECASE), DISK_FULL),
 )
-# Failures that do not contradict what was believed about the region.
+# Failures that do not invalidate the cached route.
 _PROVES_NOTHING = {ERROR, *(kind for _, kind in _KINDS_BY_TEXT), "server_is_busy", "raft_entry_too_large"}
 
 
 @dataclass(frozen=True, slots=True)
 class CallResult:
-    """The result of one call. `store` is the address that was asked last, empty when none was."""
+    """The result of one call. `store` is the address of the last store contacted, or empty if there was none."""
 
     result: AttemptResult
     value: bytes | None = None
@@ -72,7 +72,7 @@ class CallResult:
 
 @dataclass(frozen=True, slots=True, order=True)
 class Route:
-    """One region as it was last known, and one peer of it: the leader, as far as the caller knows."""
+    """A cached region, with the peer that is believed to be its leader and that peer's address."""
 
     start: bytes
     end: bytes = field(compare=False)
@@ -88,7 +88,7 @@ class Route:
 
 
 class Stores:
-    """Single attempts at the very peer that a route names, over one connection to each store."""
+    """Sends requests to specific peers without retrying, over one connection per store."""
 
     def __init__(self, timeout_s: float, dial: Dial = directly) -> None:
         self._timeout_s = timeout_s
@@ -102,7 +102,7 @@ class Stores:
     async def attempt(
         self, method: Method[Any, Any], request: Any, route: Route, *, is_write: bool
     ) -> tuple[CallResult, Any | None]:
-        """The outcome, and the answer if it is `OK`."""
+        """Send a request to the route's peer. Return the outcome and the response, which is None on failure."""
         api_version = request.context.api_version
         request.context.CopyFrom(route.context())
         request.context.api_version = api_version
@@ -129,10 +129,10 @@ class Stores:
 
 
 class RawClient:
-    """RawKV on one cluster, by the client addresses of its PD members; `dial` says where any address is reached.
+    """A RawKV client for the cluster at `pd_addresses`. `dial` resolves each address before connecting.
 
-    It begins with API version 1. A store that takes version 2 alone refuses that, and the client changes over and asks
-    again: a refused request has done nothing. With a `cluster_id` no other cluster is asked.
+    The client starts with API version 1. If a store requires version 2, the client switches and resends the request,
+    which is safe because the rejected request had no effect. If `cluster_id` is given, other clusters are rejected.
     """
 
     def __init__(
@@ -148,7 +148,7 @@ class RawClient:
         self._stores.close()
 
     def store_of(self, key: bytes) -> str:
-        """The address of the store that leads the key's region, as far as is known without asking; else empty."""
+        """Return the cached address of the leader of the key's region, or an empty string if it is not cached."""
         route = self._known(self._keys.sent(key))
         return route.address if route is not None else ""
 
@@ -166,7 +166,7 @@ class RawClient:
         return (await self._for_key(services.TIKV.RawDelete, kvrpcpb.RawDeleteRequest(), key, is_write=True))[0]
 
     async def compare_and_swap(self, key: bytes, expected: bytes | None, value: bytes) -> CallResult:
-        """Write `value` if the key holds `expected` (None: if it is not there)."""
+        """Write `value` if the key's current value is `expected`. None means that the key must not exist."""
         request = kvrpcpb.RawCASRequest(
             value=value, previous_not_exist=expected is None, previous_value=expected or b""
         )
@@ -186,7 +186,7 @@ class RawClient:
         return outcome, answer
 
     def _changes_over(self, outcome: CallResult) -> bool:
-        """Whether the request is to be made again, in the form of the other API version."""
+        """Switch to API version 2 if the store requires it. Return True if the request must be resent."""
         if outcome.kind != OTHER_API or isinstance(self._keys, KeyspaceKeys):
             return False
         self._keys, self._routes = KeyspaceKeys(), []
@@ -195,14 +195,14 @@ class RawClient:
     # --- ranges ------------------------------------------------------------------------------------------------------
 
     async def scan(self, start: bytes, end: bytes, limit: int, cf: str = "") -> CallResult:
-        """Up to `limit` pairs from `start` up to `end` (empty: no end), region by region."""
+        """Read up to `limit` pairs in [start, end), region by region. An empty `end` means no upper bound."""
         outcome = await self._scan(*self._keys.sent_range(start, end), limit, self._family(cf))
         if self._changes_over(outcome):
             return await self.scan(start, end, limit, cf)
         return replace(outcome, pairs=tuple((self._keys.received(key), value) for key, value in outcome.pairs))
 
     def _family(self, cf: str) -> str:
-        """API version 2 has one family for RawKV, and no name for it."""
+        """Return the column family name to send. With API version 2, RawKV has a single, unnamed column family."""
         return "" if cf == "default" and isinstance(self._keys, KeyspaceKeys) else cf
 
     async def _scan(self, start: bytes, end: bytes, limit: int, cf: str) -> CallResult:
@@ -217,7 +217,7 @@ class RawClient:
                 return replace(outcome, pairs=tuple(found))
             refused = next((pair.error for pair in answer.kvs if pair.HasField("error")), None)
             if refused is not None:
-                text = refused.abort or refused.retryable or "the store refuses to scan"
+                text = refused.abort or refused.retryable or "the store rejected the scan"
                 kind = kind_of_text(text)
                 return replace(outcome, result=AttemptResult.FAILED, kind=kind, reason=text, pairs=tuple(found))
             found.extend((pair.key, pair.value) for pair in answer.kvs)
@@ -226,8 +226,10 @@ class RawClient:
                 return replace(outcome, pairs=tuple(found[:limit]))
 
     async def delete_range(self, start: bytes, end: bytes, cf: str = "") -> CallResult:
-        """Delete from `start` up to `end` (empty: no end), region by region: the regions before one that failed are
-        deleted."""
+        """Delete the keys in [start, end), region by region. An empty `end` means no upper bound.
+
+        This is not atomic. If one region fails, the keys in earlier regions stay deleted.
+        """
         cf_or_none, api_version = self._family(cf), self._keys.api_version
 
         def deletion(first: bytes, last: bytes) -> kvrpcpb.RawDeleteRangeRequest:
@@ -238,9 +240,9 @@ class RawClient:
         return await self.delete_range(start, end, cf) if self._changes_over(outcome) else outcome
 
     async def delete_transactions(self) -> CallResult:
-        """With API version 2: all data of transactions, in every keyspace and of TiDB.
+        """Delete all transactional data on an API version 2 cluster, including every keyspace and TiDB's data.
 
-        With version 1 it lies in families that RawKV can name, and nothing is done.
+        With version 1 this does nothing, because RawKV can delete from the transactional column families directly.
         """
         outcome = CallResult(AttemptResult.OK)
         if not isinstance(self._keys, KeyspaceKeys):
@@ -284,7 +286,7 @@ class RawClient:
                 return outcome
 
     def _after(self, outcome: CallResult, key: bytes, end: bytes) -> bytes | None:
-        """Where the region that was just asked ends, or None when that is the end of the range."""
+        """Return the start key of the next region, or None if the range is finished."""
         route = self._known(key)
         if route is None or route.region.id != outcome.region_id or not route.end:
             return None
@@ -296,7 +298,7 @@ class RawClient:
     async def _at_key(
         self, method: Method[Any, Any], request: Any, key: bytes, *, is_write: bool
     ) -> tuple[CallResult, Any | None]:
-        """One attempt at the leader of the region that holds `key`: the outcome, and the answer if it is `OK`."""
+        """Send a request once to the leader of the key's region. Return the outcome and, on success, the response."""
         route, refused = await self._route(key)
         if route is None:
             return refused, None

@@ -1,7 +1,7 @@
-"""Timestamps from PD's leader, over one stream: all that are wanted at one moment come with one answer.
+"""Fetch timestamps from the PD leader over a single TSO stream, batching concurrent requests.
 
-Rules: a timestamp is granted after it was asked for, and later than every one that was granted before. Asking again is
-harmless, so it is done, also of another leader, until the caller's time is over.
+Timestamps are never prefetched, so each is later than every timestamp allocated before the request. Retrying is safe,
+so failed requests are retried, across leader changes, until the caller's deadline.
 """
 
 from __future__ import annotations
@@ -27,22 +27,22 @@ def physical_ms(timestamp: int) -> int:
 
 class Timestamps:
     def __init__(self, pd: PdGroup, dial: Dial = directly, on_call: OnCall = uncounted) -> None:
-        self.behind_ms = 0  # each is so much older than what PD grants
+        self.behind_ms = 0  # subtracted from every timestamp that PD returns
         self._on_call = on_call
-        self._asked = ""  # the address of the leader, once one is found
+        self._asked = ""  # the leader's address, or empty until a leader is found
         self._pd = pd
         self._dial = dial
         self._waiting: deque[asyncio.Future[int]] = deque()
         self._is_wanted = asyncio.Event()
         self._task: asyncio.Task[None] | None = None
-        self._why = "PD was not asked yet"
+        self._why = "no response yet"
 
     def close(self) -> None:
         if self._task is not None:
             self._task.cancel()
 
     async def get(self, until: float) -> int:
-        """A timestamp. Raises `CallFailed` at `until`, a time of the event loop's clock."""
+        """Return a new timestamp. Raises `CallFailed` when the deadline `until` (event loop time) passes."""
         loop = asyncio.get_running_loop()
         if self._task is None:
             self._task = loop.create_task(self._run())
@@ -53,7 +53,7 @@ class Timestamps:
             async with asyncio.timeout_at(until):
                 return await granted - (self.behind_ms << LOGICAL_BITS)
         except TimeoutError:
-            raise CallFailed(calls.TIMED_OUT, f"PD granted no timestamp in time: {self._why}") from None
+            raise CallFailed(calls.TIMED_OUT, f"timed out waiting for a timestamp from PD: {self._why}") from None
 
     async def _run(self) -> None:
         while True:
@@ -61,13 +61,13 @@ class Timestamps:
             try:
                 await self._serve()
             except (CallFailed, RpcError, TimeoutError) as failure:
-                self._why = str(failure) or "its leader does not answer"
+                self._why = str(failure) or "the PD leader is not responding"
                 self._on_call(self._asked, 0.0, CallFailed(_kind_of(failure), self._why))
                 self._pd.lost()
                 await asyncio.sleep(PAUSE_S)
 
     async def _serve(self) -> None:
-        """Grant what is wanted for as long as one leader does."""
+        """Connect to the current leader and serve timestamp requests until the stream fails."""
         self._asked = ""
         self._asked = (await self._pd.leader()).address
         channel = channel_to(self._asked, self._dial)
@@ -83,7 +83,7 @@ class Timestamps:
             channel.close()
 
     async def _grant(self, stream: ClientStream[pdpb.TsoRequest, pdpb.TsoResponse]) -> None:
-        """Those who wait stay in the line until PD has answered."""
+        """Fetch one timestamp for each waiting caller. If the request fails, the callers stay queued."""
         count = len(self._waiting)
         if count:
             began = asyncio.get_running_loop().time()
@@ -91,7 +91,7 @@ class Timestamps:
             await stream.send(pdpb.TsoRequest(header=header, count=count))
             answer = await stream.recv()
             if answer is None or answer.header.HasField("error") or answer.count != count:
-                raise CallFailed(calls.STATUS, "PD's leader granted none")
+                raise CallFailed(calls.STATUS, "the PD leader did not return the requested timestamps")
             self._on_call(self._asked, asyncio.get_running_loop().time() - began, None)
             last = answer.timestamp.physical << LOGICAL_BITS | answer.timestamp.logical
             for number in range(count):

@@ -1,4 +1,4 @@
-"""Transactions on TiKV: Percolator in two phases, optimistic or pessimistic, with an honest outcome.
+"""A client for optimistic and pessimistic TiKV transactions, using Percolator's two-phase commit.
 
     client = TxnClient(pd_addresses)
     transaction = await client.begin()
@@ -6,14 +6,16 @@
     transaction.put(b"account", b"90")
     outcome = await transaction.commit()      # outcome.result is OK, FAILED or UNKNOWN
 
-Rules: reads are of one snapshot, that of the start; `lock` reads the newest value and keeps others from changing it. A
-commit is `OK` when the primary key is committed, `FAILED` when it certainly never will be, and `UNKNOWN` only when the
-primary's store was asked to commit and no answer came in time. The requests of one transaction may be repeated, because
-TiKV recognizes them; a transaction itself is never repeated. What cannot be read, locked or begun raises `CallFailed`.
-The locks of a client that dies are removed by whoever meets them, after `LOCK_S`.
+Reads see the snapshot at the start timestamp. `lock` reads the latest value and prevents other transactions from
+changing it. Beginning, reading and locking raise `CallFailed` on failure.
 
-Not here: asynchronous and one-phase commits of our own (those of others are understood), savepoints, heartbeats: a
-transaction has to end within `LOCK_S` of its last lock.
+A commit is `OK` once the primary key is committed, `FAILED` if it definitely never will be, and `UNKNOWN` if the
+primary's commit request was sent but no conclusive response arrived in time. Individual requests are idempotent and
+may be retried, but a whole transaction never is.
+
+The client sends no transaction heartbeats, so a transaction must finish within `LOCK_S` of taking its last lock.
+After that, any other client may remove its locks. Savepoints, async commit and one-phase commit are not implemented,
+although this client can run alongside clients that use them.
 """
 
 from __future__ import annotations
@@ -32,8 +34,8 @@ from drillyard.clients.txn_locks import LockResolver, error_text, rest
 from drillyard.wire import keys, kvrpcpb
 
 LOCK_S = 10.0
-CLEAN_UP_S = 1.0  # for what others could do as well
-LOCK_WAIT_MS = 1000  # of a store, before it reports who holds a lock
+CLEAN_UP_S = 1.0  # timeout for best-effort lock clean-up; other clients resolve any locks that remain
+LOCK_WAIT_MS = 1000  # how long a store waits for a lock before it reports the holder
 
 
 @dataclass(frozen=True, slots=True)
@@ -44,7 +46,7 @@ class CommitOutcome:
 
 
 class TxnClient:
-    """Transactions on one cluster, by the client addresses of its PD members. `timeout_s` is for each call."""
+    """A transactional client for the cluster at `pd_addresses`. `timeout_s` applies to each call."""
 
     def __init__(
         self,
@@ -65,7 +67,9 @@ class TxnClient:
         self._tidying: set[asyncio.Task[None]] = set()
 
     async def finish(self) -> None:
-        """Close, but first remove the locks of what was committed: other clients may wait for them."""
+        """Wait briefly for background commits to release their locks, which could block other clients, and then
+        close.
+        """
         if self._tidying:
             await asyncio.wait(self._tidying, timeout=CLEAN_UP_S)
         self.close()
@@ -77,17 +81,17 @@ class TxnClient:
         self.requests.close()
 
     def until(self) -> float:
-        """When a call that begins now has to have ended."""
+        """Return the deadline for a call that starts now."""
         return asyncio.get_running_loop().time() + self._timeout_s
 
     def later(self, work: Coroutine[Any, Any, None]) -> None:
-        """Do it beside what comes next."""
+        """Run clean-up work in a background task."""
         task = asyncio.get_running_loop().create_task(work)
         self._tidying.add(task)
         task.add_done_callback(self._tidying.discard)
 
     async def snapshot(self, version: int | None = None) -> Snapshot:
-        """A snapshot of everything committed up to a version, by default up to now."""
+        """Return a snapshot at `version`, or at the current timestamp by default."""
         return Snapshot(self, await self.timestamps.get(self.until()) if version is None else version)
 
     async def begin(self, *, is_pessimistic: bool = False) -> Transaction:
@@ -95,18 +99,18 @@ class TxnClient:
 
 
 class Snapshot:
-    """All keys as of one version."""
+    """A read-only view of all keys at one version."""
 
     def __init__(self, client: TxnClient, version: int) -> None:
         self.version = version
         self._client = client
-        self._passed: set[int] = set()  # transactions whose locks do not concern this version
+        self._passed: set[int] = set()  # transactions whose locks this snapshot can ignore
 
     async def get(self, key: bytes) -> bytes | None:
         return (await self.batch_get([key])).get(key)
 
     async def batch_get(self, wanted: Iterable[bytes]) -> dict[bytes, bytes]:
-        """The values of those keys that are there."""
+        """Return the values of the given keys, omitting keys that do not exist."""
         until, found, left = self._client.until(), dict[bytes, bytes](), list(wanted)
         while left:
             answers = await self._client.requests.ask_all(left, "batch_get", self._batch, until)
@@ -116,7 +120,7 @@ class Snapshot:
         return found
 
     async def scan(self, start: bytes, end: bytes, limit: int) -> list[tuple[bytes, bytes]]:
-        """Up to `limit` pairs from `start` up to `end` (empty: no end)."""
+        """Return up to `limit` pairs in [start, end). An empty `end` means no upper bound."""
         until, found, at = self._client.until(), dict[bytes, bytes](), start
         pauses = Pauses(until)
         while len(found) < limit:
@@ -135,7 +139,7 @@ class Snapshot:
                 continue
             part: dict[bytes, bytes] = {}
             if await self._take(answer, part, until):
-                continue  # the same part again, now without the locks
+                continue  # some keys were locked, so scan the same range again
             found |= part
             if len(found) >= limit or is_last:
                 break
@@ -148,7 +152,10 @@ class Snapshot:
         return request
 
     async def _take(self, answer: Any, found: dict[bytes, bytes], until: float) -> list[bytes]:
-        """Put down what was read; the keys that have to be read again, because of locks that are gone now."""
+        """Add the response's values to `found` and try to resolve any locks.
+
+        Return the keys that must be read again.
+        """
         locked = [pair.error.locked for pair in answer.pairs if pair.error.HasField("locked")]
         if answer.error.HasField("locked") and not locked:
             locked = [answer.error.locked]
@@ -170,7 +177,7 @@ class Snapshot:
 
 
 class Transaction:
-    """Reads of one snapshot, and writes that come to be together or not at all."""
+    """A transaction that reads from one snapshot and commits its writes atomically."""
 
     def __init__(self, client: TxnClient, start_ts: int, is_pessimistic: bool) -> None:
         self.start_ts = start_ts
@@ -187,7 +194,7 @@ class Transaction:
         return self._writes[key] if key in self._writes else await self._snapshot.get(key)
 
     async def batch_get(self, wanted: Iterable[bytes]) -> dict[bytes, bytes]:
-        """As of the start, without the transaction's own writes."""
+        """Read keys at the start timestamp, ignoring the transaction's own writes."""
         return await self._snapshot.batch_get(wanted)
 
     def put(self, key: bytes, value: bytes) -> None:
@@ -197,8 +204,10 @@ class Transaction:
         self._writes[key] = None
 
     async def lock(self, *wanted: bytes) -> dict[bytes, bytes]:
-        """Keep others from changing these keys, and read their newest values; a pessimistic transaction only. Keys are
-        locked one after the other: who locks in one order meets no deadlock."""
+        """Lock the keys and return their latest values. This requires a pessimistic transaction.
+
+        Keys are locked one at a time, so callers can avoid deadlocks by using a consistent order.
+        """
         assert self._is_pessimistic
         until, found = self._client.until(), dict[bytes, bytes]()
         for key in wanted:
@@ -209,7 +218,7 @@ class Transaction:
         return found
 
     async def _lock(self, key: bytes, until: float) -> bytes | None:
-        self._locked.add(key)  # also one that was not granted in time may come to be
+        self._locked.add(key)  # record it first, because a request that times out may still acquire the lock
         while True:
             self._for_update_ts = await self._client.timestamps.get(until)
             request = kvrpcpb.PessimisticLockRequest(
@@ -230,13 +239,13 @@ class Transaction:
             if error.HasField("locked"):
                 met = await self._client.locks.resolve([error.locked], 0, until)
                 await rest(met.wait_s, until)
-            elif not error.HasField("conflict"):  # a newer version: it is read at a newer timestamp
+            elif not error.HasField("conflict"):  # a write conflict is retried with a newer timestamp
                 raise NotDone("deadlock" if error.HasField("deadlock") else "lock", error_text(error))
             if asyncio.get_running_loop().time() >= until:
                 raise NotDone("locked", f"{key!r} could not be locked in time")
 
     async def commit(self) -> CommitOutcome:
-        """Both phases. The outcome is final; only locks may still have to be removed after it."""
+        """Run the two-phase commit. The outcome is final, but locks may be released after this returns."""
         if not self._writes:
             await self.rollback()
             return CommitOutcome(AttemptResult.OK)
@@ -256,7 +265,7 @@ class Transaction:
         return outcome
 
     async def rollback(self) -> None:
-        """Give up, and remove the locks as far as that can be done at once."""
+        """Abort the transaction and make a brief, best-effort attempt to release its locks."""
         until = asyncio.get_running_loop().time() + CLEAN_UP_S
         requests = self._client.requests
         with contextlib.suppress(CallFailed):
@@ -280,11 +289,11 @@ class Transaction:
                 )
 
     def _keys(self) -> list[bytes]:
-        """All that have or may get a lock, the primary first."""
+        """Return all locked or written keys, with the primary first."""
         return sorted(self._locked | set(self._writes), key=lambda key: (key != self._primary, key))
 
     def _ttl_ms(self) -> int:
-        """Locks live from the transaction's start on."""
+        """Return the TTL for a new lock. TiKV measures it from the start of the transaction."""
         return int(1000 * (asyncio.get_running_loop().time() - self._began + LOCK_S))
 
     # --- the two phases ----------------------------------------------------------------------------------------------
@@ -341,20 +350,22 @@ class Transaction:
                 )
                 if not answer.HasField("error"):
                     return CommitOutcome(AttemptResult.OK, answer.commit_version or commit_ts)
-                if answer.error.HasField("commit_ts_expired"):  # somebody has read this key at a later version
+                # another client has read this key at a later version
+                if answer.error.HasField("commit_ts_expired"):
                     commit_ts = await self._client.timestamps.get(until)
                     continue
             except MaybeDone as failure:
                 return CommitOutcome(AttemptResult.UNKNOWN, reason=failure.text)
             except CallFailed as failure:
                 return CommitOutcome(AttemptResult.FAILED, reason=failure.text)
-            is_gone = answer.error.retryable or answer.error.HasField("txn_not_found")  # the lock, without a commit
+            # These errors mean that the lock was removed without being committed.
+            is_gone = answer.error.retryable or answer.error.HasField("txn_not_found")
             return CommitOutcome(
                 AttemptResult.FAILED if is_gone else AttemptResult.UNKNOWN, reason=error_text(answer.error)
             )
 
     async def _commit_others(self, commit_ts: int) -> None:
-        """Another client that meets a lock that is left would do the same."""
+        """Commit the secondary keys. Failures are ignored, because other clients resolve any remaining locks."""
         others = [key for key in self._keys() if key != self._primary]
         with contextlib.suppress(CallFailed):
             await self._client.requests.ask_all(

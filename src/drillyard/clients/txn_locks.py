@@ -1,12 +1,13 @@
-"""Resolving another transaction's lock: ask its primary, and end the transaction if its client is gone.
+"""Resolve locks left by other transactions.
 
-Rules: the primary's key decides. Its answer is that the transaction was committed, was rolled back, or is alive; an
-expired one is rolled back by the question itself. Then the lock that was met is committed or removed. An asynchronous
-commit has no such word: once its time is over, all of its keys are asked, and the transaction is committed if each of
-them was prewritten, at the latest of their timestamps. A reader may read past the lock of a live transaction that can
-only commit after it.
+The primary key determines a transaction's status: committed, rolled back or still running. Checking the status also
+rolls back an expired transaction. The conflicting lock is then committed or removed accordingly. A reader may ignore
+the lock of a running transaction that can only commit after the reader's timestamp.
 
-All of this may be repeated, and be done by several clients at once.
+With async commit, the primary alone does not determine the status. Once the TTL has expired, all keys are checked. If
+every key was prewritten, the transaction is committed at their highest `min_commit_ts`.
+
+Lock resolution is idempotent, and several clients may run it concurrently.
 """
 
 from __future__ import annotations
@@ -21,21 +22,21 @@ from drillyard.clients.timestamps import Timestamps, physical_ms
 from drillyard.wire import kvrpcpb
 
 MAX_TS = (1 << 64) - 1
-PAUSE_S = 0.02  # for a live transaction, before its lock is checked again
+PAUSE_S = 0.02  # delay before rechecking the lock of a running transaction
 LONGEST_PAUSE_S, PATIENT_TRIES, MOST_REMEMBERED = 0.5, 5, 64
 _ROLLED_BACK = 0
 
 
 @dataclass(slots=True)
 class LockResolution:
-    """The state of the locks: how long to wait before the next attempt, and which transactions a reader may pass."""
+    """How long to wait before retrying, and the transactions whose locks a reader may ignore."""
 
     wait_s: float = 0.0
     passed: set[int] = field(default_factory=set)
 
 
 class TwoPhaseInstead(Exception):
-    """The transaction began as an asynchronous commit, and is none any more."""
+    """An async-commit transaction has fallen back to two-phase commit."""
 
 
 class LockResolver:
@@ -45,7 +46,10 @@ class LockResolver:
         self._met: Counter[int] = Counter()
 
     async def resolve(self, locks: Iterable[kvrpcpb.LockInfo], reader_ts: int, until: float) -> LockResolution:
-        """Remove the locks that can be removed. `reader_ts` is the version that a reader wants, 0 for a writer."""
+        """Resolve the locks of finished or expired transactions.
+
+        `reader_ts` is the read timestamp, or 0 for a writer.
+        """
         met = LockResolution()
         for lock in locks:
             commit_ts = await self._end_of(lock, reader_ts, until, met)
@@ -54,7 +58,7 @@ class LockResolver:
         return met
 
     async def _end_of(self, lock: kvrpcpb.LockInfo, reader_ts: int, until: float, met: LockResolution) -> int | None:
-        """When the lock's transaction was committed, 0 if it was rolled back, None if it is alive."""
+        """Return the transaction's commit timestamp, 0 if it was rolled back, or None if it is still running."""
         now = await self._timestamps.get(until)
         status = await self._status(lock, reader_ts, now, until)
         if status is None:
@@ -77,7 +81,7 @@ class LockResolver:
         return None
 
     def _pause_for(self, transaction: int) -> float:
-        """Longer the more often a live transaction was met."""
+        """Return the retry delay, which grows with the number of conflicts with this transaction."""
         self._met[transaction] += 1
         if len(self._met) > MOST_REMEMBERED:
             del self._met[next(iter(self._met))]
@@ -86,12 +90,16 @@ class LockResolver:
     async def _status(
         self, lock: kvrpcpb.LockInfo, reader_ts: int, now: int, until: float, *, is_two_phase: bool = False
     ) -> kvrpcpb.CheckTxnStatusResponse | None:
-        """The primary's answer; None while there is neither a lock nor a record, which the client may still write."""
+        """Query the transaction's status at its primary key.
+
+        Return None if the primary has neither a lock nor a record, because its prewrite may still be in flight.
+        """
         request = kvrpcpb.CheckTxnStatusRequest(
             primary_key=lock.primary_lock,
             lock_ts=lock.lock_version,
             caller_start_ts=reader_ts,
-            current_ts=now if lock.lock_ttl else MAX_TS,  # a lock without a time to live is to be removed at once
+            # a TTL of 0 means that the lock must be removed immediately
+            current_ts=now if lock.lock_ttl else MAX_TS,
             rollback_if_not_exist=_has_expired(lock.lock_version, lock.lock_ttl, now),
             force_sync_commit=is_two_phase,
             resolving_pessimistic_lock=_is_pessimistic(lock),
@@ -103,10 +111,11 @@ class LockResolver:
         if answer.error.HasField("txn_not_found"):
             return None
         if answer.error.HasField("primary_mismatch") and _is_pessimistic(lock):
-            return kvrpcpb.CheckTxnStatusResponse()  # a lock that points nowhere: it goes
+            # the lock refers to the wrong primary, so treat it as rolled back
+            return kvrpcpb.CheckTxnStatusResponse()
         if answer.HasField("error"):
             raise NotDone(
-                "check-txn-status", f"the state of transaction {lock.lock_version}: {error_text(answer.error)}"
+                "check-txn-status", f"cannot check transaction {lock.lock_version}: {error_text(answer.error)}"
             )
         status: kvrpcpb.CheckTxnStatusResponse = answer
         return status
@@ -123,7 +132,7 @@ class LockResolver:
             if answer.HasField("error"):
                 raise NotDone("check-secondary-locks", error_text(answer.error))
             if not answer.locks or answer.commit_ts:
-                commit_ts = answer.commit_ts  # some client has decided before
+                commit_ts = answer.commit_ts  # the transaction has already been committed or rolled back
                 break
             if not all(other.use_async_commit for other in answer.locks):
                 raise TwoPhaseInstead
@@ -155,12 +164,12 @@ class LockResolver:
 
 
 async def rest(wait_s: float, until: float) -> None:
-    """Wait, but not longer than until then."""
+    """Sleep for `wait_s` seconds, but not past the deadline `until`."""
     await asyncio.sleep(max(0.0, min(wait_s, until - asyncio.get_running_loop().time())))
 
 
 def error_text(error: kvrpcpb.KeyError) -> str:
-    """An error about a key, for people."""
+    """Return a human-readable description of a key error."""
     field = next((field.name for field, _ in error.ListFields()), "an empty error")
     return error.abort or error.retryable or field.replace("_", " ")
 

@@ -1,1 +1,1 @@
-"""PURE: the kit from which all HTML pages are made."""
+"""HTML building blocks and secret redaction for reports and the dashboard. This package does no I/O."""

@@ -1,7 +1,7 @@
-"""HTML by elements: whatever is put into one is redacted and escaped there, so no text of others can be forgotten.
+"""Build HTML from elements that redact and escape their content automatically.
 
-Rules: a page is one file without anything from elsewhere, and only the live page has a script; the content policy
-forbids the rest. It is read in light and dark, on a phone and on paper. Pure.
+Each document is a single self-contained file, and only the dashboard has a script. A Content Security Policy blocks
+everything else. The style sheet supports light and dark mode, phones and printing.
 """
 
 from __future__ import annotations
@@ -15,18 +15,18 @@ from collections.abc import Iterable
 from drillyard.html.redaction import redact
 
 _ANSI = re.compile(r"\x1b\[[0-9;?]*[A-Za-z]")
-_CONTROL = {code: 0x2400 + code for code in range(32) if chr(code) not in "\t\n"}  # as their pictures
+_CONTROL = {code: 0x2400 + code for code in range(32) if chr(code) not in "\t\n"}  # map to Unicode Control Pictures
 _CONTROL[127] = 0x2421
 
 
 class Html(str):
-    """Text that is HTML already."""
+    """A string of safe HTML that must not be escaped again."""
 
     __slots__ = ()
 
 
 def text(content: object) -> Html:
-    """Any text as HTML: without secrets, without control characters, escaped."""
+    """Convert a value to HTML: replace control characters, redact secrets and escape the result."""
     if isinstance(content, Html):
         return content
     plain = _ANSI.sub("", str(content)).encode("utf-8", "replace").decode().translate(_CONTROL)
@@ -34,7 +34,7 @@ def text(content: object) -> Html:
 
 
 def el(name: str, *inner: object, **attributes: str) -> Html:
-    """One element. Attributes of Python's words end in an underscore; empty ones are left out."""
+    """Build an element, omitting empty attributes. Append an underscore to reserved names, as in `class_`."""
     entries = "".join(
         f' {key.rstrip("_").replace("_", "-")}="{text(value)}"' for key, value in attributes.items() if value
     )
@@ -54,7 +54,10 @@ def section(title: str, id_: str, *inner: object) -> Html:
 
 
 def table(heads: Iterable[str], rows: Iterable[Iterable[object]], class_: str = "") -> Html:
-    """A table. Where it is wider than the page it scrolls by itself, or its cells stack up (class `stack`)."""
+    """Build a table that scrolls horizontally if needed.
+
+    With the class `stack`, cells wrap on narrow screens instead.
+    """
     named = tuple(heads)
     head = el("thead", el("tr", *(el("th", one) for one in named))) if any(named) else ""
     body = [row if isinstance(row, Html) else el("tr", *(el("td", cell) for cell in row)) for row in rows]
@@ -62,13 +65,13 @@ def table(heads: Iterable[str], rows: Iterable[Iterable[object]], class_: str = 
 
 
 def facts(pairs: Iterable[tuple[str, object]]) -> Html:
-    """Names and values; those without a value are left out."""
+    """Build a table of names and values, omitting rows with an empty value."""
     rows = [el("tr", el("th", name), el("td", value)) for name, value in pairs if value not in ("", None)]
     return el("div", el("table", *rows, class_="facts"), class_="wide")
 
 
 def page(title: str, *body: object, style: str = "", script: str = "") -> str:
-    """The whole document. `style` and `script` are what only this page needs; a script may talk to its own server."""
+    """Return a complete HTML document with extra CSS from `style`. A `script` may connect only to its own origin."""
     policy = "default-src 'none'; style-src 'unsafe-inline'"
     if script:
         digest = base64.b64encode(hashlib.sha256(script.encode()).digest()).decode()

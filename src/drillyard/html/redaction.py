@@ -1,13 +1,14 @@
-"""Take the secrets out of a text: passwords, tokens, keys, wherever a log, a configuration or a command line has them.
+"""Redact passwords, tokens and keys in logs, configuration files and command lines.
 
-Rules: a value is a secret because of the name that it has (`password`, `api-key`, `AUTH_TOKEN` …: the name must end in
-such a word, so that `max-token-count` and `password-file` are none), or because of its own shape (a PEM block of a
-private key, the password in a URL, a bearer token). It is replaced by `[redacted]`, its name stays. In doubt more is
-taken out than needed; what is left alone on purpose is what a diagnosis needs and what gives nothing away: switches,
-numbers of tokens, references such as `${PASSWORD}`. Keys and values of users are no secrets here: they cannot be
-recognised, and a region's keys are what a reader needs.
+A value is replaced with `[redacted]` in two cases:
 
-Pure. Whoever shows or writes a text decides what to do with the count.
+- Its name ends in a sensitive word, as in `password`, `api-key` or `AUTH_TOKEN`. Names such as `max-token-count` and
+  `password-file` do not match. The name itself is kept.
+- It has a recognisable format, such as a PEM private key, a password in a URL or a bearer token.
+
+When in doubt, a value is redacted. Harmless values that help with diagnosis are kept: booleans, token counts and
+references such as `${PASSWORD}`. User data stored in TiKV is not redacted, because it cannot be recognised and
+because readers need to see region keys.
 """
 
 from __future__ import annotations
@@ -21,12 +22,12 @@ MARK = "[redacted]"
 _KEYS = r"(?:api|access|secret|private|account|shared|signing|encryption)[_.\- ]?key(?:[_.-]?id)?"
 _HEADERS = r"authorization|cookie"
 _NAMES = rf"password|passwd|passphrase|[_.-]pwd|secret|token|credential|{_KEYS}|{_HEADERS}"
-# The end of a name that gives its value away. The words are matched at the end alone, for speed, and because what
-# comes behind one (`-count`, `_file`, `.ttl`) makes it the name of something else.
+# Matches a sensitive word at the end of a name. Matching only the end is faster, and a suffix such as `-count`,
+# `_file` or `.ttl` means that the value is not the secret itself.
 _NAMED = re.compile(rf"(?P<word>{_NAMES})(?P<many>s?)\d*(?![.-]*\w)", re.IGNORECASE)
 _WORTH = ("passw", "passphrase", "pwd", "secret", "token", "credential", "key", "authorization", "cookie")
 
-_PUBLIC = re.compile(r"-{0,2}initial[_-]?cluster[_-]?token", re.IGNORECASE)  # etcd's name of a cluster
+_PUBLIC = re.compile(r"-{0,2}initial[_-]?cluster[_-]?token", re.IGNORECASE)  # etcd's cluster name, not a secret
 _NAME_BEFORE = re.compile(r"[\w.-]*\Z")
 _LONGEST_NAME = 80
 _ASSIGNED = re.compile(r"[ \t]*(?:=>|:=|[:=])[ \t]*")
@@ -41,15 +42,15 @@ _ALONE = re.compile(r"(?:^|\n)[ \t]*(?:export |-[ \t]+)?\Z")
 _LONGEST_VALUE = 64 << 10
 
 _NOTHING = re.compile(
-    r"|true|false|null|none|nil|\[redacted\]|[*.•]+|x{3,}"  # a switch, nothing, or masked already
-    r"|\$\{?\w+\}?|\{\{.*\}\}|%\w+%|<[\w -]+>"  # a reference to what stands elsewhere
-    r"|[\w./~-]+\.(?:pem|key|crt|cert|p12|pfx|jks)",  # the name of a file
+    r"|true|false|null|none|nil|\[redacted\]|[*.•]+|x{3,}"  # empty, boolean, null or already masked
+    r"|\$\{?\w+\}?|\{\{.*\}\}|%\w+%|<[\w -]+>"  # a variable reference or placeholder
+    r"|[\w./~-]+\.(?:pem|key|crt|cert|p12|pfx|jks)",  # a file name
     re.IGNORECASE,
 )
 _NUMBER = re.compile(r"-?\d+(?:\.\d+)?")
-_PROSE = re.compile(r"[A-Za-z]{1,15}")  # "invalid token: expected a name"
+_PROSE = re.compile(r"[A-Za-z]{1,15}")  # an ordinary word, as in "invalid token: expected a name"
 
-_SHAPES = (  # each with what must be in the text, in lower case, for the pattern to be worth trying
+_SHAPES = (  # (substring, pattern); the pattern is tried only if the lower-cased text contains the substring
     ("-----begin", r"-----BEGIN [A-Z ]*PRIVATE KEY-----(?P<v>(?s:.*?))(?:-----END |(?![\w+/=\s\\:,-]))"),
     ("://", r"://[^\s/:@\"'<>\\]*:(?P<v>[^\s/?#\"'<>\\]+)@"),
     ("@tcp(", r"\b[\w.-]{1,64}:(?P<v>[^\s:@/\"']+)@tcp\("),
@@ -65,7 +66,7 @@ _PEM_BODY_REVERSED = re.compile(r"(?:[A-Za-z0-9+/=\r\n]|n\\)*")
 
 @dataclass(frozen=True, slots=True)
 class Redacted:
-    """The text without its secrets, and how many there were."""
+    """The redacted text and the number of secrets removed."""
 
     text: str
     count: int
@@ -79,14 +80,14 @@ class _Span:
 
 
 def redact(text: str) -> Redacted:
-    """Take every secret out. What is redacted already is left and not counted again."""
+    """Replace every secret with `[redacted]`. Values that are already redacted are not counted again."""
     lowered = text.lower()
     spans = [*_shaped(text, lowered), *_cut_keys(text)]
     if any(word in lowered for word in _WORTH):
         spans += _named(text)
     parts, at, count = [], 0, 0
     for span in sorted(spans, key=lambda span: (span.begin, -span.end)):
-        if span.begin < at:  # two rules overlap: what either takes goes
+        if span.begin < at:  # merge overlapping matches
             at = max(at, span.end)
             continue
         parts += [text[at : span.begin], span.instead]
@@ -103,7 +104,7 @@ def _shaped(text: str, lowered: str) -> Iterator[_Span]:
 
 
 def _cut_keys(text: str) -> Iterator[_Span]:
-    """The rest of a private key whose beginning was cut away: the lines before its end."""
+    """Find private keys whose BEGIN line was truncated, by scanning backwards from the END line."""
     for end in _PEM_END.finditer(text):
         before = text[max(0, end.start() - _LONGEST_VALUE) : end.start()]
         body = _PEM_BODY_REVERSED.match(before[::-1])
@@ -124,13 +125,13 @@ def _named(text: str) -> Iterator[_Span]:
 
 @dataclass(frozen=True, slots=True)
 class _Name:
-    """A name as it stands in the text: where it begins and ends, and the quotes that it stands in, if any."""
+    """An occurrence of a sensitive name in the text, with its position and quoting."""
 
     begin: int
-    end: int  # behind its closing quote
+    end: int  # after the closing quote, if any
     word: str
-    quote: str = ""  # opened directly before it
-    is_closed: bool = False  # and closed directly behind it: `"name": …`, not `"name=…"`
+    quote: str = ""  # the opening quote directly before the name
+    is_closed: bool = False  # the quote closes directly after the name: `"name": …`, not `"name=…"`
     is_flag: bool = False
 
     @classmethod
@@ -154,12 +155,12 @@ class _Name:
 
     @property
     def is_of_a_token(self) -> bool:
-        """Whether its value has letters and digits: there are other things that are called so."""
+        """True if the name also has harmless meanings, so a number or an ordinary word after it is not a secret."""
         return self.word in ("token", "credential", "cookie")
 
 
 def _value_of(text: str, name: _Name) -> _Span | None:
-    """Where the value of a name stands, without its quotes."""
+    """Return the span of the value assigned to `name`, excluding quotes, or None if there is nothing to redact."""
     sign = _ASSIGNED.match(text, name.end)
     if sign is None:
         following = _NEXT_ARGUMENT.match(text, name.end) if name.is_flag else None
@@ -181,7 +182,7 @@ def _value_of(text: str, name: _Name) -> _Span | None:
         quote = _QUOTE.search(listed[1])
         return _Span(*listed.span(1), f"{quote[0]}{MARK}{quote[0]}" if quote else MARK)
     if text.startswith(("{", "["), at):
-        return None  # what is in it has names of its own
+        return None  # the entries of a nested structure are checked by their own names
     if name.is_header:
         return _span_of(_HEADER.match(text, at))
     if name.is_closed:
@@ -204,7 +205,7 @@ def _quoted(text: str, at: int) -> _Span | None:
 
 
 def _until(text: str, begin: int, quote: str) -> _Span:
-    """From `begin` to the same quote; one that is escaped belongs to the value. Without an end: the line."""
+    """Return the span from `begin` to the next unescaped `quote`, or to the end of the line if there is none."""
     at = begin
     while True:
         at = text.find(quote, at, begin + _LONGEST_VALUE)

@@ -1,1 +1,1 @@
-"""Reading what users give: files, documents, durations and sizes, within stated limits."""
+"""Parse and validate user input: files, TOML and JSON documents, durations and sizes."""

@@ -1,6 +1,7 @@
-"""TOML and JSON as trees that the rest of the program can trust. Pure.
+"""Parse untrusted TOML and JSON.
 
-A tree from here is no deeper than the limit, its numbers are finite, and each of its texts can be written as UTF-8.
+In a parsed document, the nesting depth is within the limit, numbers are finite, and every string can be encoded as
+UTF-8.
 """
 
 from __future__ import annotations
@@ -23,29 +24,33 @@ _DEEP_TOML_KEY = re.compile(rf"(?:\.[^.,=\n]*+){{{DEPTH}}}")
 
 
 def storable(text: str) -> str:
-    """The text with U+FFFD for each half of a surrogate pair, which no file, database or terminal takes."""
+    """Replace lone surrogates with U+FFFD, so that the text can be written to a file, database or terminal."""
     if not _SURROGATE.search(text):
         return text
     return text.encode("utf-16", "surrogatepass").decode("utf-16", "replace")
 
 
 def parse_toml(text: str, source: str, *, endless: bool = False) -> dict[str, Any]:
-    """`source` names the text in errors; `endless` allows `inf`. Raises BadInput."""
+    """Parse TOML or raise `BadInput`. `source` identifies the input in errors, and `endless` allows `inf`."""
     import tomllib
 
-    if _DEEP_TOML_KEY.search(_TOML_STRING_OR_COMMENT.sub("", text)):  # tomllib needs quadratic memory for such a key
+    # tomllib's memory use is quadratic in the depth of a dotted key.
+    if _DEEP_TOML_KEY.search(_TOML_STRING_OR_COMMENT.sub("", text)):
         raise _too_deep(source)
     tree: dict[str, Any] = _parse(tomllib.loads, "TOML", text.lstrip("\ufeff"), source, endless)
     return tree
 
 
 def parse_json(text: str | bytes, source: str, *, endless: bool = False) -> Any:
-    """`source` names the text in errors; `endless` allows `Infinity`. Raises BadInput."""
+    """Parse JSON or raise `BadInput`. `source` identifies the input in errors, and `endless` allows `Infinity`."""
     return _parse(json.loads, "JSON", text.lstrip("\ufeff") if isinstance(text, str) else text, source, endless)
 
 
 def checked(tree: Any, source: str, *, endless: bool = False) -> Any:
-    """A copy of a tree that another parser made, under the same rules. Raises BadInput."""
+    """Return a copy of a parsed document with lone surrogates replaced.
+
+    Raises `BadInput` if the document is nested too deeply or contains a non-finite number. `endless` allows infinity.
+    """
     most = math.inf if endless else sys.float_info.max
 
     def copy(value: Any, path: tuple[str | int, ...]) -> Any:
@@ -77,7 +82,7 @@ def _parse(loads: Callable[..., Any], language: str, text: str | bytes, source: 
 
 
 def _float(text: str) -> float:
-    """NaN for a number such as 1e400, so that it is refused also where `inf` is allowed."""
+    """Parse a float. An overflow such as 1e400 becomes NaN, so that it is rejected even where `inf` is allowed."""
     value = float(text)
     return math.nan if math.isinf(value) and "inf" not in text else value
 
@@ -87,6 +92,6 @@ def _too_deep(source: str) -> BadInput:
 
 
 def dotted(tree: Mapping[str, Any], prefix: str = "") -> Iterator[tuple[str, Any]]:
-    """The values of nested tables, by their dotted names."""
+    """Flatten nested tables into (dotted name, value) pairs."""
     for key, value in tree.items():
         yield from dotted(value, f"{prefix}{key}.") if isinstance(value, dict) else [(f"{prefix}{key}", value)]

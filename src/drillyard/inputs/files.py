@@ -1,4 +1,4 @@
-"""The one reader of users' files: bounded in size, and with the encodings and line ends that editors save."""
+"""Read user-supplied files with a size limit, accepting common encodings and line endings."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ if TYPE_CHECKING:
     from os import PathLike
 
 _MARK = "\ufeff"
-_ENCODINGS = (  # UTF-32's first mark begins with UTF-16's
+_ENCODINGS = (  # UTF-32 comes first because its little-endian BOM starts with the UTF-16 BOM
     (codecs.BOM_UTF32_LE, "utf-32"),
     (codecs.BOM_UTF32_BE, "utf-32"),
     (codecs.BOM_UTF16_LE, "utf-16"),
@@ -21,26 +21,26 @@ _ENCODINGS = (  # UTF-32's first mark begins with UTF-16's
 
 
 class Unreadable(BadInput):
-    """The file is missing, or the system does not allow reading it."""
+    """The file does not exist or cannot be read."""
 
 
 def read_bytes(path: str | PathLike[str], most_bytes: int = FILE_BYTES) -> bytes:
-    """Also reads pipes. Raises Unreadable and TooLarge."""
+    """Read a file or pipe. Raises `Unreadable`, or `TooLarge` if it exceeds `most_bytes`."""
     try:
         with Path(path).open("rb") as file:
             data = file.read(most_bytes + 1)
     except (OSError, ValueError) as error:
         why = getattr(error, "strerror", None) or error
-        raise Unreadable(f"{path} cannot be read: {why}", "name a file that you can read") from error
+        raise Unreadable(f"{path} cannot be read: {why}", "check the path and its permissions") from error
     if len(data) > most_bytes:
         raise TooLarge(str(path), most_bytes)
     return data
 
 
 def read_text(path: str | PathLike[str], most_bytes: int = FILE_BYTES, *, or_latin_1: bool = False) -> str:
-    """The text without byte-order mark, with "\\n" for each line end. Raises BadInput.
+    """Read a text file, removing the byte order mark and normalising line endings to LF. Raises `BadInput`.
 
-    `or_latin_1` is for formats in which a file that is not UTF-8 is Latin-1, as Java's property files.
+    With `or_latin_1`, a file that is not valid UTF-8 is decoded as Latin-1, as is usual for Java properties files.
     """
     data = read_bytes(path, most_bytes)
     try:
@@ -55,12 +55,12 @@ def read_text(path: str | PathLike[str], most_bytes: int = FILE_BYTES, *, or_lat
 
 
 def read_lines(path: str | PathLike[str], most_bytes: int = RECORDING_BYTES) -> list[str]:
-    """The lines of a file of JSON lines, without their ends. Raises BadInput.
+    """Return the lines of a JSON Lines file, without line endings. Raises `BadInput`.
 
-    Its writer may have been killed within a character, so bytes that are no text become U+FFFD.
+    Undecodable bytes become U+FFFD, because the writer may have been killed in the middle of a character.
     """
     data = read_bytes(path, most_bytes)
-    text = _plain(data.decode(_encoding(data), "replace").rstrip("\0"), path)  # a power cut can leave zeros at the end
+    text = _plain(data.decode(_encoding(data), "replace").rstrip("\0"), path)  # a power cut can leave trailing NULs
     return [line.lstrip(_MARK) for line in text.removesuffix("\n").split("\n")] if text else []
 
 

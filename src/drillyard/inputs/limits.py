@@ -1,36 +1,36 @@
-"""The limits of input, and the errors for input that is refused. docs/input.md states them for users."""
+"""Input limits and the errors for invalid input. The limits are documented in docs/input.md."""
 
 from __future__ import annotations
 
 from drillyard.errors import Misuse
 
 MIB = 1 << 20
-FILE_BYTES = MIB  # of a file that people write: topology, drill, workload, configuration
-RECORDING_BYTES = 64 * MIB  # of a file that Drillyard wrote and reads whole: tape, plan, journal
-REQUEST_BYTES = MIB  # of the body of an HTTP request
-DEPTH = 64  # of lists and tables within each other
-TABLES = 200  # in one list of a file: members of a role, faults, steps
-SETTINGS = 5000  # in one table of settings, and properties in a workload
-THREADS = 100_000  # of a load
-NUMBER = 1e15  # of an option of a fault
-PROBLEMS = 10  # that one refusal lists
+FILE_BYTES = MIB  # hand-written files: topologies, drills, workloads and configuration
+RECORDING_BYTES = 64 * MIB  # files that Drillyard writes and later reads in full: tapes, plans and journals
+REQUEST_BYTES = MIB  # HTTP request bodies
+DEPTH = 64  # nesting depth of lists and tables
+TABLES = 200  # tables in one list, such as faults, steps or the members of a role
+SETTINGS = 5000  # settings in one table, or properties in a workload
+THREADS = 100_000  # load generator threads
+NUMBER = 1e15  # largest value of a numeric fault option
+PROBLEMS = 10  # problems listed in one error message
 
 
 class BadInput(Misuse, ValueError):
-    """A file, a request or a value cannot be used."""
+    """A file, request or value is invalid."""
 
 
 class TooLarge(BadInput):
-    """It has more bytes than its limit allows."""
+    """The input exceeds its size limit."""
 
     def __init__(self, what: str, most_bytes: int) -> None:
-        super().__init__(f"{what} is larger than the limit of {most_bytes / MIB:g} MiB", "give a smaller one")
+        super().__init__(f"{what} is larger than the limit of {most_bytes / MIB:g} MiB", "reduce its size")
 
 
 def quoted(value: object) -> str:
-    """A refused value as a message shows it: in quotes if it is a text, and short."""
+    """Return the value's repr for an error message, truncated to 60 characters."""
     try:
         text = repr(value)
-    except ValueError:  # a whole number with thousands of digits
+    except ValueError:  # repr() rejects integers with thousands of digits
         return "this number"
     return text if len(text) <= 60 else f"{text[:57]}..."

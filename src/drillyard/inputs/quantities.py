@@ -1,9 +1,9 @@
-"""Durations and sizes, as numbers or as texts with units. Pure.
+"""Parse durations and sizes, given as numbers or as strings with units.
 
     durations   90   200ms   1m30s   1.5h   2d
-    sizes       4096   10k   512MB   1.5GiB      (units count in 1024s, as in TiKV and Docker)
+    sizes       4096   10k   512MB   1.5GiB      (units are powers of 1024, as in TiKV and Docker)
 
-A number without a unit has the unit of its option: seconds for `--timeout`, milliseconds for `delay_ms`.
+A bare number uses the option's own unit: seconds for `--timeout`, milliseconds for `delay_ms`.
 """
 
 from __future__ import annotations
@@ -28,12 +28,18 @@ _WRITE_SIZE = "write it as 4096, 10KB or 1.5GiB"
 
 
 def seconds(given: object, name: str = "", *, endless: bool = False) -> float:
-    """A duration in seconds. `name` is the field, for the error; `endless` allows `inf`. Raises BadInput."""
+    """Parse a duration into seconds or raise `BadInput`.
+
+    `name` identifies the field in errors, and `endless` allows `inf`.
+    """
     return math.inf if endless and _is_endless(given) else _duration(given, "s", name)
 
 
 def timeout(given: object, name: str = "", unit: str = "s") -> float:
-    """A time to wait, in `unit`. It may be `inf`, or a negative number when the time is over. Raises BadInput."""
+    """Parse a timeout into `unit` or raise `BadInput`.
+
+    `inf` is allowed, and a negative number means already expired.
+    """
     number = _number(given)
     if number is not None and (-math.inf < number < 0 or _is_endless(given)):
         return number
@@ -41,7 +47,7 @@ def timeout(given: object, name: str = "", unit: str = "s") -> float:
 
 
 def whole_seconds(given: object, name: str = "") -> int:
-    """A duration without a fraction of a second. Raises BadInput."""
+    """Parse a duration that must be a whole number of seconds, or raise `BadInput`."""
     found = seconds(given, name)
     if found != int(found):
         raise _refusal(given, name, "a whole number of seconds", "write it as 5, 30s or 1m")
@@ -49,7 +55,7 @@ def whole_seconds(given: object, name: str = "") -> int:
 
 
 def byte_count(given: object, name: str = "") -> int:
-    """A size in bytes. `name` is the field, for the error. Raises BadInput."""
+    """Parse a size into bytes or raise `BadInput`. `name` identifies the field in errors."""
     count = _size(given, "b", name)
     if not isinstance(given, str | int) or _number(given) not in (None, int(count)):
         raise _refusal(given, name, "a whole number of bytes", _WRITE_SIZE)
@@ -57,12 +63,15 @@ def byte_count(given: object, name: str = "") -> int:
 
 
 def has_unit(name: str) -> bool:
-    """Whether a field of this name is a duration or a size."""
+    """True if the field name ends in a duration or size unit."""
     return name.endswith(("_s", "_ms", "_mb", "_bytes"))
 
 
 def in_unit_of(name: str, given: object) -> float:
-    """A number in the unit that the field's name ends with, if any: `delay_ms` and "2s" give 2000. Raises BadInput."""
+    """Parse a value into the unit given by the field name's suffix, if any, or raise `BadInput`.
+
+    For example, "2s" becomes 2000 for the field `delay_ms`.
+    """
     if not has_unit(name):
         if (number := _number(given)) is None or not math.isfinite(number):
             raise _refusal(given, name, "a number", "write it as 10 or 2.5")
@@ -74,7 +83,7 @@ def in_unit_of(name: str, given: object) -> float:
 
 
 def _is_endless(given: object) -> bool:
-    """By its word: 1e400 is a mistake."""
+    """True if the value is an explicit infinity. An overflow such as "1e400" does not count."""
     return _number(given) == math.inf and "inf" in str(given).lower()
 
 
@@ -94,7 +103,7 @@ def _size(given: object, unit: str, name: str) -> float:
 
 
 def _amount(given: object, units: Mapping[str, int], unit: str, most_parts: int) -> float | None:
-    """In `unit`. None unless it is finite and not negative."""
+    """Convert a quantity to `unit`. Return None if it is invalid, infinite or negative."""
     amount = _number(given)
     if amount is None and isinstance(given, str) and len(given) <= _MOST_CHARACTERS:
         text = given.lower()

@@ -1,4 +1,4 @@
-"""A tree as a typed record: msgspec validates, and its errors are put in the words of the file. Pure."""
+"""Convert parsed documents to typed records with msgspec, and reword its validation errors for users."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from drillyard.inputs.limits import BadInput
 T = TypeVar("T")
 _ERROR = re.compile(r"(.*?)(?: - at `(?:key` in `)?\$\.?(.*)`)?", re.DOTALL)
 _KINDS = {
-    "str": "a text",
+    "str": "a string",
     "int": "a whole number",
     "float": "a number",
     "bool": "true or false",
@@ -24,7 +24,10 @@ _KINDS = {
 
 
 def convert(tree: object, kind: type[T], source: str, fix: str = "") -> T:
-    """`source` names the tree in errors, and `fix` ends them. Raises BadInput."""
+    """Convert `tree` to the type `kind` or raise `BadInput`.
+
+    The error message starts with `source` and suggests `fix`.
+    """
     try:
         return msgspec.convert(tree, kind)
     except msgspec.ValidationError as error:
@@ -33,7 +36,7 @@ def convert(tree: object, kind: type[T], source: str, fix: str = "") -> T:
 
 def _problem(error: str, kind: type) -> str:
     parts = _ERROR.fullmatch(error)
-    assert parts is not None  # it fits any text
+    assert parts is not None  # the pattern matches any string
     text, path = parts[1], parts[2] or ""
     prefix = f"{path}." if path else ""
     if found := re.fullmatch(r"Object missing required field `(.*)`", text):
@@ -41,7 +44,7 @@ def _problem(error: str, kind: type) -> str:
     if found := re.fullmatch(r"Object contains unknown field `(.*)`", text, re.DOTALL):
         name, known = found[1][:60], _fields_at(kind, path)
         near = difflib.get_close_matches(name, known, 1)
-        hint = f"did you mean {near[0]}?" if near else f"there are: {', '.join(known)}"
+        hint = f"did you mean {near[0]}?" if near else f"valid fields: {', '.join(known)}"
         return f"there is no field {prefix}{name}; {hint}"
     if found := re.fullmatch(r"Expected `([^`]*)`(?:, got `.*`|( [<>].*))", text):
         names = [name for name in found[1].split(" | ") if name != "null"]
@@ -50,7 +53,7 @@ def _problem(error: str, kind: type) -> str:
 
 
 def _fields_at(kind: type, path: str) -> list[str]:
-    """The names of the fields of the record at a path such as `pd[0].config`."""
+    """Return the field names of the record at a path such as `pd[0].config`."""
     fields = _fields_of(inspect.type_info(kind))
     for name in re.findall(r"[^.\[\]]+(?![^\[]*\])", path):
         fields = _fields_of(fields.get(name))

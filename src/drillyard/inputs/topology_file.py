@@ -1,7 +1,7 @@
-"""A topology from TOML text: pydantic checks its fields.
+"""Parse a TOML topology and validate it with pydantic.
 
-Rules: an unknown key is refused and named, with the nearest known one; a value of the wrong kind names its field. The
-file says `pd = 3` or has one `[[pd]]` table per member, and so for `tikv`. Reading the file from disk is the caller's.
+A topology gives either a count (`pd = 3`) or one `[[pd]]` table per member, and likewise for `tikv`. Errors identify
+the invalid field and suggest the closest match for an unknown key. The caller reads the file from disk.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from pydantic import BaseModel, ConfigDict, Field, StrictInt, ValidationError
 
 from drillyard.inputs.documents import parse_toml
 from drillyard.inputs.limits import PROBLEMS, SETTINGS, TABLES, BadInput, quoted
-from drillyard.model.topology import Member, Problem, Profile, Purpose, Role, Topology, TopologyError, flatten
+from drillyard.model.topology import Member, Profile, Purpose, Role, Topology, TopologyError, TopologyProblem, flatten
 
 
 def _kebab(name: str) -> str:
@@ -50,19 +50,20 @@ class _File(_Table):
 
 
 def parse_topology(text: str, source: str = "topology file", usual: Profile = Profile.LAPTOP) -> Topology:
-    """The topology that the TOML text describes; raises TopologyError with the problems found.
+    """Parse TOML text into a topology, or raise TopologyError with the problems found.
 
-    `source` is what to call the text where no field can be named, `usual` the profile of a text that names none.
+    `source` identifies the input in errors that do not refer to a field. `usual` is the default profile.
     """
     try:
         raw = parse_toml(text, "the file")
     except BadInput as error:
-        raise TopologyError([Problem(source, error.problem, error.fix or "fix the named line")]) from error
+        raise TopologyError([TopologyProblem(source, error.problem, error.fix or "fix that line")]) from error
     try:
         file = _File.model_validate(raw)
     except ValidationError as error:
         raise TopologyError([_problem(one) for one in _meant(error)[:PROBLEMS]]) from error
-    Topology.of(file.pd if isinstance(file.pd, int) else 1, file.tikv if isinstance(file.tikv, int) else 1)  # counts
+    # Validate the member counts before building the members.
+    Topology.of(file.pd if isinstance(file.pd, int) else 1, file.tikv if isinstance(file.tikv, int) else 1)
     members = [*_members(file, Role.PD), *_members(file, Role.TIKV)]
     return Topology(tuple(members), usual if file.profile is None else Profile(file.profile))
 
@@ -71,9 +72,11 @@ def _members(file: _File, role: Role) -> list[Member]:
     tables = file.pd if role is Role.PD else file.tikv
     shared = flatten(file.pd_config if role is Role.PD else file.tikv_config)
     if len(shared) > SETTINGS:
-        raise TopologyError([Problem(f"{role.value}-config", f"more than {SETTINGS} settings", "give fewer")])
+        raise TopologyError(
+            [TopologyProblem(f"{role.value}-config", f"more than {SETTINGS} settings", "use fewer settings")]
+        )
     if isinstance(tables, list) and len(tables) > TABLES:
-        raise TopologyError([Problem(role.value, f"more than {TABLES} tables", "give fewer members")])
+        raise TopologyError([TopologyProblem(role.value, f"more than {TABLES} tables", "use fewer members")])
     if isinstance(tables, int):
         return [Member(f"{role.value}{at}", role, file.host, config=shared) for at in range(tables)]
     members = []
@@ -89,16 +92,19 @@ def _members(file: _File, role: Role) -> list[Member]:
 
 
 def _meant(error: ValidationError) -> list[dict[str, Any]]:
-    """The errors, without the one that a list of tables is no count: the file has tables on purpose. Of a
-    value that is neither, only the count is named."""
+    """Return the validation errors, omitting those from the irrelevant branch of an `int | list` field.
+
+    If the value is a list, "not an integer" is omitted. If it is neither a list nor an integer, "not a list" is
+    omitted.
+    """
     found: list[dict[str, Any]] = [dict(one) for one in error.errors()]
     meant = [one for one in found if one["type"] != "int_type" or not isinstance(one["input"], list)] or found
     counts = {one["loc"][0] for one in meant if one["type"] == "int_type"}
     return [one for one in meant if one["type"] != "list_type" or one["loc"][0] not in counts]
 
 
-def _problem(error: dict[str, Any]) -> Problem:
-    # pydantic puts the name of the union's branch into the path; people wrote none of these
+def _problem(error: dict[str, Any]) -> TopologyProblem:
+    # Drop the union branch names that pydantic adds to the path. They do not appear in the user's file.
     path = [part for part in error["loc"] if not (isinstance(part, str) and ("[" in part or part in ("int", "str")))]
     where = "".join(f"[{part}]" if isinstance(part, int) else f".{part}" for part in path).lstrip(".")
     if error["type"] == "extra_forbidden":
@@ -106,8 +112,10 @@ def _problem(error: dict[str, Any]) -> Problem:
         table = tables.get(str(path[0]), _File) if len(path) > 1 else _File
         known = [_kebab(name) for name in table.model_fields]
         near = difflib.get_close_matches(str(path[-1]), known, 1)
-        return Problem(where, "unknown key", f"did you mean {near[0]}?" if near else f"known are: {', '.join(known)}")
-    return Problem(where, f"{quoted(error['input'])} is not valid here", _error_text(error))
+        return TopologyProblem(
+            where, "unknown key", f"did you mean {near[0]}?" if near else f"valid keys: {', '.join(known)}"
+        )
+    return TopologyProblem(where, f"{quoted(error['input'])} is not valid here", _error_text(error))
 
 
 def _error_text(error: dict[str, Any]) -> str:

@@ -1,1 +1,1 @@
-"""This machine: its clock, processes, lock files and ports, and small servers on loopback."""
+"""Operating system utilities: clocks, processes, lock files, ports and small loopback servers."""

@@ -1,4 +1,4 @@
-"""Serve an ASGI application on loopback with uvicorn, which comes with the extras `mcp` and `web`."""
+"""Serve an ASGI application on loopback with uvicorn, which is installed by the `mcp` and `web` extras."""
 
 from __future__ import annotations
 
@@ -18,12 +18,15 @@ from drillyard.system.waiting import to_its_end
 class _Server(uvicorn.Server):
     @contextlib.contextmanager
     def capture_signals(self) -> Iterator[None]:
-        """They are for the command, which cancels the serving."""
+        """Leave signal handling to the CLI command, which cancels the server task."""
         yield
 
 
 async def serve(app: Any, port: int, on_ready: Callable[[int], object]) -> None:
-    """Until cancelled; 0 lets the system choose the port. `on_ready` receives the port once it can be reached."""
+    """Serve `app` until cancelled.
+
+    Port 0 picks a free port. `on_ready` is called with the port once it is listening.
+    """
     try:
         listener = socket.create_server((LOOPBACK, port))
     except OSError as error:

@@ -1,7 +1,7 @@
-"""How much of the time members wanted to run and had no CPU, by the kernel's count for each thread (Linux).
+"""Measure the fraction of time that members spend waiting for a CPU, using Linux scheduler statistics.
 
-Rules: a member's share is that of the thread that waited most, since the first sample. Where the kernel does not count,
-and for containers, whose processes may be another machine's, there is none.
+Each member is represented by the thread that has waited longest since the first sample. No measurement is available
+if the kernel lacks these statistics, or for containers, which may run on another machine.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from pathlib import Path
 from drillyard.model.member import DeployedMember
 from drillyard.system.waiting import Clock
 
-SHORTEST_S = 1.0  # less says nothing
+SHORTEST_S = 1.0  # shorter samples are not meaningful
 
 
 class CpuWaits:
@@ -24,7 +24,7 @@ class CpuWaits:
         self._before = {member.name: _waited_s(member) for member in self._members}
 
     def shares(self) -> dict[str, float]:
-        """By member, from 0 to 1."""
+        """Return the fraction of time (0 to 1) that each member spent waiting for a CPU."""
         took_s = self._clock.monotonic() - self._began
         if took_s < SHORTEST_S:
             return {}
@@ -37,9 +37,12 @@ class CpuWaits:
 
 
 def _waited_s(member: DeployedMember) -> dict[str, float]:
-    """By thread: /proc/PID/task/TID/schedstat has the nanoseconds on a CPU, those of waiting for one, and a count."""
+    """Return each thread's total run queue wait in seconds.
+
+    The second field of /proc/PID/task/TID/schedstat holds this value in nanoseconds.
+    """
     waited = {}
     for file in Path(f"/proc/{member.pid}/task").glob("*/schedstat"):
-        with contextlib.suppress(OSError):  # the thread or the process has ended
+        with contextlib.suppress(OSError):  # the thread or process has exited
             waited[file.parent.name] = int(file.read_text().split()[1]) / 1e9
     return waited

@@ -1,7 +1,7 @@
-"""What code gets from the operating system: the time, random numbers, its process id, its limit of open files.
+"""Access to the time, random numbers, the process ID and the open file limit.
 
-Rules: an event loop on virtual time has an `environment` of its own, and code that runs on it gets that one. So
-whatever may run there, servers included, reads the time and draws random numbers only from here.
+An event loop that runs on virtual time replaces the real environment through its `environment` attribute. Any code
+that may run on such a loop, including servers, must get the time and random numbers from this module.
 """
 
 from __future__ import annotations
@@ -15,14 +15,15 @@ from asyncio.events import _get_running_loop
 from pathlib import Path
 from random import Random, SystemRandom
 
-# macOS reports an infinite hard limit and can refuse it. It takes values up to kern.maxfilesperproc, or up to 10,240.
+# Fallback limits to try. macOS reports an infinite hard limit, but may reject values above kern.maxfilesperproc or
+# above 10,240.
 _FILE_LIMITS = (1 << 20, 245_760, 122_880, 61_440, 24_576, 10_240, 4096, 1024)
 
 
 class Environment:
-    """Of this process."""
+    """The real operating system environment of this process."""
 
-    is_virtual = False  # there are no other processes or threads, and no resources of this machine are shown
+    is_virtual = False  # a virtual environment has no other processes or threads, and hides the host's resources
     random: Random = SystemRandom()
 
     def now(self) -> float:
@@ -36,7 +37,7 @@ class Environment:
         return time.monotonic()
 
     def since_boot(self) -> float:
-        """It goes on while the machine sleeps."""
+        """Return the seconds since boot, including time spent suspended."""
         return time.clock_gettime(getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC))
 
     def local_time(self, at: float) -> time.struct_time:
@@ -65,7 +66,8 @@ def now_ns() -> int:
 
 
 def monotonic() -> float:
-    return getattr(_get_running_loop(), "environment", _REAL).monotonic()  # read for each request
+    # `current` is inlined because this runs on every request.
+    return getattr(_get_running_loop(), "environment", _REAL).monotonic()
 
 
 def random() -> Random:
@@ -73,7 +75,7 @@ def random() -> Random:
 
 
 def raise_open_files_limit() -> None:
-    """Raise this process's limit as far as the system allows. On macOS it starts at 256."""
+    """Raise this process's open file limit as far as the system allows. The default on macOS is only 256."""
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     if soft == hard:
         return

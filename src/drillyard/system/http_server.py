@@ -1,4 +1,4 @@
-"""A small HTTP/1.1 server on loopback over h11, for other programs of this machine. What is served is an argument."""
+"""A small HTTP/1.1 loopback server, built on h11, that passes each request to a handler."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from drillyard.inputs.limits import REQUEST_BYTES, TooLarge
 from drillyard.system import ports
 
 LOOPBACK = "127.0.0.1"
-DISCARD_S = 5.0  # how long the rest of a refused request is read, so that its sender gets to read the answer
+DISCARD_S = 5.0  # how long to drain a rejected request, so that the client can read the error response
 
 
 @dataclass(frozen=True, slots=True)
@@ -37,13 +37,13 @@ Answer = Callable[[ServerRequest], Awaitable[Response]]
 
 @asynccontextmanager
 async def serving(answer: Answer, port: int = 0, host: str = LOOPBACK) -> AsyncIterator[int]:
-    """Serves for the block, and gives the port; 0 lets the system choose it."""
+    """Serve requests for the duration of the `with` block, and yield the port. Port 0 picks a free port."""
 
     async def connected(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         try:
             await _Connection(answer, reader, writer).serve()
         except (ConnectionError, h11.LocalProtocolError):
-            pass  # the client has gone, or takes no answer
+            pass  # the client disconnected or cannot accept a response
         finally:
             writer.close()
 
@@ -82,7 +82,7 @@ class _Connection:
             self._http.start_next_cycle()
 
     async def _body(self, head: h11.Request) -> bytes:
-        """Raises TooLarge."""
+        """Read the request body. Raises `TooLarge` if it exceeds `REQUEST_BYTES`."""
         size, body = int(dict(head.headers).get(b"content-length", 0)), bytearray()
         if size <= REQUEST_BYTES and self._http.they_are_waiting_for_100_continue:
             self._writer.write(self._http.send(h11.InformationalResponse(status_code=100, headers=[])) or b"")
@@ -95,7 +95,7 @@ class _Connection:
     async def _refuse(self, status: int, why: str) -> None:
         response = Response(status, json.dumps({"error": why}).encode() + b"\n", "application/json")
         await self._send(response, has_body=True, is_last=True)
-        with suppress(OSError):  # also the timeout
+        with suppress(OSError):  # includes TimeoutError
             self._writer.write_eof()
             async with asyncio.timeout(DISCARD_S):
                 while await self._reader.read(1 << 16):

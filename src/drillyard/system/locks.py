@@ -1,7 +1,7 @@
-"""Lock files, by which a process shows that it lives: the system releases the lock however the process ends.
+"""Lock files. The kernel releases a lock when its holder exits, so a held lock also shows that a process is alive.
 
-Rules: all are `flock` locks, which belong to one open file: closing another descriptor does not release them. Nobody
-waits for a lock without a deadline.
+All locks use `flock`, so closing another descriptor for the same file does not release them. Every wait for a lock
+has a timeout.
 """
 
 from __future__ import annotations
@@ -15,12 +15,12 @@ from pathlib import Path
 
 from drillyard.errors import Busy
 
-PATIENCE_S = 30.0  # for a lock that others hold for a moment
+PATIENCE_S = 30.0  # default timeout for locks that are held only briefly
 RETRY_S = 0.005
 
 
 def take(handle: int, patience_s: float = 0.0) -> bool:
-    """Lock an open file. False: another still holds it when the time is over. Blocks."""
+    """Lock an open file, blocking for up to `patience_s` seconds. Return False on timeout."""
     over = time.monotonic() + patience_s
     while True:
         try:
@@ -34,18 +34,18 @@ def take(handle: int, patience_s: float = 0.0) -> bool:
 
 @contextmanager
 def holding(path: Path, patience_s: float | None = None) -> Iterator[None]:
-    """Hold the lock for the block. Raises Busy."""
+    """Hold the lock for the duration of the `with` block. Raises Busy on timeout."""
     handle = os.open(path, os.O_RDWR | os.O_CREAT, 0o600)
     try:
         if not take(handle, PATIENCE_S if patience_s is None else patience_s):
-            raise Busy(f"another command has locked {path}", "let it finish, or end it, and try again")
+            raise Busy(f"another command has locked {path}", "wait for it to finish or stop it, then try again")
         yield
     finally:
         os.close(handle)
 
 
 def is_at(handle: int, path: Path) -> bool:
-    """Whether the open file still has this path. The lock of a removed file protects nothing."""
+    """True if `path` still refers to the open file. A lock on a deleted file excludes no other process."""
     try:
         return os.path.samestat(os.fstat(handle), path.stat())
     except FileNotFoundError:
@@ -53,7 +53,10 @@ def is_at(handle: int, path: Path) -> bool:
 
 
 def is_held(path: Path) -> bool:
-    """Whether a process holds the lock. Those who check share it, and so do not take each other for the holder."""
+    """True if a process holds the lock.
+
+    The check takes a shared lock, so concurrent checks do not affect each other.
+    """
     try:
         handle = os.open(path, os.O_RDWR)
     except FileNotFoundError:
@@ -69,11 +72,13 @@ def is_held(path: Path) -> bool:
 
 @contextmanager
 def command_lock(directory: Path, command: str, file: str = "command.lock") -> Iterator[int]:
-    """One command at a time starts or stops a deployment; the next reports which one is running. Gives the open lock
-    file."""
+    """Ensure that only one command at a time starts or stops a cluster. Yield the lock's file descriptor.
+
+    If another command holds the lock, raise Busy with that command's name.
+    """
     directory.mkdir(mode=0o700, parents=True, exist_ok=True)
     path = directory / file
-    removed = Busy(f"deployment {directory.name!r} was just removed by another command", "try again")
+    removed = Busy(f"cluster {directory.name!r} was just removed by another command", "try again")
     try:
         handle = os.open(path, os.O_RDWR | os.O_CREAT, 0o600)
     except FileNotFoundError:
@@ -81,7 +86,7 @@ def command_lock(directory: Path, command: str, file: str = "command.lock") -> I
     try:
         if not take(handle):
             owner = os.pread(handle, 200, 0).decode(errors="replace").strip() or "another command"
-            raise Busy(f"deployment {directory.name!r} is being worked on by {owner}", "wait until it is done")
+            raise Busy(f"cluster {directory.name!r} is locked by {owner}", "wait until it is done")
         if not is_at(handle, path):
             raise removed
         os.ftruncate(handle, 0)

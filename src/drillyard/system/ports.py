@@ -1,10 +1,12 @@
-"""Ports on this machine: which are free, who has the others, and a choice of free ones for a topology.
+"""Allocate local ports for a topology, and find out which process is using a port.
 
-Rules: a port is free when it can be bound and nobody answers on it; a deployment that exists but does not run still
-owns its ports. Chosen ports stay below the range from which the system hands out ports to connecting programs, so that
-a restart finds them free again. Deployments under other homes are not known by their plans, and their members take a
-moment until they listen; so a chosen port is also held, by binding the same number in UDP, which no member uses. The
-keeper holds it on. A stranger may still come between the choice and the member's own bind, and then the start names it.
+A port is free if it can be bound and nothing accepts connections on it. A stopped cluster still owns its ports. Ports
+are allocated below the ephemeral range, so that they are still free after a restart.
+
+Clusters in other Drillyard home directories cannot see these allocations, and members take a moment to start
+listening. Each allocated port is therefore reserved by binding the same number in UDP, which no member uses. The
+keeper inherits the reservation. An unrelated process can still take the TCP port before the member binds it, in which
+case the start-up error identifies that process.
 """
 
 from __future__ import annotations
@@ -21,14 +23,17 @@ from drillyard.errors import Misuse, PortTaken, StartRefused
 from drillyard.model.topology import PREFERRED_PORTS, PURPOSES, Member, Purpose, Role, Topology
 
 HIGHEST = 32767
-OF_ANOTHER = "use another port, or remove that deployment with its data"  # it keeps its ports while it is down
+OF_ANOTHER = "use another port, or remove that cluster and its data"  # a stopped cluster keeps its ports
 OFFSET = "DRILLYARD_PORT_OFFSET"
-HIGHEST_OFFSET = 10_000  # leaves more than two thousand ports from the last one that is preferred
+HIGHEST_OFFSET = 10_000  # leaves over 2,000 ports above the highest preferred port
 
 
 def preferred(role: Role, purpose: Purpose) -> tuple[int, int]:
-    """Where the search for a free port begins, and the step to the next: for each home elsewhere, if the user wants so,
-    because a deployment that is down holds no port against other homes."""
+    """Return the first port to try and the step between candidates.
+
+    Users can set DRILLYARD_PORT_OFFSET to give each Drillyard home directory its own range, because a stopped
+    cluster's ports are reserved only within its own home directory.
+    """
     port, step = PREFERRED_PORTS[role, purpose]
     return port + offset(), step
 
@@ -36,30 +41,37 @@ def preferred(role: Role, purpose: Purpose) -> tuple[int, int]:
 def offset() -> int:
     given = os.environ.get(OFFSET) or "0"
     if not re.fullmatch(r"[0-9]{1,5}", given) or int(given) > HIGHEST_OFFSET:
-        raise Misuse(f"{OFFSET} is {given!r}", f"give it a whole number from 0 to {HIGHEST_OFFSET}")
+        raise Misuse(f"{OFFSET} is {given!r}", f"set it to a whole number from 0 to {HIGHEST_OFFSET}")
     return int(given)
 
 
 def is_free(host: str, port: int) -> bool:
-    """Whether a member could listen there now; StartRefused when no program of this user ever could."""
+    """True if a member could listen on the port now.
+
+    Raises StartRefused if this user cannot bind the address at all.
+    """
     family = socket.AF_INET6 if ":" in host else socket.AF_INET
     with socket.socket(family, socket.SOCK_STREAM) as probe:
-        probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)  # connections that linger are no owner
+        probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)  # ignore connections in TIME_WAIT
         try:
             probe.bind((host, port))
         except OSError as error:
             if error.errno == errno.EADDRINUSE:
                 return False
-            fix = "use a port from 1024 on, and an address of this machine"
+            fix = "use a local address and a port of 1024 or higher"
             raise StartRefused(f"cannot listen on {host}:{port} on this machine ({error.strerror})", fix) from error
-    with socket.socket(family, socket.SOCK_STREAM) as probe:  # some systems let us bind beside a wildcard listener
+    # on some systems, bind succeeds despite a wildcard listener
+    with socket.socket(family, socket.SOCK_STREAM) as probe:
         probe.settimeout(0.2)
         return probe.connect_ex((host, port)) != 0
 
 
 class Hold:
-    """Ports held against other deployments of this machine until released, or until every process that got `handles`
-    is gone. A port that a stranger uses in UDP cannot be held, and does not have to be."""
+    """Reserves ports against other clusters on this machine by binding the same port numbers in UDP.
+
+    A reservation lasts until it is released and every process that inherited `handles` has exited. A port that
+    another program has bound in UDP cannot be reserved, but other clusters will skip it anyway.
+    """
 
     def __init__(self) -> None:
         self._handles: dict[int, int] = {}
@@ -69,7 +81,7 @@ class Hold:
         return tuple(self._handles.values())
 
     def take(self, host: str, port: int) -> bool:
-        """Whether the port is held now."""
+        """Try to reserve the port. Return True on success."""
         if port not in self._handles:
             family = socket.AF_INET6 if ":" in host else socket.AF_INET
             with contextlib.closing(socket.socket(family, socket.SOCK_DGRAM)) as held:
@@ -89,16 +101,16 @@ class Hold:
 
 
 def refusal(port: int, error: OSError) -> StartRefused:
-    """Why a server of ours cannot listen on a loopback port, and what to do."""
+    """Return the error to raise when a Drillyard server cannot listen on a loopback port."""
     if error.errno == errno.EADDRINUSE:
         return StartRefused(f"port {port} is taken by {owner_of(port)}", "use another port")
-    fix = "use a port from 1024 on" if error.errno == errno.EACCES else "use another port"
+    fix = "use a port of 1024 or higher" if error.errno == errno.EACCES else "use another port"
     return StartRefused(f"cannot listen on port {port} on this machine ({os.strerror(error.errno or 0)})", fix)
 
 
 def owner_of(port: int) -> str:
-    """The process that listens on the port, as far as this user may see."""
-    import psutil  # a third of what a command imports, and only needed when something is in the way
+    """Describe the process that is listening on the port, if it is visible to this user."""
+    import psutil  # slow to import, and needed only for port conflicts
 
     for pid in _listeners(port):
         try:
@@ -109,7 +121,7 @@ def owner_of(port: int) -> str:
 
 
 def is_held_from(port: int, directory: Path) -> bool:
-    """Whether a process listens on the port that was started with a path in this directory, as members are."""
+    """True if the process listening on the port has a path under `directory` in its command line, as members do."""
     import psutil
 
     for pid in _listeners(port):
@@ -130,7 +142,7 @@ def _listeners(port: int) -> Iterable[int]:
 
 
 def _pids_one_by_one(port: int) -> Iterable[int]:
-    """Where the system-wide table needs root, one's own processes can still be asked."""
+    """Find the port's listeners by inspecting each process, for systems where listing all sockets requires root."""
     import psutil
 
     for process in psutil.process_iter():
@@ -142,17 +154,21 @@ def _pids_one_by_one(port: int) -> Iterable[int]:
 
 
 def claims(topology: Topology) -> dict[int, str]:
-    """Every settled port of the topology and the member that wants it."""
+    """Map each assigned port in the topology to its member's name."""
     return {port: member.name for member in topology.members for port in member.ports.values()}
 
 
 def assign(
     topology: Topology, reserved: Mapping[int, str], kept: Mapping[tuple[str, Purpose], int], hold: Hold
 ) -> Topology:
-    """Settle the topology: asked-for ports first, then those it had before (`kept`), then free ones, which are held.
+    """Return the topology with all ports assigned.
 
-    `reserved` are the ports of other deployments with their owners. A port that was asked for and cannot be had raises
-    PortTaken; a kept one is left to the start to check, for it is the deployment's own.
+    Explicitly requested ports take priority, followed by the cluster's previous ports (`kept`). The remaining ports
+    are picked from those that are free, and are reserved in `hold`. `reserved` maps other clusters' ports to their
+    owners.
+
+    Raises PortTaken if a requested port is unavailable. Previous ports already belong to this cluster, so they are
+    not checked until it starts.
     """
     for member in topology.members:
         for purpose, port in member.ports.items():
@@ -177,14 +193,14 @@ def assign(
                 ):
                     port += step
                 if port > HIGHEST:
-                    raise StartRefused(f"no free port is left for {member.name}", "remove a deployment")
+                    raise StartRefused(f"no free port is left for {member.name}", "remove a cluster")
                 chosen[member.name, purpose] = port
                 used.add(port)
     return topology.settle(chosen)
 
 
 def check_free(members: Iterable[Member], reserved: Mapping[int, str]) -> None:
-    """Raise PortTaken for the first port of the members that somebody has now."""
+    """Raise PortTaken if any of the members' ports is in use."""
     for member in members:
         for port in member.ports.values():
             if not is_free(member.host, port):

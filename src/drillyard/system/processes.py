@@ -1,8 +1,9 @@
-"""Processes by what identifies them.
+"""Identify and signal processes safely despite PID reuse.
 
-Rules: a process is a pid *and* its start (`identity`), because pids come round again; nothing is signalled by pid
-alone unless the caller is its parent and has not reaped it. Standard library only, and little of it: the keeper lives
-on this. It does not wait for anything and keeps no record.
+A process is identified by its PID and its start time (`identity`). Only a parent that has not yet reaped a process
+may signal it by PID alone. These functions keep no state and never wait for a process to exit.
+
+The keeper imports this module, so it uses only a few standard library modules to keep memory use low.
 """
 
 from __future__ import annotations
@@ -14,27 +15,30 @@ import sys
 from pathlib import Path
 
 IS_LINUX = sys.platform == "linux"
-STOP_SIGNALS = (signal.SIGINT, signal.SIGTERM)  # by which a process of ours is asked to end
+STOP_SIGNALS = (signal.SIGINT, signal.SIGTERM)  # signals that ask a Drillyard process to shut down
 
 
 def identity(pid: int) -> str | None:
-    """A value that differs between this process and a later one with its pid; None when it is gone, or a zombie."""
+    """Return a token that distinguishes the process from later processes with the same PID.
+
+    Return None if the process does not exist or is a zombie.
+    """
     if pid <= 0:
         return None
     if not IS_LINUX:
         return _identity_by_ps(pid)
     try:
         text = Path(f"/proc/{pid}/stat").read_bytes()
-        boot = Path("/proc/sys/kernel/random/boot_id").read_text()[:8]  # ticks are counted from the boot
+        boot = Path("/proc/sys/kernel/random/boot_id").read_text()[:8]  # the start time is relative to boot
     except (FileNotFoundError, ProcessLookupError):
         return None
-    after_name = text[text.rindex(b")") + 2 :].split()  # the name may hold blanks and parentheses
+    after_name = text[text.rindex(b")") + 2 :].split()  # the process name may contain spaces and parentheses
     state, start_ticks = after_name[0], after_name[19].decode()
     return None if state in (b"Z", b"X") else f"{boot}-{start_ticks}"
 
 
 def _identity_by_ps(pid: int) -> str | None:
-    import subprocess  # only where there is no /proc: it costs half a megabyte
+    import subprocess  # costs 0.5 MB of memory, and is needed only on systems without /proc
 
     command = ["/bin/ps", "-o", "state=,lstart=", "-p", str(pid)]
     line = subprocess.run(command, capture_output=True, text=True, env={"LC_ALL": "C"}, check=False).stdout.strip()
@@ -43,8 +47,8 @@ def _identity_by_ps(pid: int) -> str | None:
 
 
 def signal_if_same(pid: int, known: str, number: int) -> bool:
-    """Send the signal if `pid` is still the process that was known; say whether it was sent."""
-    handle = _open_handle(pid)  # from here on the handle cannot come to mean another process
+    """Send the signal if the process still has the identity `known`. Return True if the signal was sent."""
+    handle = _open_handle(pid)  # a pidfd keeps referring to the same process even if the PID is reused
     try:
         if identity(pid) != known:
             return False
@@ -65,12 +69,12 @@ def _open_handle(pid: int) -> int | None:
         return None
     try:
         return os.pidfd_open(pid)
-    except OSError:  # gone, or a kernel without it: the check of the identity decides
+    except OSError:  # the process has exited, or the kernel lacks pidfd; rely on the identity check
         return None
 
 
 def kill_group(pid: int) -> None:
-    """Kill what is left of the process group of our own child."""
+    """Kill any processes that remain in a child's process group."""
     with contextlib.suppress(ProcessLookupError):
         os.killpg(pid, signal.SIGKILL)
 

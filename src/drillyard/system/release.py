@@ -1,7 +1,8 @@
-"""Which code a long-lived process runs. An upgrade changes the files while keepers, members and guards go on.
+"""Detect when Drillyard has been upgraded while keepers, members or fault guards are still running.
 
-Rules: a release is a checksum of source files, because the version number does not change with each `git pull`, and a
-number that is raised by hand can be forgotten. It is read from the disk each time. The keeper imports this module.
+A release is identified by a checksum of the source files, read from disk on every call. A version number would not be
+reliable, because it does not change with every `git pull` and a manual bump is easy to forget. The keeper imports
+this module.
 """
 
 from __future__ import annotations
@@ -11,13 +12,13 @@ import sys
 import zlib
 from pathlib import Path
 
-VARIABLE = "DRILLYARD_KEEPER_RELEASE"  # set by a keeper for its members
-FIRST_KEEPER = "drillyard.runtimes.keeper"  # its module in the first releases
+VARIABLE = "DRILLYARD_KEEPER_RELEASE"  # the keeper sets this in its members' environment
+FIRST_KEEPER = "drillyard.runtimes.keeper"  # the keeper's module name in releases that do not set the variable
 ROOT = Path(__file__).parents[1]
 
 
 def of_members() -> str:
-    """Of emulated members and their keeper."""
+    """Return the checksum of the code that emulated members and their keeper run."""
     return _checksum("emulator", "wire", "inputs", "runtimes", "system")
 
 
@@ -37,14 +38,17 @@ def _checksum(*folders: str) -> str:
 
 
 def exit_under_other_keeper() -> None:
-    """For an emulated member. Commands refuse such a start, but a program of the old release may still request it."""
+    """Exit if this emulated member was started by a keeper from a different release.
+
+    Current commands reject such a start, but a process from the old release can still request it.
+    """
     started = os.environ.get(VARIABLE)
     if started != of_members() if started else _is_child_of_keeper():
         sys.exit("another release of drillyard started this cluster; restart all of it with `down`, then `up`")
 
 
 def _is_child_of_keeper() -> bool:
-    """The first keepers did not set the variable."""
+    """True if the parent process is a legacy keeper, which does not set DRILLYARD_KEEPER_RELEASE."""
     import psutil
 
     try:

@@ -1,9 +1,8 @@
-"""The clock, the wait helper `until`, and what must not be left half done.
+"""Clocks, deadlines, polling, and shielding from cancellation.
 
-Rules: a wait checks, and checks again when it is woken by an event or when the poll interval is over, until what it
-waits for is there or its deadline has passed. An event that arrives during a check cuts that check short, because what
-it would answer is already old; the check after that one is left to finish, so that events in quick succession cannot
-keep a wait from seeing anything.
+`until` repeats a check after each poll interval or wake-up, until the check succeeds or the deadline passes. A
+wake-up during a check cancels that check, because its result would be stale. The next check ignores wake-ups, so that
+a burst of events cannot prevent every check from finishing.
 """
 
 from __future__ import annotations
@@ -23,8 +22,10 @@ POLL_S = 0.05
 
 
 class Clock:
-    """The clocks of the caller's `environment`. `now` is for records, `monotonic` for measuring and deadlines,
-    `since_boot` goes on while the machine sleeps."""
+    """The clocks of the current `environment`, real or virtual.
+
+    Use `now` for timestamps and `monotonic` for durations and deadlines. `since_boot` includes time spent suspended.
+    """
 
     def now(self) -> float:
         return environment.now()
@@ -33,11 +34,11 @@ class Clock:
         return environment.monotonic()
 
     def stamp(self) -> str:
-        """The local time, for the name of a file."""
+        """Return the local time, formatted for use in a file name."""
         return time.strftime("%Y%m%d-%H%M%S", environment.current().local_time(self.now()))
 
     def sleep(self, seconds: float) -> None:
-        """Blocks: for code outside an event loop."""
+        """Block the calling thread. Use this only outside an event loop."""
         time.sleep(seconds)
 
     def since_boot(self) -> float:
@@ -48,7 +49,7 @@ CLOCK = Clock()
 
 
 class Wake:
-    """Something happened: wakes the wait that holds it."""
+    """A signal that makes a polling loop check again immediately."""
 
     def __init__(self) -> None:
         self._event = asyncio.Event()
@@ -66,7 +67,7 @@ class Wake:
 @dataclass(frozen=True, slots=True)
 class Deadline:
     clock: Clock
-    at: float  # monotonic
+    at: float  # on the monotonic clock
 
     @classmethod
     def after(cls, clock: Clock, timeout_s: float) -> Deadline:
@@ -80,7 +81,7 @@ class Deadline:
 async def until(
     check: Callable[[], Awaitable[T | None]], deadline: Deadline, *, wake: Wake | None = None, poll_s: float = POLL_S
 ) -> T | None:
-    """The first result of `check` that is not None, or None when the deadline passes first."""
+    """Poll `check` until it returns a value other than None, and return that value. Return None on timeout."""
     wake = wake or Wake()
     was_cut = False
     while True:
@@ -100,7 +101,7 @@ async def until(
 async def _check_once(
     check: Callable[[], Awaitable[T | None]], deadline: Deadline, wake: Wake | None
 ) -> tuple[T | None, bool]:
-    """One check, given up when the deadline passes or `wake` is set: what it brought, whether it was cut short."""
+    """Run one check, cancelling it if the deadline passes or `wake` is set. Return (result, was interrupted)."""
     tasks: list[asyncio.Future[Any]] = [asyncio.ensure_future(check())]
     if wake is not None:
         tasks.append(asyncio.ensure_future(wake.wait()))
@@ -115,7 +116,7 @@ async def _check_once(
 
 
 async def to_its_end(work: Awaitable[T]) -> T:
-    """Done to its end, however often the caller is cancelled meanwhile: for what must not be left half done."""
+    """Run `work` to completion even if the caller is cancelled, and then re-raise any cancellation."""
     task = asyncio.ensure_future(work)
     try:
         return await asyncio.shield(task)
@@ -124,5 +125,5 @@ async def to_its_end(work: Awaitable[T]) -> T:
             with contextlib.suppress(asyncio.CancelledError):
                 await asyncio.wait((task,))
         if not task.cancelled():
-            task.exception()  # retrieved, so that asyncio does not log it
+            task.exception()  # mark the exception as retrieved, so that asyncio does not log it
         raise

@@ -1,4 +1,4 @@
-"""A pool of worker processes that end with its block, and with this process however that ends."""
+"""A process pool whose workers exit when the `with` block ends or the parent process dies."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from multiprocessing.connection import Connection
 
 @contextmanager
 def workers(most: int) -> Iterator[Executor]:
-    """Work that has not ended by the end of the block is lost."""
+    """Yield a pool of up to `most` workers. If the block raises, the workers exit and unfinished work is lost."""
     context = multiprocessing.get_context("spawn")
     theirs, ours = context.Pipe(duplex=False)
     pool = ProcessPoolExecutor(most, context, initializer=_end_with, initargs=(theirs,))
@@ -34,5 +34,5 @@ def _end_with(lifeline: Connection) -> None:
         lifeline.poll(None)
         os._exit(1)
 
-    signal.signal(signal.SIGINT, signal.SIG_IGN)  # Ctrl-C is for the parent
+    signal.signal(signal.SIGINT, signal.SIG_IGN)  # the parent handles Ctrl-C
     threading.Thread(target=watch, daemon=True).start()

@@ -1,11 +1,15 @@
-"""The messages between members and clients: message classes, method tables, key codecs, and the one gRPC adapter.
+"""The wire protocol between members and clients: protobuf messages, method tables, key codecs and gRPC.
 
-- `metapb`, `errorpb`, `kvrpcpb`, `tikvpb`, `coprocessor`, `pdpb`, `eraftpb`, `health`: the real cluster's messages, cut
-  down to what we use. `drillpb`: our own, between our members and on their disks. All are built into a private pool.
-- `services`: one class of methods for each service, such as `services.PD.GetMembers`.
-- `rpc`: gRPC, client and server; `http2`: the connections under it. `keys`: how PD and transactions write keys.
-- `controls`: the control paths of emulated members.
+- `metapb`, `errorpb`, `kvrpcpb`, `tikvpb`, `coprocessor`, `pdpb`, `eraftpb`, `health`: the subset of the real
+  cluster's messages that Drillyard uses.
+- `drillpb`: Drillyard's own messages, which emulated members exchange and store on disk.
+- `services`: one class per service that lists its methods, such as `services.PD.GetMembers`.
+- `rpc`, `http2`: the gRPC client and server, and the HTTP/2 connections underneath.
+- `keys`: the key encodings used by PD and by transactions.
+- `controls`: the control endpoints of emulated members.
 
-The files in `proto/` are the source. After a change run `.venv/bin/python -m drillyard.wire.generate` and commit what
-it wrote; a test fails when that was forgotten. This package knows nothing of any other part of Drillyard.
+The message classes are generated from `proto/` and registered in a private descriptor pool. After editing a .proto
+file, run `.venv/bin/python -m drillyard.wire.generate` and commit the output. A test fails if the output is stale.
+
+This package imports nothing from the rest of Drillyard.
 """

@@ -1,10 +1,12 @@
-"""The control paths of an emulated member, by which faults are added, and how their secret is passed."""
+"""The HTTP endpoints that inject faults into an emulated member, and the secret that protects them."""
 
 CLOCK = "/drillyard/clock"
 LINKS = "/drillyard/links"
 SPACE = "/drillyard/space"
 SYNCS = "/drillyard/syncs"
-SLOW_START_FILE = ".io"  # in a store's data directory, because it listens only later: seconds for each region
+# A file in a store's data directory that sets the start-up delay per region, in seconds. An endpoint would not work,
+# because the store is not listening yet.
+SLOW_START_FILE = ".io"
 
-SECRET_HEADER = "X-Drillyard-Secret"  # noqa: S105 - a name
-SECRET_FILE_VARIABLE = "DRILLYARD_SECRET_FILE"  # noqa: S105 - names the file from which a member reads the secret
+SECRET_HEADER = "X-Drillyard-Secret"  # noqa: S105 - a header name, not a secret
+SECRET_FILE_VARIABLE = "DRILLYARD_SECRET_FILE"  # noqa: S105 - this variable holds the path to the secret

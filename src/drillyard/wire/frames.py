@@ -1,28 +1,28 @@
-"""Joins the DATA frames of a stream that arrive in a row, before h2 reads them.
+"""Coalesce consecutive HTTP/2 DATA frames of a stream before h2 parses them.
 
-client-go sends most requests in a frame of their own, and a frame costs h2 more than a get costs a store. Where DATA
-is cut into frames means nothing in HTTP/2, and flow control counts the same bytes. Frames with flags stay as they are,
-and so does a frame that is not complete. Nothing is checked here: h2 does that.
+client-go sends most requests in separate frames, and h2 takes longer to parse a frame than a store takes to serve a
+get. Coalescing is safe because DATA frame boundaries have no meaning in HTTP/2, and flow control counts the same
+bytes either way. Incomplete frames and frames with flags pass through unchanged. Validation is left to h2.
 """
 
 from __future__ import annotations
 
 import struct
 
-PREFACE_BYTES = 24  # a client's first bytes, which are no frame
-_HEADER = struct.Struct(">I5s")  # length and type; flags and stream
+PREFACE_BYTES = 24  # length of the client connection preface, which precedes the first frame
+_HEADER = struct.Struct(">I5s")  # (length and type, flags and stream ID)
 _HEADER_BYTES = _HEADER.size
 
 
 class FrameJoiner:
-    """For one connection."""
+    """Coalesces the incoming DATA frames of one connection."""
 
     __slots__ = ("_header", "_max_frame", "_rest")
 
     def __init__(self, max_frame: int, preface_bytes: int = 0) -> None:
         self._max_frame = max_frame
         self._rest = preface_bytes  # bytes until the next frame begins
-        self._header = b""  # the beginning of one, held back
+        self._header = b""  # a partial frame header, buffered until the rest arrives
 
     def join(self, data: bytes) -> bytes:
         data = self._header + data
@@ -42,7 +42,10 @@ class FrameJoiner:
         return b"".join((*parts, data[copied:place]))
 
     def _run(self, data: bytes, place: int, address: bytes) -> tuple[bytes, int]:
-        """The payloads of complete frames from here on that differ only in length, and where they end."""
+        """Join the consecutive, complete DATA frames at offset `place` that have the same flags and stream.
+
+        Return the joined payload and the offset after the last frame.
+        """
         limit, payloads = min(len(data), place + self._max_frame), []
         while place + _HEADER_BYTES <= limit:
             first, other = _HEADER.unpack_from(data, place)

@@ -1,15 +1,15 @@
-"""One HTTP/2 connection, of either side, and its streams: the only file that knows h2.
+"""Client and server HTTP/2 connections and their streams. No other module imports h2.
 
-Rules
-- What was queued in one turn of the loop goes out together in the next: a call to the kernel is dearer than a frame.
-  More than `FLUSH_BYTES` do not wait, so that whoever writes meets the transport's limit.
-- What arrived is given back to the other side's window late, because it is dear, but never so late that a stream or the
-  connection stands still for it.
-- A stream is closed when both sides have ended it, when either has reset it, or with its connection. Writing to it then
-  raises `StreamClosed`; whoever waits on it is woken. `on_reset` is called when it was not for its own end.
-- What breaks HTTP/2 ends the connection, and that alone.
+- Data queued in one event loop iteration is written together in the next, because a system call costs more than a
+  frame. Once `FLUSH_BYTES` are queued they are flushed immediately, so that writers get backpressure from the
+  transport.
+- Flow control window updates are expensive, so they are deferred, but never long enough to stall a stream or the
+  connection.
+- A stream closes when both sides have ended it, either side resets it, or the connection closes. Waiting tasks then
+  wake up, and writes raise `StreamClosed`. `on_reset` is called after an incoming reset or a lost connection.
+- A protocol violation closes the affected connection and has no other effect.
 
-What it does not do: it knows no gRPC. No priorities, no push, no metadata beyond the headers as they are.
+Priorities and server push are not supported, and headers are not interpreted. gRPC is implemented in `rpc`.
 """
 
 from __future__ import annotations
@@ -29,24 +29,24 @@ from drillyard.wire.frames import PREFACE_BYTES, FrameJoiner
 
 __all__ = ["ErrorCodes", "Headers", "Http2Connection", "Stream", "StreamClosed"]
 
-MAX_STREAMS = 4096  # that one connection may have open
+MAX_STREAMS = 4096  # concurrent streams per connection
 FRAME = 512 << 10
 STREAM_WINDOW = 8 << 20
 CONNECTION_WINDOW = 32 << 20
-ACKNOWLEDGE = 1 << 20  # bytes taken from a stream before its window is refilled
-WRITE_BUFFER = 1 << 20  # unsent bytes of a connection after which its senders wait
-FLUSH_BYTES = 64 << 10  # queued bytes that do not wait for the end of the loop's turn
+ACKNOWLEDGE = 1 << 20  # bytes consumed from a stream before its flow control window is refilled
+WRITE_BUFFER = 1 << 20  # writers block once a connection has this many unsent bytes
+FLUSH_BYTES = 64 << 10  # flush immediately once this many bytes are queued
 _DEFAULT_WINDOW = 65535
 
 Headers = list[tuple[str, str]]
 
 
 class StreamClosed(Exception):
-    """Nothing can be written any more; says why."""
+    """The stream can no longer be written to. The message gives the reason."""
 
 
 class Stream:
-    """The bytes and headers of one stream, both ways."""
+    """A bidirectional HTTP/2 stream."""
 
     __slots__ = (
         "_is_closed",
@@ -70,38 +70,38 @@ class Stream:
         self.id = stream_id
         self.headers: Headers | None = None
         self.trailers: Headers | None = None
-        self.received = bytearray()  # and not taken yet
-        self.ended = False  # by the other side
-        self.failure: str | None = None  # why no more will arrive, though the other side has not ended
+        self.received = bytearray()  # bytes received but not yet consumed
+        self.ended = False  # the peer has sent END_STREAM
+        self.failure: str | None = None  # the reason, if the stream broke before the peer ended it
         self.on_reset: Callable[[], object] | None = None
         self._is_ended_here = False
         self._is_closed = False
-        self._unacknowledged = 0  # bytes that came and were not given back to the window, taken or not
+        self._unacknowledged = 0  # bytes received, consumed or not, that still occupy the flow control window
         self._waiter: asyncio.Future[None] | None = None
         self._window_waiter: asyncio.Future[None] | None = None
-        self._sending = asyncio.Lock()  # one message's frames stay together
+        self._sending = asyncio.Lock()  # keeps the frames of concurrent messages from interleaving
 
     @property
     def open(self) -> bool:
         return not self._is_closed and self.wire.alive
 
-    # ---- what arrives ----
+    # ---- receiving ----
 
     async def arrival(self) -> None:
-        """Waits for more bytes, the end, or a failure."""
-        if self.received:  # the rest of what is being waited for may need the whole window
+        """Wait until more data arrives, or the stream ends or fails."""
+        if self.received:  # the rest of a partly received message may need the whole window
             self.wire.acknowledge(self.id, self.unacknowledged())
         self._waiter = self.wire.loop.create_future()
         await self._waiter
 
     def take(self, size: int) -> None:
-        """Drops the first bytes, which the caller has read."""
+        """Discard the first `size` bytes of the receive buffer after the caller has read them."""
         del self.received[:size]
         if not self.received and self._unacknowledged >= (0 if self.wire.is_crowded else ACKNOWLEDGE):
             self.wire.acknowledge(self.id, self.unacknowledged())
 
     def unacknowledged(self) -> int:
-        """Gives up the count: the caller gives the bytes back to the window."""
+        """Return the number of unacknowledged bytes and reset it. The caller must acknowledge them."""
         size, self._unacknowledged = self._unacknowledged, 0
         return size
 
@@ -116,7 +116,7 @@ class Stream:
         _wake(self._waiter)
 
     def fail(self, reason: str) -> None:
-        """The stream is no more."""
+        """Mark the stream as closed and wake any waiting reader or writer."""
         self._is_closed = True
         if not self.ended and self.failure is None:
             self.failure = reason
@@ -126,10 +126,10 @@ class Stream:
     def widen(self) -> None:
         _wake(self._window_waiter)
 
-    # ---- what is sent ----
+    # ---- sending ----
 
     async def write(self, data: bytes, *, end: bool = False) -> None:
-        """Queues the bytes; waits while the other side's window or the transport is full."""
+        """Queue data for sending. Block while the peer's window or the transport's buffer is full."""
         async with self._sending:
             try:
                 await self._write(data, end)
@@ -183,17 +183,19 @@ class Stream:
 
 
 class Http2Connection(asyncio.Protocol):
-    """One HTTP/2 connection, of either side. `accept` gets each stream that the other side opens; `on_lost` is called
-    once the connection is gone."""
+    """A client or server HTTP/2 connection.
+
+    `accept` is called with each stream that the peer opens. `on_lost` is called when the connection has closed.
+    """
 
     transport: asyncio.Transport
     on_lost: Callable[[], None] | None = None
 
     def __init__(self, accept: Callable[[Stream], None] | None = None) -> None:
-        """Without `accept` this is the client's side."""
+        """Create the server side if `accept` is given, and the client side otherwise."""
         config = H2Configuration(
             client_side=accept is None,
-            header_encoding="latin-1",  # never fails; what is no ASCII is refused where it is read
+            header_encoding="latin-1",  # decoding never fails; the code that reads a header rejects non-ASCII
             validate_inbound_headers=False,
             validate_outbound_headers=False,
             normalize_inbound_headers=False,
@@ -210,22 +212,22 @@ class Http2Connection(asyncio.Protocol):
         self.h2.local_settings = Settings(client=accept is None, initial_values=settings)
         self.h2.max_inbound_frame_size = FRAME
         self.loop = asyncio.get_running_loop()
-        self.may_write = asyncio.Event()  # the transport takes more
+        self.may_write = asyncio.Event()  # set while the transport's write buffer has room
         self.may_write.set()
         self._accept = accept
         self._joiner = FrameJoiner(FRAME, 0 if accept is None else PREFACE_BYTES)
         self._streams: dict[int, Stream] = {}
-        self._freed = asyncio.Event()  # a stream of ours has ended
+        self._freed = asyncio.Event()  # set when a stream is released, so that another can be opened
         self._beat: asyncio.TimerHandle | None = None
-        self._has_received = True  # since the last beat
+        self._has_received = True  # data has arrived since the last keepalive tick
         self._silent_beats = 0
-        self._queued = 0  # bytes since the last flush
+        self._queued = 0  # bytes queued since the last flush
         self._is_flush_due = False
-        self._unacknowledged = 0  # bytes of all streams that were not given back to the connection's window
-        self._owed = 0  # those of them whose streams are gone
-        self._without_event = 0  # bytes since the last HTTP/2 event
+        self._unacknowledged = 0  # bytes received on all streams that still occupy the connection's window
+        self._owed = 0  # unacknowledged bytes from streams that have been released
+        self._without_event = 0  # bytes received since the last HTTP/2 event
 
-    # ---- the transport ----
+    # ---- transport callbacks ----
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self.transport = cast(asyncio.Transport, transport)
@@ -238,18 +240,18 @@ class Http2Connection(asyncio.Protocol):
         self._has_received = True
         try:
             received = self.h2.receive_data(self._joiner.join(data))
-        except Exception as error:  # h2 and hpack meet garbage with more than their own exceptions
-            self.drop(f"the other side broke HTTP/2: {error or type(error).__name__}")
+        except Exception as error:  # on malformed input, h2 and hpack also raise built-in exceptions
+            self.drop(f"HTTP/2 protocol violation: {error or type(error).__name__}")
             return
         self._without_event = 0 if received else self._without_event + len(data)
-        if self._without_event > 2 * FRAME:  # h2 believes a frame's length until all of it has come
-            self.drop("the other side sends no frames")
+        if self._without_event > 2 * FRAME:  # h2 checks a frame's length only after buffering the whole frame
+            self.drop("the received data contains no valid HTTP/2 frames")
             return
         for event in received:
             handle = _HANDLERS.get(type(event))
             if handle is not None and self.alive:
                 handle(self, event)
-        self.flush()  # h2 answers settings and pings by itself
+        self.flush()  # h2 queues acknowledgements for SETTINGS and PING automatically
 
     def pause_writing(self) -> None:
         self.may_write.clear()
@@ -264,36 +266,36 @@ class Http2Connection(asyncio.Protocol):
         if self.on_lost is not None:
             self.on_lost()
 
-    # ---- its life ----
+    # ---- life cycle ----
 
     @property
     def alive(self) -> bool:
         return not self.transport.is_closing()
 
     def drop(self, reason: str) -> None:
-        """Ends the connection; what h2 still wants to say (why) is sent first."""
+        """Flush pending frames, such as a GOAWAY, then close the connection and fail its streams."""
         self.flush()
         self.transport.close()
         self._fail_all(reason)
 
     def end_connection(self) -> None:
-        """Says goodbye and closes; calls in progress end."""
+        """Send GOAWAY and close the connection, aborting any calls in flight."""
         if self.alive:
             self.h2.close_connection()
             self.drop("connection closed")
 
     def keep_alive(self, period_s: float) -> None:
-        """Asks the other side for a sign of life after each silent period, and gives it up after three.
+        """Ping the peer after each period without data, and close the connection after three such periods.
 
-        The periods are counted, not timed: what stood still may have been this process, and then the answer waits in
-        the socket.
+        This counts timer ticks instead of elapsed time. If this process was paused, the peer's reply may already be
+        waiting in the socket.
         """
         if not self.alive:
             return
         self._silent_beats = 0 if self._has_received else self._silent_beats + 1
         self._has_received = False
         if self._silent_beats == 3:
-            self.drop(f"no sign of life for {self._silent_beats * period_s:.1f} s")
+            self.drop(f"keepalive timeout: no data received for {self._silent_beats * period_s:.1f} s")
             return
         if self._silent_beats:
             self.h2.ping(b"drillyrd")
@@ -305,13 +307,13 @@ class Http2Connection(asyncio.Protocol):
             if stream.on_reset is not None:
                 stream.on_reset()
             stream.fail(reason)
-        self.may_write.set()  # those who wait find out by trying
+        self.may_write.set()  # wake blocked tasks so that they notice the closed connection
         self._freed.set()
 
     # ---- sending ----
 
     def queued(self, size: int) -> None:
-        """So many more bytes of data are with h2."""
+        """Record that `size` more bytes are buffered in h2, and make sure that they get flushed."""
         self._queued += size
         if self._queued >= FLUSH_BYTES:
             self.flush()
@@ -332,7 +334,7 @@ class Http2Connection(asyncio.Protocol):
     # ---- streams ----
 
     async def open(self, headers: Headers) -> Stream:
-        """A stream of ours; waits while the other side takes no more of them."""
+        """Open a new stream. Block while the peer's limit on concurrent streams is reached."""
         while True:
             if not self.alive:
                 raise StreamClosed("connection lost")
@@ -351,19 +353,22 @@ class Http2Connection(asyncio.Protocol):
         return stream
 
     def release(self, stream: Stream) -> None:
-        """Nobody reads it any more."""
+        """Stop tracking a stream that no longer has a reader."""
         self._streams.pop(stream.id, None)
         self._freed.set()
         self._owed += stream.unacknowledged()
-        if self._owed >= ACKNOWLEDGE:  # not for each stream: it is dear
+        if self._owed >= ACKNOWLEDGE:  # acknowledging is expensive, so batch it across streams
             owed, self._owed = self._owed, 0
             self.acknowledge(stream.id, owed)
 
-    # ---- the windows of what arrives ----
+    # ---- inbound flow control ----
 
     @property
     def is_crowded(self) -> bool:
-        """Streams that each keep a little would together starve the connection."""
+        """True if at least half of the connection's window is used.
+
+        Streams must then acknowledge data promptly, or many small deferred updates could stall the connection.
+        """
         return self._unacknowledged >= CONNECTION_WINDOW // 2
 
     def acknowledge(self, stream_id: int, size: int) -> None:
@@ -372,7 +377,7 @@ class Http2Connection(asyncio.Protocol):
             self.h2.acknowledge_received_data(size, stream_id)
             self.queued(0)
 
-    # ---- h2's events ----
+    # ---- h2 event handlers ----
 
     def _on_request(self, event: events.RequestReceived) -> None:
         assert self._accept is not None
@@ -407,9 +412,7 @@ class Http2Connection(asyncio.Protocol):
     def _on_reset(self, event: events.StreamReset) -> None:
         stream = self._streams.get(event.stream_id)
         if stream is not None:
-            stream.fail(
-                f"the other side reset it: {_name(event.error_code)}" if event.remote_reset else "Protocol error"
-            )
+            stream.fail(f"stream reset by peer: {_name(event.error_code)}" if event.remote_reset else "Protocol error")
             if stream.on_reset is not None:
                 stream.on_reset()
 
@@ -426,7 +429,7 @@ class Http2Connection(asyncio.Protocol):
             self._widen_all()
 
     def _on_goodbye(self, event: events.ConnectionTerminated) -> None:
-        self.drop(f"the other side ended the connection: {_name(event.error_code)}")
+        self.drop(f"connection closed by peer: {_name(event.error_code)}")
 
     def _widen_all(self) -> None:
         for stream in self._streams.values():

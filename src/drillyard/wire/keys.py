@@ -1,9 +1,10 @@
-"""How keys are written where plain bytes will not do.
+"""The memcomparable and hexadecimal key encodings.
 
-Transactional clients and PD compare keys in the memcomparable form: groups of eight bytes, each followed by a marker
-byte of 255 minus the count of padding zeros; the last group always has padding. The order of the encoded keys is the
-order of the plain ones, and no encoded key is a prefix of another. PD prints keys as upper-case hex.
-RawKV keys are plain everywhere. Nothing here knows which of the two a key is.
+Transactional clients and PD compare keys in memcomparable form. The key is split into groups of eight bytes, and each
+group is followed by a marker byte: 255 minus the number of padding zeros. The last group is always padded. The
+encoding preserves order, and no encoded key is a prefix of another.
+
+PD prints keys as upper-case hex. RawKV keys are not encoded. The caller must know which form a key is in.
 """
 
 from __future__ import annotations
@@ -12,24 +13,25 @@ GROUP = 8
 _MARKER = 255
 _ENDINGS = [
     bytes(padding) + bytes([_MARKER - padding]) for padding in range(GROUP, 0, -1)
-]  # by the last group's length
+]  # padding and marker, indexed by the length of the last group
 
-PROBE_PREFIX = b"\xff\xff\xffdrillyard/probe/"  # the keys that are ours, at the end of the key space
-INNER_PREFIX = b"\x00drillyard/probe/"  # behind the start of a region that does not hold the reserved prefix
+PROBE_PREFIX = b"\xff\xff\xffdrillyard/probe/"  # reserved for Drillyard's probes, at the end of the key space
+# Appended to a region's start key to probe a region that does not contain the reserved prefix.
+INNER_PREFIX = b"\x00drillyard/probe/"
 
 
 class BadKey(ValueError):
-    """Bytes or text that no key is written as."""
+    """The input is not a validly encoded key."""
 
 
 def encode(plain: bytes) -> bytes:
-    """The memcomparable form of a key."""
+    """Return the memcomparable encoding of a key."""
     groups = [plain[start : start + GROUP] for start in range(0, len(plain) + 1, GROUP)]
     return b"\xff".join(groups) + _ENDINGS[len(plain) % GROUP]
 
 
 def decode(encoded: bytes) -> tuple[bytes, bytes]:
-    """The plain key at the start of `encoded`, and what follows it."""
+    """Decode the key at the start of `encoded`. Return the plain key and the remaining bytes."""
     plain = bytearray()
     for start in range(0, len(encoded), GROUP + 1):
         group = encoded[start : start + GROUP + 1]
@@ -50,19 +52,21 @@ def decode(encoded: bytes) -> tuple[bytes, bytes]:
 
 
 def first_from(bound: bytes) -> bytes:
-    """The smallest plain key whose encoded form is not below `bound`. A region may end at any bytes: RawKV splits at
-    plain keys."""
+    """Return the smallest plain key whose encoding is at least `bound`.
+
+    `bound` need not be a valid encoding, because RawKV splits regions at plain keys.
+    """
     plain = b""
     while len(bound) > GROUP and bound[GROUP] == _MARKER:
         plain, bound = plain + bound[:GROUP], bound[GROUP + 1 :]
     length = len(bound[:GROUP].rstrip(b"\0"))
-    if len(bound) > GROUP:  # the marker grows with the length, and nothing follows it
+    if len(bound) > GROUP:  # pick a length whose marker is at least the bound's, or above it if more bytes follow
         length = max(length, bound[GROUP] - (_MARKER - GROUP) + (len(bound) > GROUP + 1))
     return plain + bound[:length]
 
 
 def to_hex(key: bytes) -> str:
-    """As PD prints keys."""
+    """Format a key as upper-case hex, as PD does."""
     return key.hex().upper()
 
 

@@ -1,4 +1,4 @@
-"""An RPC method: its path, the classes it carries, and which sides of it are streams."""
+"""Describes an RPC method: its path, request and response types, and streaming mode."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
-"""Message classes from compiled descriptors, in a pool of our own.
+"""Build message classes from compiled descriptors in a private descriptor pool.
 
-Rules: nothing of ours goes into protobuf's process-wide pool, so our `metapb` lives beside anybody else's. Any protobuf
-runtime since 5.26 will do. It does not check or change what the descriptors say.
+Nothing is added to protobuf's global pool, so Drillyard's `metapb` can coexist with another library's. Descriptors
+are loaded as they are, without validation. This works with protobuf 5.26 and later.
 """
 
 from __future__ import annotations
@@ -16,8 +16,8 @@ from google.protobuf.message import Message
 _DESCRIPTORS = Path(__file__).parent / "descriptors"
 
 
-# The C runtime, when there is one, is used directly: its public wrappers import the whole pure Python runtime as well,
-# which six starting members would each pay for.
+# Use the C runtime directly if it is available. Its public wrappers also import the whole pure Python runtime, which
+# would slow down the start of every member.
 _COMPILED = getattr(descriptor, "_message", None)
 
 
@@ -41,7 +41,7 @@ POOL = _new_pool()
 
 
 def publish(name: str, module: dict[str, Any]) -> None:
-    """Puts the classes, enums and enum values of `name`.proto into a module, as protoc's own Python code would."""
+    """Add the classes, enums and enum values of `name`.proto to a module, as protoc's Python output would."""
     POOL.AddSerializedFile((_DESCRIPTORS / f"{name}.binpb").read_bytes())
     file = POOL.FindFileByName(f"{name}.proto")
     for message in file.message_types_by_name.values():
@@ -50,5 +50,5 @@ def publish(name: str, module: dict[str, Any]) -> None:
         wrapper = module[enum.name] = EnumTypeWrapper(enum)
         for value in enum.values:
             module[value.name] = value.number
-            setattr(wrapper, value.name, value.number)  # else each use is a search in Python, of a microsecond
+            setattr(wrapper, value.name, value.number)  # avoids a __getattr__ lookup of about 1 µs on every access
     module["DESCRIPTOR"] = file

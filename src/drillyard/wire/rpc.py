@@ -1,15 +1,20 @@
-"""gRPC for members and clients, over the streams of `http2`.
+"""A gRPC client and server built on `http2`.
 
-Rules
-- A handler that raises `RpcError` answers with that status; any other exception answers UNKNOWN and goes to `on_error`.
-  Neither ends the connection. A stream that its client leaves, or a connection that is lost, cancels the handler.
-- Bytes that are no message of the method's type answer INTERNAL, messages over `MAX_MESSAGE` RESOURCE_EXHAUSTED.
-- A client sees every failure as `RpcError`: UNAVAILABLE when the other side is not there or goes away,
-  DEADLINE_EXCEEDED when `timeout_s` passes. Nothing is retried.
-- No compression: nobody here uses it. Metadata is only read, on the server's streams. `tls` knows who speaks TLS.
+- If a handler raises `RpcError`, the call fails with that status. Any other exception results in UNKNOWN and is
+  passed to `on_error`. The connection stays open in both cases.
+- A handler is cancelled if the client abandons the stream or the connection is lost.
+- A message that cannot be parsed results in INTERNAL, and a message over `MAX_MESSAGE` in RESOURCE_EXHAUSTED.
+- The client raises `RpcError` for every failure and never retries. The status is UNAVAILABLE if the server is
+  unreachable or disconnects, and DEADLINE_EXCEEDED if `timeout_s` expires.
+- Compression and response metadata are not supported. The `tls` module decides which addresses use TLS.
 
-Server: `loop.create_server(protocol_factory({services.TIKV.RawGet: raw_get}), host, port)`.
-Client: `channel = Channel(host, port); answer = await channel.unary(services.PD.GetMembers, request, timeout_s=1)`.
+Server:
+
+    loop.create_server(protocol_factory({services.TIKV.RawGet: raw_get}), host, port)
+
+Client:
+
+    response = await Channel(host, port).unary(services.PD.GetMembers, request, timeout_s=1)
 """
 
 from __future__ import annotations
@@ -46,7 +51,7 @@ __all__ = [
     "protocol_factory",
 ]
 
-MAX_MESSAGE = 160 << 20  # bytes of one message, either way: PD's etcd takes requests of 150 MiB
+MAX_MESSAGE = 160 << 20  # bytes, in either direction; PD's etcd accepts requests of up to 150 MiB
 MERGE_BYTES = 16 << 10
 
 _PREFIX = struct.Struct(">BI")
@@ -60,14 +65,15 @@ Request = TypeVar("Request", bound=Message)
 Response = TypeVar("Response", bound=Message)
 Handler = Callable[[Any], Awaitable[Any]]
 Handlers = Mapping[Method[Any, Any], Handler]
-Reroute = Callable[[Method[Any, Any], Mapping[str, str]], Handler | None]  # by metadata; None: to the usual handler
+# Picks a handler based on the call's metadata, or returns None to use the default handler.
+Reroute = Callable[[Method[Any, Any], Mapping[str, str]], Handler | None]
 LateHandlers = Mapping[
     str, Callable[[], Handlers]
-]  # a service's full name -> makes its handlers when it is first called
+]  # maps a service's full name to a factory that builds its handlers on the first call
 
 
 class Status(IntEnum):
-    """How a call ended, by gRPC's numbers."""
+    """gRPC status codes."""
 
     OK = 0
     CANCELLED = 1
@@ -93,7 +99,7 @@ _HTTP_STATUS |= {"429": Status.UNAVAILABLE, "504": Status.UNAVAILABLE}
 
 
 class RpcError(Exception):
-    """How an RPC failed. Clients raise it; a handler that raises it answers with it."""
+    """A failed RPC. The client raises this error, and a handler can raise it to respond with an error status."""
 
     def __init__(self, status: Status, message: str = "") -> None:
         super().__init__(f"{status.name}: {message}" if message else status.name)
@@ -101,11 +107,11 @@ class RpcError(Exception):
         self.message = message
 
 
-# ---- messages on a stream ----
+# ---- message framing ----
 
 
 async def _next_body(stream: Stream) -> bytes | None:
-    """The next message's bytes; None when the other side has ended the stream."""
+    """Read the next serialised message, or return None if the peer has ended the stream."""
     while True:
         received = stream.received
         if len(received) >= _PREFIX.size:
@@ -114,7 +120,7 @@ async def _next_body(stream: Stream) -> bytes | None:
                 raise RpcError(Status.UNIMPLEMENTED, "compressed messages are not supported")
             if length > MAX_MESSAGE:
                 raise RpcError(
-                    Status.RESOURCE_EXHAUSTED, f"message of {length} bytes; at most {MAX_MESSAGE} are accepted"
+                    Status.RESOURCE_EXHAUSTED, f"message of {length} bytes exceeds the receive limit of {MAX_MESSAGE}"
                 )
             end = _PREFIX.size + length
             if len(received) >= end:
@@ -131,7 +137,7 @@ async def _next_body(stream: Stream) -> bytes | None:
 
 
 def _arrived_bodies(stream: Stream) -> list[bytearray]:
-    """The next messages that are there already, up to `MERGE_BYTES`."""
+    """Consume and return the complete messages that are already buffered, up to `MERGE_BYTES` in total."""
     received, place, bodies = stream.received, 0, []
     limit = min(len(received), MERGE_BYTES)
     while place + _PREFIX.size <= limit:
@@ -155,13 +161,15 @@ def _parse(body: bytes, kind: type[Request]) -> Request:
         return kind.FromString(body)
     except DecodeError as error:
         name = kind.DESCRIPTOR.full_name
-        raise RpcError(Status.INTERNAL, f"{len(body)} bytes that are no {name}: {error}") from error
+        raise RpcError(Status.INTERNAL, f"cannot parse {len(body)} bytes as {name}: {error}") from error
 
 
 async def _send(stream: Stream, message: Message, *, end: bool = False) -> None:
     body = message.SerializeToString()
     if len(body) > MAX_MESSAGE:
-        raise RpcError(Status.RESOURCE_EXHAUSTED, f"message of {len(body)} bytes; at most {MAX_MESSAGE} are sent")
+        raise RpcError(
+            Status.RESOURCE_EXHAUSTED, f"message of {len(body)} bytes exceeds the send limit of {MAX_MESSAGE}"
+        )
     try:
         await stream.write(_PREFIX.pack(0, len(body)) + body, end=end)
     except StreamClosed as closed:
@@ -172,9 +180,9 @@ async def _send(stream: Stream, message: Message, *, end: bool = False) -> None:
 
 
 class ServerStream(Generic[Request, Response]):
-    """The stream of a method's handler: iterate over it for requests, `send` answers.
+    """The server side of a call. A handler iterates over it for requests and calls `send` to respond.
 
-    Several tasks may send; their messages go out whole, in the order of the calls.
+    Several tasks may send concurrently. Their messages are sent in call order and never interleave.
     """
 
     __slots__ = ("_has_sent_headers", "_method", "_stream")
@@ -189,11 +197,14 @@ class ServerStream(Generic[Request, Response]):
         return dict(self._stream.headers or ())
 
     async def recv(self) -> Request | None:
-        """The next request; None when the client has sent its last."""
+        """Return the next request, or None if the client has finished sending."""
         return await _receive(self._stream, self._method.request)
 
     async def recv_merged(self) -> Request | None:
-        """The next request, merged with those that arrived behind it: for messages that consist of lists."""
+        """Return the next request, merged with any further requests that are already buffered.
+
+        Use this only for messages that consist of repeated fields.
+        """
         body = await _next_body(self._stream)
         if body is not None and self._stream.received:
             body = b"".join((body, *_arrived_bodies(self._stream)))
@@ -210,12 +221,12 @@ class ServerStream(Generic[Request, Response]):
 
     async def send(self, message: Response) -> None:
         if not isinstance(message, self._method.response):
-            raise TypeError(f"{self._method.path} answers {self._method.response.__name__}, not {type(message)}")
+            raise TypeError(f"{self._method.path} must return {self._method.response.__name__}, not {type(message)}")
         self.send_headers()
         await _send(self._stream, message)
 
     def send_headers(self) -> None:
-        """Accepts the stream. `send` does so by itself."""
+        """Send the response headers if they have not been sent yet. `send` does this automatically."""
         if not self._has_sent_headers:
             self._has_sent_headers = True
             self._stream.send_headers(_RESPONSE_HEADERS)
@@ -226,7 +237,7 @@ class ServerStream(Generic[Request, Response]):
         if message:
             headers.append(("grpc-message", quote(message, safe=_UNQUOTED)))
         self._stream.send_headers(headers, end=True)
-        self._stream.reset(ErrorCodes.NO_ERROR)  # only if the client has more to send, which nobody will read
+        self._stream.reset(ErrorCodes.NO_ERROR)  # tells the client to stop sending; a no-op if it has finished
 
 
 def _log_failure(path: str, error: Exception) -> None:
@@ -234,7 +245,7 @@ def _log_failure(path: str, error: Exception) -> None:
 
 
 class _Routes:
-    """Which handler serves which path."""
+    """Maps method paths to handlers."""
 
     def __init__(
         self,
@@ -259,7 +270,7 @@ class _Routes:
 
 
 class _Call:
-    """One call while it is served, and how its end is sent on the wire."""
+    """Runs the handler for one incoming call and sends the final status."""
 
     __slots__ = ("_deadline", "_is_late", "_routes", "_stream", "_task")
 
@@ -291,7 +302,7 @@ class _Call:
             answers.finish(error.status, error.message)
         except (Exception, asyncio.CancelledError) as error:
             if self._is_late:
-                answers.finish(Status.DEADLINE_EXCEEDED, "the deadline passed before the answer was ready")
+                answers.finish(Status.DEADLINE_EXCEEDED, "the deadline expired before the response was ready")
                 return
             if isinstance(error, asyncio.CancelledError):
                 raise
@@ -343,9 +354,10 @@ def protocol_factory(
     late: LateHandlers = _NONE_LATE,
     reroute: Reroute | None = None,
 ) -> Callable[[], Http2Connection]:
-    """Makes the server's protocol for each connection. `on_error(path, exception)` gets what a handler did not expect.
+    """Return a factory that creates the server's asyncio protocol for each connection.
 
-    Closing the transport, or `end_connection()` on the protocol, cancels the calls in progress.
+    `on_error(path, exception)` is called for unexpected exceptions in handlers. Closing the transport, or calling
+    `end_connection()` on the protocol, cancels the calls in flight.
     """
     routes = _Routes(handlers, late, on_error, reroute)
 
@@ -359,9 +371,10 @@ def protocol_factory(
 
 
 class ClientStream(Generic[Request, Response]):
-    """A streaming call: `send` requests, `end` after the last, `recv` or iterate for answers.
+    """The client side of a streaming call.
 
-    Leaving the context of `Channel.open` before the server has ended the call cancels it.
+    Call `send` for each request and `end` after the last. Iterate or call `recv` to read responses. Leaving the
+    `Channel.open` block cancels the call if the server has not finished it.
     """
 
     def __init__(self, stream: Stream, method: Method[Request, Response]) -> None:
@@ -373,14 +386,14 @@ class ClientStream(Generic[Request, Response]):
             await _send(self._stream, message, end=end)
         except RpcError:
             if self._stream.ended:
-                self._raise_for_status()  # why the server would not read on
+                self._raise_for_status()  # the server's status explains why it stopped reading
             raise
 
     async def end(self) -> None:
         self._stream.end()
 
     async def recv(self) -> Response | None:
-        """The next answer; None when the server has ended the call with OK, `RpcError` when with anything else."""
+        """Return the next response, or None if the call finished with OK. Raise `RpcError` for any other status."""
         message = await _receive(self._stream, self._method.response)
         if message is None:
             self._raise_for_status()
@@ -404,7 +417,7 @@ class ClientStream(Generic[Request, Response]):
         try:
             status = Status(int(last["grpc-status"]))
         except (KeyError, ValueError):
-            raise RpcError(Status.UNKNOWN, "the server named no gRPC status") from None
+            raise RpcError(Status.UNKNOWN, "the response has no valid gRPC status") from None
         if status is not Status.OK:
             raise RpcError(status, unquote(last.get("grpc-message", "")))
 
@@ -455,11 +468,13 @@ class _Opening(AbstractAsyncContextManager[ClientStream[Request, Response]]):
 
 
 class Channel:
-    """Calls to one address, over one connection that is made when first needed and again after it was lost.
+    """A gRPC channel to one address. It connects on first use and reconnects if the connection was lost.
 
-    `keepalive_s` asks a silent server for a sign of life, so that a stream to a paused member ends with UNAVAILABLE
-    after three such periods; real PD drops clients that ask more often than every five seconds. `dial` says, at each
-    new connection, where the address is reached when that is elsewhere.
+    With `keepalive_s`, the channel pings a silent server at that interval, so a stream to a paused member fails with
+    UNAVAILABLE after three intervals. Real PD disconnects clients that ping more often than every five seconds.
+
+    If `dial` is given, it is called before each connection attempt and returns the actual host and port to connect
+    to.
     """
 
     def __init__(
@@ -486,12 +501,12 @@ class Channel:
                 await stream.send(request, end=True)
                 answer = await stream.recv()
                 if answer is None:
-                    raise RpcError(Status.INTERNAL, f"{method.path} ended without an answer")
-                await stream.recv()  # the status comes after the answer
+                    raise RpcError(Status.INTERNAL, f"{method.path} finished without a response")
+                await stream.recv()  # read the status, which follows the response
                 return answer
         except TimeoutError:
             raise RpcError(
-                Status.DEADLINE_EXCEEDED, f"{self.address} did not answer {method.name} in {timeout_s} s"
+                Status.DEADLINE_EXCEEDED, f"{self.address} did not respond to {method.name} in {timeout_s} s"
             ) from None
 
     def open(
@@ -500,7 +515,7 @@ class Channel:
         return _Opening(self, method, None, metadata)
 
     async def connected(self) -> Http2Connection:
-        """The connection, made anew if need be."""
+        """Return the connection, connecting first if necessary."""
         async with self._connecting:
             if self._closed:
                 raise RpcError(Status.UNAVAILABLE, f"the channel to {self.address} is closed")
@@ -522,7 +537,7 @@ class Channel:
             return wire
 
     def close(self) -> None:
-        """Ends the connection; calls in progress end with UNAVAILABLE."""
+        """Close the channel. Calls in flight fail with UNAVAILABLE."""
         self._closed = True
         if self._wire is not None:
             self._wire.end_connection()

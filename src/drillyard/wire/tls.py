@@ -1,12 +1,11 @@
-"""TLS between clients and members: the files of a cluster, and the contexts made of them.
+"""Build SSL contexts for clients and members from a cluster's TLS files.
 
-Rules
-- Whether a member speaks TLS is known by its address. `secure` records it before the first connection, and whatever
-  connects (`rpc.Channel`, the HTTP clients) asks `client_context`.
-- Both sides must have a certificate of the cluster's authority. The name in it is compared with the address only
-  with `checks_name`, so certificates that were made for a cluster elsewhere work for local members, too.
-- Both sides read the files for each connection, so a renewed certificate or authority counts from the next one on.
-  While the files cannot be used, as in the middle of a renewal, the last ones that could stay in effect.
+- TLS is configured per address. Call `secure` before the first connection. `rpc.Channel` and the HTTP clients then
+  look the address up with `client_context`.
+- Both sides need a certificate signed by the cluster's CA. The host name is verified only if `checks_name` is set, so
+  certificates issued for a remote cluster also work for local members.
+- Both sides reread the files for each connection, so a renewed certificate or CA applies from the next connection. If
+  the files are unusable, for example during a renewal, the last valid version stays in effect.
 """
 
 from __future__ import annotations
@@ -24,7 +23,7 @@ HTTP = "http/1.1"
 
 
 class TlsFiles(Struct, frozen=True):
-    """Paths of PEM files."""
+    """Paths to the CA certificate, certificate and private key, in PEM format."""
 
     authority: str
     certificate: str
@@ -33,11 +32,14 @@ class TlsFiles(Struct, frozen=True):
 
 
 class _Contexts(Struct, frozen=True):
-    """All are made at once: the first connection of a kind may come in the middle of a renewal."""
+    """The SSL contexts for one set of TLS files.
+
+    They are all built up front, because the files may be in the middle of a renewal when a context is first needed.
+    """
 
     contents: list[bytes]
-    clients: dict[str, ssl.SSLContext]  # by protocol
-    servers: dict[bool, ssl.SSLContext]  # by whether the client is asked for a certificate
+    clients: dict[str, ssl.SSLContext]  # keyed by ALPN protocol
+    servers: dict[bool, ssl.SSLContext]  # keyed by whether a client certificate is required
 
 
 _loaded: dict[TlsFiles, _Contexts] = {}
@@ -45,7 +47,10 @@ _files_by_address: dict[str, TlsFiles] = {}
 
 
 def secure(addresses: Iterable[str], files: TlsFiles | None) -> None:
-    """From now on these addresses speak TLS, or no longer do: ports are used again by other clusters."""
+    """Enable TLS for these addresses, or disable it if `files` is None.
+
+    Disabling is needed because a cluster without TLS may reuse the same ports.
+    """
     for address in addresses:
         if files is None:
             _files_by_address.pop(address, None)
@@ -54,12 +59,15 @@ def secure(addresses: Iterable[str], files: TlsFiles | None) -> None:
 
 
 def files_of(address: str) -> TlsFiles | None:
-    """None: this address speaks no TLS."""
+    """Return the TLS files for an address, or None if it does not use TLS."""
     return _files_by_address.get(address) or _files_by_address.get(EVERY_ADDRESS)
 
 
 def client_context(address: str, protocol: str) -> ssl.SSLContext | None:
-    """For a new connection to a member; None when it speaks no TLS. Raises OSError if the files were never usable."""
+    """Return the SSL context for connecting to a member, or None if the member does not use TLS.
+
+    Raises OSError if the files have never loaded successfully.
+    """
     files = files_of(address)
     if files is None:
         return None
@@ -72,7 +80,10 @@ def client_context(address: str, protocol: str) -> ssl.SSLContext | None:
 
 
 def server_context(files: TlsFiles, on_unusable: Callable[[str], None], *, asks_client: bool = True) -> ssl.SSLContext:
-    """For a listener. Raises OSError for files that cannot be used now; later problems go to `on_unusable`."""
+    """Return a server SSL context that reloads the files on each handshake.
+
+    Raises OSError if the files are unusable now. Later reload errors are passed to `on_unusable`.
+    """
     problem = ""
 
     def on_handshake(connection: ssl.SSLSocket | ssl.SSLObject, name: str | None, first: object) -> None:
@@ -88,14 +99,14 @@ def server_context(files: TlsFiles, on_unusable: Callable[[str], None], *, asks_
 
     _reload(files)
     context = _server(files, asks_client=asks_client)
-    context.sni_callback = on_handshake  # also called for clients that send no name
+    context.sni_callback = on_handshake  # called even if the client sends no server name
     return context
 
 
 def names_in(files: TlsFiles) -> list[str]:
-    """The hosts and addresses that the certificate is for; none if it cannot be used.
+    """Return the host names and IP addresses in the certificate, or an empty list if it is unusable.
 
-    Python reads a certificate only in a handshake, so this makes one in memory.
+    Python exposes a certificate's contents only after a handshake, so this performs a handshake in memory.
     """
     up, down = ssl.MemoryBIO(), ssl.MemoryBIO()
     try:
@@ -127,7 +138,10 @@ def _client(files: TlsFiles, protocol: str) -> ssl.SSLContext:
 
 
 def _server(files: TlsFiles, *, asks_client: bool = False) -> ssl.SSLContext:
-    """HTTP/1.1 comes first, because clients that offer both, such as curl, send no gRPC."""
+    """Build a server context.
+
+    ALPN prefers HTTP/1.1, because clients that offer both protocols, such as curl, are not gRPC clients.
+    """
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     _load(context, files)
     if asks_client:
@@ -138,4 +152,5 @@ def _server(files: TlsFiles, *, asks_client: bool = False) -> ssl.SSLContext:
 
 def _load(context: ssl.SSLContext, files: TlsFiles) -> None:
     context.load_verify_locations(files.authority)
-    context.load_cert_chain(files.certificate, files.key, password=b"")  # or an encrypted key would ask the terminal
+    # The empty password stops OpenSSL from prompting on the terminal if the key is encrypted.
+    context.load_cert_chain(files.certificate, files.key, password=b"")
