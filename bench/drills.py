@@ -20,8 +20,8 @@ from bench.figures import Figure, Results
 from bench.plan import BenchFailed
 from bench.residue import CALM_S, PDS, STORES, Killer
 from drillyard.api import Cluster, Yard
-from drillyard.health.incidents import Change, IncidentEvent
-from drillyard.health.report import Ending
+from drillyard.health.incidents import IncidentChange, IncidentEvent
+from drillyard.health.report import ReportOutcome
 from drillyard.load import LoadPlan
 from drillyard.model.deployment import DEFAULT_NAME
 from drillyard.runtimes.home import Home
@@ -49,7 +49,7 @@ async def _measure(home: Path, results: Results) -> None:
     yard = Yard(home)
     try:
         report = await yard.up()
-        if report.ending is not Ending.OK:
+        if report.ending is not ReportOutcome.OK:
             raise BenchFailed(f"the cluster did not become ready: {report.trouble}")
         cluster = yard.cluster()
         await _read(cluster, secret_headers(Home(home).directory(DEFAULT_NAME)), results)
@@ -100,10 +100,10 @@ async def _detect(cluster: Cluster, results: Results) -> None:
         for kind in ("kill", "pause"):
             for member in (*STORES, *PDS):
                 async with cluster.fault(kind, member) as injected:
-                    opened = await _next(incidents, Change.OPENED, member)
+                    opened = await _next(incidents, IncidentChange.OPENED, member)
                     assert injected.since is not None
                     results.add(DETECTED, max(0.0, opened.at - injected.since))
-                await _next(incidents, Change.CLOSED, member)
+                await _next(incidents, IncidentChange.CLOSED, member)
                 await cluster.verify(wait_s=NOTICED_S)
 
 
@@ -113,7 +113,7 @@ async def _incidents(cluster: Cluster) -> AsyncIterator[IncidentEvent]:
             yield change
 
 
-async def _next(incidents: AsyncIterator[IncidentEvent], change: Change, member: str) -> IncidentEvent:
+async def _next(incidents: AsyncIterator[IncidentEvent], change: IncidentChange, member: str) -> IncidentEvent:
     async with asyncio.timeout(NOTICED_S):
         async for event in incidents:
             if event.change is change and event.incident.finding.member == member:

@@ -30,9 +30,9 @@ from bench.failover import PD_SERVES
 from bench.figures import Figure, Results
 from bench.plan import BenchFailed
 from drillyard.api import Yard
-from drillyard.api.options import ClusterOptions
+from drillyard.api.options import ContextKwargs
 from drillyard.clients.tikv import RawClient
-from drillyard.health.report import Ending
+from drillyard.health.report import ReportOutcome
 
 MEMBER, SERVER = "tikv0", "drillyard.emulator.tikv.server"
 COMMANDS = ("list", "connect", "logs", "verify", "diagnose", f"restart {MEMBER}", f"kill {MEMBER}", f"start {MEMBER}")
@@ -96,7 +96,7 @@ def forks(results: Results) -> None:
         results.add(figure, one / other)
 
 
-def _fresh_cpu_s(**options: Unpack[ClusterOptions]) -> float:
+def _fresh_cpu_s(**options: Unpack[ContextKwargs]) -> float:
     began = time.process_time()
     with drillyard.cluster_sync(**options) as cluster:
         own_s = time.process_time() - began
@@ -149,7 +149,7 @@ async def _reset(deployment: Deployment) -> float:
     began = time.perf_counter()
     done = await Yard(deployment.home).cluster().reset()
     took_s = time.perf_counter() - began
-    if done.ending is not Ending.OK or not done.is_data_deleted:
+    if done.ending is not ReportOutcome.OK or not done.is_data_deleted:
         raise BenchFailed(f"the cluster could not be reset: {done.report.trouble}")
     return took_s
 

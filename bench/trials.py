@@ -16,7 +16,7 @@ import psutil
 from bench.figures import Figure, Results
 from bench.plan import BenchFailed
 from drillyard.access import Scope
-from drillyard.health.report import Ending
+from drillyard.health.report import ReportOutcome
 from drillyard.model.topology import Profile, Topology
 from drillyard.operations.up import up
 from drillyard.runtimes.choice import Runtimes
@@ -80,7 +80,7 @@ async def _quiet(home: Path) -> float:
         async with scope.access("quiet") as cluster:
             topology = Topology.of(profile=Profile.UPSTREAM)
             report = await up(cluster, UpRequest("quiet", topology, timeout_s=300, runtime=VIRTUAL.name))
-        if report.ending is not Ending.OK:
+        if report.ending is not ReportOutcome.OK:
             raise BenchFailed(f"the cluster did not become ready: {report.trouble}")
         before_s = time.process_time()
         await asyncio.sleep(QUIET_S)

@@ -20,10 +20,10 @@ from drillyard.actions.requests import Policy
 from drillyard.conformance.results import ConformanceReport
 from drillyard.drills.replay import Replay
 from drillyard.drills.run import GradedTrial
-from drillyard.faults.fault import Injected
+from drillyard.faults.fault import InjectedFault
 from drillyard.health.causes.cause import Cause
 from drillyard.health.incidents import IncidentEvent
-from drillyard.load import Line, LoadEnd, LoadPlan, Running
+from drillyard.load import Line, LoadPlan, LoadResult, RunningLoad
 from drillyard.model.tape import EVENTS, TapeEvent
 from drillyard.model.topology import TopologyError
 from drillyard.operations.measure_outage import OutageReport
@@ -64,7 +64,7 @@ Two families of error: misuse and refusals are raised, with the problem and the 
 `cluster_sync`, which promise one that is ready, raise `NotReady` with it.
 """
 ENTRANCE = ("cluster", "cluster_sync")
-HANDLES = ("Cluster", "SyncCluster", "Yard", "Wanted")
+HANDLES = ("Cluster", "SyncCluster", "Yard", "ClusterOptions")
 _FOLDERS = (
     "actions",
     "drills",
@@ -87,12 +87,12 @@ _LATE = (
     Replay,
     Health,
     IncidentEvent,
-    Injected,
-    LoadEnd,
+    InjectedFault,
+    LoadResult,
     LoadPlan,
     OutageReport,
     Policy,
-    Running,
+    RunningLoad,
     TapeEvent,
     Operator,
     OperatorOptions,

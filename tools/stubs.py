@@ -5,6 +5,7 @@ from __future__ import annotations
 import inspect
 
 import drillyard
+from drillyard import released
 from drillyard.api.action_methods import ActionMethods, BlockingActionMethods
 
 HEAD = """\
@@ -33,6 +34,8 @@ def of_action_methods() -> str:
 
 def of_package() -> str:
     homes = {name: getattr(getattr(drillyard, name), "__module__", "drillyard.api") for name in drillyard.__all__}
-    imports = [f"from {home} import {name} as {name}" for name, home in homes.items()]
+    old = released.old_names_of(homes)
+    imports = [f"from {home} import {name} as {name}" for name, home in homes.items() if name not in old]
+    aliases = [f"{name} = {current}" for name, current in old.items()]
     head = "# Generated from `__all__` by `./yard docs pages`.\n# fmt: off\n# isort: skip_file\n"
-    return "\n".join([head, *imports, "", "__version__: str", ""])
+    return "\n".join([head, *imports, "", *aliases, "", "__version__: str", ""])

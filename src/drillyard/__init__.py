@@ -1,7 +1,7 @@
-"""Drillyard: a six-node TiKV cluster on one machine, proven healthy from outside.
+"""Drillyard: start a TiKV cluster, check its health, inject faults, and grade whoever operates it.
 
-Importing this package imports nothing else; the public names are loaded when they are first used, because six
-members pay for every import.
+Start with `cluster` or `cluster_sync`. The public names are loaded on first use, because every emulated server
+imports this package and has to start quickly.
 """
 
 from __future__ import annotations
@@ -10,11 +10,11 @@ import sys
 from importlib import import_module
 from typing import Any
 
-_HOMES = {  # the public names, by the module that has them
-    "actions.cost": ("Cost",),
+_EXPORTS = {  # module -> the public names that it defines
+    "actions.cost": ("ActionCost",),
     "actions.executor": ("ActionExecutor",),
-    "actions.requests": ("Answer", "Outcome", "Policy", "Prediction", "Request"),
-    "drills.grading": ("Clocks", "Grade", "GradeResult", "Score"),
+    "actions.requests": ("ActionResult", "Outcome", "Policy", "Prediction", "Request"),
+    "drills.grading": ("TrialTimes", "Grade", "GradeResult", "Score"),
     "drills.replay": ("Replay",),
     "drills.run": ("GradedTrial",),
     "errors": (
@@ -39,10 +39,10 @@ _HOMES = {  # the public names, by the module that has them
         "Diagnosis",
         "DownReport",
         "DrillyardError",
-        "Ending",
+        "ReportOutcome",
         "EvidenceLost",
-        "Listener",
-        "Listing",
+        "ProgressListener",
+        "DeploymentList",
         "LogLine",
         "MemberRow",
         "Misuse",
@@ -53,64 +53,70 @@ _HOMES = {  # the public names, by the module that has them
         "Report",
         "ResetReport",
         "RuntimeRefusal",
-        "Standing",
+        "DeploymentStatus",
         "Survivability",
         "SyncCluster",
         "SyncLoad",
         "TopologyError",
-        "Wanted",
+        "ClusterOptions",
         "Yard",
         "cluster",
         "cluster_sync",
     ),
-    "faults.fault": ("Fault", "Injected"),
+    "faults.fault": ("Fault", "InjectedFault"),
     "faults.ledger": ("FaultState",),
-    "conformance.results": ("Check", "ConformanceReport", "Result", "Row"),
-    "operations.measure_outage": ("Order", "OutageReport"),
+    "conformance.results": ("ConformanceCheck", "ConformanceReport", "ConformanceResult", "ConformanceRow"),
+    "operations.measure_outage": ("OutageRequest", "OutageReport"),
     "health.causes.cause": ("Cause",),
-    "health.incidents": ("Change", "Finding", "Incident", "IncidentEvent", "Symptom"),
-    "health.outage": ("Gap", "Move", "Outage", "Strike"),
-    "health.checks": ("Gate", "Lack", "Readiness", "Status", "Verdict"),
-    "health.report": ("Entry", "GateRow", "Happened", "Picture", "Saved", "Trouble"),
-    "health.survivability": ("Loss", "Margin", "Quorums"),
-    "load.control": ("LoadEnd", "Running"),
+    "health.incidents": ("IncidentChange", "Finding", "Incident", "IncidentEvent", "Symptom"),
+    "health.outage": ("ServiceGap", "LeaderMove", "Outage", "Disruption"),
+    "health.checks": ("HealthCheck", "UnmetCondition", "Readiness", "CheckStatus", "Verdict"),
+    "health.report": ("TimelineEntry", "HealthCheckRow", "EventKind", "ClusterStatus", "SavedEvidence", "Problem"),
+    "health.survivability": ("CriticalMember", "FailureTolerance", "LostQuorums"),
+    "load.control": ("LoadResult", "RunningLoad"),
     "load.plan": ("LoadPlan",),
-    "load.properties": ("Core",),
+    "load.properties": ("WorkloadProperties",),
     "model.deployment": ("TiFlashStore",),
     "model.tape": (
         "ActionEvent",
-        "ClaimEvent",
+        "ResolutionEvent",
         "CrashEvent",
         "DiagnosisEvent",
         "EndEvent",
         "FaultEvent",
         "HealthEvent",
-        "Kind",
-        "Limits",
+        "TapeEventKind",
+        "TimeLimits",
         "LoadEvent",
-        "PageEvent",
+        "AlertEvent",
         "ReadyEvent",
         "TapeEvent",
         "TrialEvent",
-        "Truth",
+        "GroundTruth",
     ),
-    "operators.session": ("OperatorSession", "Page"),
+    "operators.session": ("OperatorSession", "Alert"),
     "operators.registry": ("Operator", "OperatorOptions"),
     "watch.watcher": ("Health",),
 }
-__all__ = [name for names in _HOMES.values() for name in names]
 __version__ = "0.1.0"
 
 
 def __getattr__(name: str) -> Any:
-    for home, names in _HOMES.items():
+    for module, names in _EXPORTS.items():
         if name in names:
-            return getattr(import_module(f"drillyard.{home}"), name)
+            return getattr(import_module(f"drillyard.{module}"), name)
+    if name == "__all__" or name[:1].isupper():  # importing a submodule also ends up here, and must stay cheap
+        current = [name for names in _EXPORTS.values() for name in names]
+        old = import_module("drillyard.released").old_names_of(current)
+        if name == "__all__":
+            return [*current, *old]
+        if name in old:
+            return __getattr__(old[name])
     raise AttributeError(f"module 'drillyard' has no attribute {name!r}")
 
 
 class _MovedModules:
-    """Asked last, so only for modules that do not exist."""
+    """Import hook for old module names. It comes last, so Python consults it only for modules that do not exist."""
 
     @staticmethod
     def find_spec(name: str, path: object = None, target: object = None) -> Any:

@@ -2,14 +2,14 @@
 # fmt: off
 # isort: skip_file
 
-from drillyard.actions.cost import Cost as Cost
+from drillyard.actions.cost import ActionCost as ActionCost
 from drillyard.actions.executor import ActionExecutor as ActionExecutor
-from drillyard.actions.requests import Answer as Answer
+from drillyard.actions.requests import ActionResult as ActionResult
 from drillyard.actions.requests import Outcome as Outcome
 from drillyard.actions.requests import Policy as Policy
 from drillyard.actions.requests import Prediction as Prediction
 from drillyard.actions.requests import Request as Request
-from drillyard.drills.grading import Clocks as Clocks
+from drillyard.drills.grading import TrialTimes as TrialTimes
 from drillyard.drills.grading import Grade as Grade
 from drillyard.drills.grading import GradeResult as GradeResult
 from drillyard.drills.grading import Score as Score
@@ -34,10 +34,10 @@ from drillyard.api import DEFAULT_NAME as DEFAULT_NAME
 from drillyard.health.report import Diagnosis as Diagnosis
 from drillyard.health.report import DownReport as DownReport
 from drillyard.errors import DrillyardError as DrillyardError
-from drillyard.health.report import Ending as Ending
+from drillyard.health.report import ReportOutcome as ReportOutcome
 from drillyard.errors import EvidenceLost as EvidenceLost
-from drillyard.health.report import Listener as Listener
-from drillyard.operations.status import Listing as Listing
+from drillyard.health.report import ProgressListener as ProgressListener
+from drillyard.operations.status import DeploymentList as DeploymentList
 from drillyard.operations.status import LogLine as LogLine
 from drillyard.health.report import MemberRow as MemberRow
 from drillyard.errors import Misuse as Misuse
@@ -48,72 +48,113 @@ from drillyard.health.report import ProofReport as ProofReport
 from drillyard.health.report import Report as Report
 from drillyard.health.report import ResetReport as ResetReport
 from drillyard.errors import RuntimeRefusal as RuntimeRefusal
-from drillyard.operations.status import Standing as Standing
+from drillyard.operations.status import DeploymentStatus as DeploymentStatus
 from drillyard.health.survivability import Survivability as Survivability
 from drillyard.api.blocking import SyncCluster as SyncCluster
 from drillyard.api.blocking import SyncLoad as SyncLoad
 from drillyard.model.topology import TopologyError as TopologyError
-from drillyard.api.options import Wanted as Wanted
+from drillyard.api.options import ClusterOptions as ClusterOptions
 from drillyard.api.yard import Yard as Yard
 from drillyard.api.context import cluster as cluster
 from drillyard.api.blocking import cluster_sync as cluster_sync
 from drillyard.faults.fault import Fault as Fault
-from drillyard.faults.fault import Injected as Injected
+from drillyard.faults.fault import InjectedFault as InjectedFault
 from drillyard.faults.ledger import FaultState as FaultState
-from drillyard.conformance.results import Check as Check
+from drillyard.conformance.results import ConformanceCheck as ConformanceCheck
 from drillyard.conformance.results import ConformanceReport as ConformanceReport
-from drillyard.conformance.results import Result as Result
-from drillyard.conformance.results import Row as Row
-from drillyard.operations.measure_outage import Order as Order
+from drillyard.conformance.results import ConformanceResult as ConformanceResult
+from drillyard.conformance.results import ConformanceRow as ConformanceRow
+from drillyard.operations.measure_outage import OutageRequest as OutageRequest
 from drillyard.operations.measure_outage import OutageReport as OutageReport
 from drillyard.health.causes.cause import Cause as Cause
-from drillyard.health.incidents import Change as Change
+from drillyard.health.incidents import IncidentChange as IncidentChange
 from drillyard.health.incidents import Finding as Finding
 from drillyard.health.incidents import Incident as Incident
 from drillyard.health.incidents import IncidentEvent as IncidentEvent
 from drillyard.health.incidents import Symptom as Symptom
-from drillyard.health.outage import Gap as Gap
-from drillyard.health.outage import Move as Move
+from drillyard.health.outage import ServiceGap as ServiceGap
+from drillyard.health.outage import LeaderMove as LeaderMove
 from drillyard.health.outage import Outage as Outage
-from drillyard.health.outage import Strike as Strike
-from drillyard.health.checks import Gate as Gate
-from drillyard.health.checks import Lack as Lack
+from drillyard.health.outage import Disruption as Disruption
+from drillyard.health.checks import HealthCheck as HealthCheck
+from drillyard.health.checks import UnmetCondition as UnmetCondition
 from drillyard.health.checks import Readiness as Readiness
-from drillyard.health.checks import Status as Status
+from drillyard.health.checks import CheckStatus as CheckStatus
 from drillyard.health.checks import Verdict as Verdict
-from drillyard.health.report import Entry as Entry
-from drillyard.health.report import GateRow as GateRow
-from drillyard.health.report import Happened as Happened
-from drillyard.health.report import Picture as Picture
-from drillyard.health.report import Saved as Saved
-from drillyard.health.report import Trouble as Trouble
-from drillyard.health.survivability import Loss as Loss
-from drillyard.health.survivability import Margin as Margin
-from drillyard.health.survivability import Quorums as Quorums
-from drillyard.load.control import LoadEnd as LoadEnd
-from drillyard.load.control import Running as Running
+from drillyard.health.report import TimelineEntry as TimelineEntry
+from drillyard.health.report import HealthCheckRow as HealthCheckRow
+from drillyard.health.report import EventKind as EventKind
+from drillyard.health.report import ClusterStatus as ClusterStatus
+from drillyard.health.report import SavedEvidence as SavedEvidence
+from drillyard.health.report import Problem as Problem
+from drillyard.health.survivability import CriticalMember as CriticalMember
+from drillyard.health.survivability import FailureTolerance as FailureTolerance
+from drillyard.health.survivability import LostQuorums as LostQuorums
+from drillyard.load.control import LoadResult as LoadResult
+from drillyard.load.control import RunningLoad as RunningLoad
 from drillyard.load.plan import LoadPlan as LoadPlan
-from drillyard.load.properties import Core as Core
+from drillyard.load.properties import WorkloadProperties as WorkloadProperties
 from drillyard.model.deployment import TiFlashStore as TiFlashStore
 from drillyard.model.tape import ActionEvent as ActionEvent
-from drillyard.model.tape import ClaimEvent as ClaimEvent
+from drillyard.model.tape import ResolutionEvent as ResolutionEvent
 from drillyard.model.tape import CrashEvent as CrashEvent
 from drillyard.model.tape import DiagnosisEvent as DiagnosisEvent
 from drillyard.model.tape import EndEvent as EndEvent
 from drillyard.model.tape import FaultEvent as FaultEvent
 from drillyard.model.tape import HealthEvent as HealthEvent
-from drillyard.model.tape import Kind as Kind
-from drillyard.model.tape import Limits as Limits
+from drillyard.model.tape import TapeEventKind as TapeEventKind
+from drillyard.model.tape import TimeLimits as TimeLimits
 from drillyard.model.tape import LoadEvent as LoadEvent
-from drillyard.model.tape import PageEvent as PageEvent
+from drillyard.model.tape import AlertEvent as AlertEvent
 from drillyard.model.tape import ReadyEvent as ReadyEvent
 from drillyard.model.tape import TapeEvent as TapeEvent
 from drillyard.model.tape import TrialEvent as TrialEvent
-from drillyard.model.tape import Truth as Truth
+from drillyard.model.tape import GroundTruth as GroundTruth
 from drillyard.operators.session import OperatorSession as OperatorSession
-from drillyard.operators.session import Page as Page
+from drillyard.operators.session import Alert as Alert
 from drillyard.operators.registry import Operator as Operator
 from drillyard.operators.registry import OperatorOptions as OperatorOptions
 from drillyard.watch.watcher import Health as Health
+
+Cost = ActionCost
+Door = ActionExecutor
+Answer = ActionResult
+Page = Alert
+PageEvent = AlertEvent
+Status = CheckStatus
+Wanted = ClusterOptions
+Picture = ClusterStatus
+Check = ConformanceCheck
+Result = ConformanceResult
+Row = ConformanceRow
+Loss = CriticalMember
+Listing = DeploymentList
+Standing = DeploymentStatus
+Strike = Disruption
+Happened = EventKind
+Margin = FailureTolerance
+Truth = GroundTruth
+Gate = HealthCheck
+GateRow = HealthCheckRow
+Change = IncidentChange
+Injected = InjectedFault
+Move = LeaderMove
+LoadEnd = LoadResult
+Quorums = LostQuorums
+Desk = OperatorSession
+Order = OutageRequest
+Trouble = Problem
+Listener = ProgressListener
+Ending = ReportOutcome
+ClaimEvent = ResolutionEvent
+Running = RunningLoad
+Saved = SavedEvidence
+Gap = ServiceGap
+Kind = TapeEventKind
+Limits = TimeLimits
+Entry = TimelineEntry
+Clocks = TrialTimes
+Lack = UnmetCondition
+Core = WorkloadProperties
 
 __version__: str

@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Any
 from drillyard.clients import calls
 from drillyard.clients.calls import CallFailed
 from drillyard.errors import NotAllowed, NotServed, WrongState
-from drillyard.health.report import Entry, Listener, Silence
+from drillyard.health.report import ProgressListener, Silence, TimelineEntry
 from drillyard.model.deployment import BELONGS_TO_TIDB, TIDB_UNKNOWN, Deployment, TidbPresence, name_option
 from drillyard.model.member import DeployedMember
 from drillyard.model.observation import Failure, Observation, Probe, Reading, StoreSeen, store_at
@@ -46,10 +46,10 @@ class Scope:
 
     runtime: Runtimes
     clock: Clock
-    listener: Listener
+    listener: ProgressListener
 
     @classmethod
-    def of(cls, home: Path | None = None, listener: Listener | None = None) -> Scope:
+    def of(cls, home: Path | None = None, listener: ProgressListener | None = None) -> Scope:
         return cls(Runtimes(home), Clock(), listener or Silence())
 
     @property
@@ -90,9 +90,9 @@ class ClusterAccess:
         """The same without a listener."""
         return ClusterAccess(replace(self.scope, listener=Silence()), self.name, self._connection)
 
-    def notify(self, text: str, member: str = "") -> Entry:
+    def notify(self, text: str, member: str = "") -> TimelineEntry:
         """Report progress to the listener."""
-        entry = Entry(self.clock.now(), text, member)
+        entry = TimelineEntry(self.clock.now(), text, member)
         self.listener.hear(entry)
         return entry
 

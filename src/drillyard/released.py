@@ -6,6 +6,7 @@ When you move or rename something public, add it to a table here. A moved module
 
 from __future__ import annotations
 
+from collections.abc import Container
 from dataclasses import dataclass
 from importlib import import_module
 from importlib.abc import Loader
@@ -62,10 +63,50 @@ MOVED = {  # old module -> the modules that replace it
     "waiting": ("system.waiting",),
 }
 RENAMED = {  # current name -> old name
+    "ActionCost": "Cost",
     "ActionExecutor": "Door",
+    "ActionResult": "Answer",
+    "Alert": "Page",
+    "AlertEvent": "PageEvent",
+    "CheckStatus": "Status",
+    "ClusterOptions": "Wanted",
+    "ClusterStatus": "Picture",
+    "ConformanceCheck": "Check",
+    "ConformanceResult": "Result",
+    "ConformanceRow": "Row",
+    "CriticalMember": "Loss",
+    "DeploymentList": "Listing",
+    "DeploymentStatus": "Standing",
+    "Disruption": "Strike",
+    "EventKind": "Happened",
+    "FailureTolerance": "Margin",
+    "GroundTruth": "Truth",
+    "HealthCheck": "Gate",
+    "HealthCheckRow": "GateRow",
+    "IncidentChange": "Change",
+    "InjectedFault": "Injected",
+    "LeaderMove": "Move",
+    "LoadResult": "LoadEnd",
+    "LostQuorums": "Quorums",
     "OperatorSession": "Desk",
+    "OutageRequest": "Order",
     "ParameterType": "Type",
+    "Problem": "Trouble",
+    "ProgressListener": "Listener",
+    "ReportOutcome": "Ending",
+    "ResolutionEvent": "ClaimEvent",
+    "RunningLoad": "Running",
+    "SavedEvidence": "Saved",
+    "ServiceGap": "Gap",
+    "TapeEventKind": "Kind",
+    "TimeLimits": "Limits",
+    "TimelineEntry": "Entry",
+    "TopologyProblem": "Problem",
+    "TrialHistory": "Course",
+    "TrialTimes": "Clocks",
     "UndoneBy": "By",
+    "UnmetCondition": "Lack",
+    "WorkloadProperties": "Core",
 }
 ATTRIBUTES = {  # for each class: old name -> current name
     "Cluster": {"door": "executor"},
@@ -75,13 +116,17 @@ ATTRIBUTES = {  # for each class: old name -> current name
 C = TypeVar("C", bound=type)
 
 
+def old_names_of(names: Container[str]) -> dict[str, str]:
+    """Return a mapping from old name to current name, for those of `names` that were renamed."""
+    return {old: new for new, old in RENAMED.items() if new in names}
+
+
 def add_old_names(namespace: dict[str, Any]) -> None:
     """Add an alias to a module's globals for each renamed class or function in them."""
-    for new, old in RENAMED.items():
-        if new in namespace:
-            namespace.setdefault(old, namespace[new])
-            if new in namespace.get("__all__", ()):
-                namespace["__all__"] = [*namespace["__all__"], old]
+    for old, new in old_names_of(namespace).items():
+        namespace.setdefault(old, namespace[new])
+    if "__all__" in namespace:
+        namespace["__all__"] = [*namespace["__all__"], *old_names_of(namespace["__all__"])]
 
 
 def with_old_attributes(owner: C) -> C:

@@ -11,7 +11,7 @@ import pytest
 
 from drillyard import load
 from drillyard.access import Scope
-from drillyard.api import Wanted, Yard
+from drillyard.api import ClusterOptions, Yard
 from drillyard.drills.check import check, proofs_of
 from drillyard.drills.grading import GradeResult
 from drillyard.runtimes.contract import UpRequest
@@ -44,7 +44,7 @@ def test_a_start_that_times_out_is_not_blamed_on_a_member(tmp_path):
     async def start(timeout_s):
         yard = Yard(tmp_path)
         try:
-            report = await yard.up(Wanted(timeout_s=timeout_s))
+            report = await yard.up(ClusterOptions(timeout_s=timeout_s))
             assert report.is_ready or report.trouble.cause.name in CAUSES_OF_A_SLOW_MACHINE, report.trouble
             later = await yard.cluster().verify(wait_s=READY_S)
             assert later.is_ready, later.trouble

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 from compose_subject import REAL_PD, ComposeSubject, objects_of
 
-from drillyard.api import Ending, Wanted, Yard
+from drillyard.api import ClusterOptions, ReportOutcome, Yard
 from drillyard.runtimes.compose.compose_file import default_topology
 from drillyard.runtimes.compose.runtime import ComposeRuntime
 from tests.support.runtime_contract import SCENARIOS, Subject, run
@@ -24,10 +24,10 @@ def test_contract(scenario: Callable[[Subject], Coroutine[Any, Any, None]], tmp_
 
 @pytest.mark.timeout(300)
 def test_six_gates_open_and_nothing_is_left(tmp_path: Path) -> None:
-    wanted = Wanted(runtime="compose", pd_image=REAL_PD.pd, tikv_image=REAL_PD.tikv, timeout_s=120)
+    wanted = ClusterOptions(runtime="compose", pd_image=REAL_PD.pd, tikv_image=REAL_PD.tikv, timeout_s=120)
     proof = asyncio.run(Yard(tmp_path / "home").prove(wanted, "proof"))
     assert proof.report.is_ready, proof.report.trouble
-    assert proof.ending is Ending.OK, proof
+    assert proof.ending is ReportOutcome.OK, proof
     assert "real PD" in proof.report.proven
     assert proof.down is not None
     assert (proof.down.killed, proof.down.checked_containers) == ((), 6)

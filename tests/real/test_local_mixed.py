@@ -11,7 +11,7 @@ import pytest
 from real_pd import executable
 
 import drillyard
-from drillyard.api import Cluster, Ending, Wanted, Yard
+from drillyard.api import Cluster, ClusterOptions, ReportOutcome, Yard
 from drillyard.model.topology import Topology
 from drillyard.runtimes.local.plans import Executable, Executables
 from drillyard.runtimes.local.runtime import LocalRuntime
@@ -61,8 +61,8 @@ def test_a_real_pd_tells_what_may_still_fail(era: str, tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("era", ["81", "66"])
 def test_six_gates_open_and_nothing_is_left(era: str, tmp_path: Path) -> None:
-    wanted = Wanted(pd_binary=str(executable(f"pd-server-{era}")))
+    wanted = ClusterOptions(pd_binary=str(executable(f"pd-server-{era}")))
     proof = asyncio.run(Yard(tmp_path / "home").prove(wanted))
     assert proof.report.is_ready, proof.report.trouble
-    assert proof.ending is Ending.OK, proof
+    assert proof.ending is ReportOutcome.OK, proof
     assert "real PD" in proof.report.proven

@@ -15,7 +15,7 @@ from compose_subject import docker
 
 import drillyard
 from drillyard.access import Scope
-from drillyard.model.tape import Kind
+from drillyard.model.tape import TapeEventKind
 from tests.support.program_run import ProgramRun, kill_during
 from tests.support.waiting import until
 
@@ -77,7 +77,7 @@ def test_a_sandbox_has_the_tools_and_no_view_of_the_truth(kind: str, folder: Pat
             return run, await run.operate()
 
     run, output = asyncio.run(scenario())
-    assert [kind for kind, _ in run.events] == [Kind.CLAIM], output
+    assert [kind for kind, _ in run.events] == [TapeEventKind.CLAIM], output
     assert output.count('"count": 3') == 2
     assert "given: yes, other: none\nsix members are scraped" in output
     assert run.operator.separation.startswith(f"sandbox ({kind}")

@@ -14,7 +14,7 @@ from typing import Any
 
 import pytest
 
-from drillyard.health.incidents import Change, Finding, Incident, IncidentEvent, Symptom
+from drillyard.health.incidents import Finding, Incident, IncidentChange, IncidentEvent, Symptom
 from drillyard.system.http_server import Response, ServerRequest, serving
 from drillyard.watch import alertmanager
 from drillyard.watch.alertmanager import Alertmanager
@@ -67,8 +67,8 @@ def test_receivers_get_the_same_from_us_and_from_alertmanager(
     url, port = real
     began = time.time() - 10
     found = Finding(Symptom.STORE_DOWN, "tikv1 does not serve", "tikv1")
-    opened = IncidentEvent(began, Change.OPENED, Incident(found, began, began, is_open=True))
-    closed = IncidentEvent(began + 5, Change.CLOSED, Incident(found, began, began + 5, is_open=True))
+    opened = IncidentEvent(began, IncidentChange.OPENED, Incident(found, began, began, is_open=True))
+    closed = IncidentEvent(began + 5, IncidentChange.CLOSED, Incident(found, began, began + 5, is_open=True))
     messages: dict[str, asyncio.Queue[dict[str, Any]]] = {"/ours": asyncio.Queue(), "/theirs": asyncio.Queue()}
 
     async def receive(request: ServerRequest) -> Response:

@@ -14,7 +14,7 @@ from typing import Any
 
 import drillyard
 from drillyard.api import SyncCluster
-from drillyard.health.report import Ending
+from drillyard.health.report import ReportOutcome
 from drillyard.model.topology import PURPOSES, Topology
 from tests.support.ports import free_port
 from tests.support.waiting import until
@@ -88,7 +88,7 @@ class ClientCluster:
     def heal(self) -> None:
         """All six gates open again."""
         report = self.cluster.verify(wait_s=READY_S)
-        assert report.ending is Ending.OK, report.trouble
+        assert report.ending is ReportOutcome.OK, report.trouble
 
     def _members(self, role: str) -> dict[str, str]:
         """The members of a role that run: name -> client address."""

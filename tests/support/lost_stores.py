@@ -4,7 +4,7 @@ import asyncio
 from contextlib import asynccontextmanager, suppress
 
 from drillyard.clients.pd_requests import PdRefusal
-from drillyard.health.report import Ending
+from drillyard.health.report import ReportOutcome
 from drillyard.model.deployment import Operation
 from drillyard.operations.operate import operate
 from drillyard.operations.up import verify
@@ -138,4 +138,4 @@ async def forget(cluster, names):
     await cluster.refresh()
     await cluster.pd.remove_tombstones()
     report = await verify(cluster, 120)
-    assert report.ending is Ending.OK, report.trouble
+    assert report.ending is ReportOutcome.OK, report.trouble

@@ -14,7 +14,7 @@ from typing import Any
 
 from drillyard.access import ClusterAccess
 from drillyard.actions.executor import ActionExecutor
-from drillyard.model.tape import Kind
+from drillyard.model.tape import TapeEventKind
 from drillyard.operators.registry import OperatorOptions, operator_of
 from drillyard.operators.session import OperatorSession, SessionTerms
 from tests.support.fake_cluster import troubled
@@ -26,7 +26,7 @@ EXAMPLES = Path(__file__).parents[2] / "examples"
 
 class ProgramRun:
     def __init__(self, folder: Path, *words: object, cluster: ClusterAccess | None = None, **options: Any) -> None:
-        self.events: list[tuple[Kind, dict[str, Any]]] = []
+        self.events: list[tuple[TapeEventKind, dict[str, Any]]] = []
         self.heard: list[str] = []
         self.cluster = cluster or troubled()
         self.output = folder / "output"
@@ -44,7 +44,7 @@ class ProgramRun:
         await asyncio.wait_for(self.operator.operate(self.session), 100)
         return self.output.read_text()
 
-    def of(self, kind: Kind) -> list[dict[str, Any]]:
+    def of(self, kind: TapeEventKind) -> list[dict[str, Any]]:
         return [fields for each, fields in self.events if each is kind]
 
 

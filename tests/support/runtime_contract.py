@@ -18,7 +18,7 @@ from typing import Any
 
 from drillyard.clients.calls import CallFailed
 from drillyard.clients.pd import PdClient
-from drillyard.model.deployment import Deployment, EventKind, MemberEvent, Operation, StopReport
+from drillyard.model.deployment import Deployment, MemberEvent, Operation, RuntimeEventKind, StopReport
 from drillyard.model.member import DeployedMember
 from drillyard.model.topology import PURPOSES, Role, Topology
 from drillyard.runtimes.contract import Runtime
@@ -151,7 +151,7 @@ def _accepts(dial: Callable[[str], str], address: str) -> bool:
 
 async def first_exit(events: AsyncIterator[MemberEvent]) -> MemberEvent:
     async for event in events:
-        if event.kind is EventKind.EXITED:  # pushed, or told at the beginning when the watch came late
+        if event.kind is RuntimeEventKind.EXITED:  # pushed, or told at the beginning when the watch came late
             return event
     raise AssertionError("the watch ended before any member's exit was told")
 

@@ -16,7 +16,7 @@ from typing import Any
 
 import pytest
 
-from drillyard.api import Ending, Yard
+from drillyard.api import ReportOutcome, Yard
 from tests.support.ports import free_ports
 from tests.support.schema_check import problems
 
@@ -76,7 +76,7 @@ class Shell:
     def reset(self) -> Shell:
         """Bring every member of the default deployment back and delete all keys, without the cost of a subprocess."""
         done = asyncio.run(Yard(self.home).cluster().reset(self.patience_s))
-        assert done.ending is Ending.OK, done.report.trouble
+        assert done.ending is ReportOutcome.OK, done.report.trouble
         return self
 
     def clear(self) -> None:

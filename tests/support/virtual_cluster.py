@@ -4,7 +4,7 @@ import asyncio
 from dataclasses import replace
 
 from drillyard.access import Scope
-from drillyard.health.report import Ending
+from drillyard.health.report import ReportOutcome
 from drillyard.operations.up import up
 from drillyard.runtimes.choice import Runtimes
 from drillyard.runtimes.contract import UpRequest
@@ -17,7 +17,7 @@ def on_virtual_cluster(home, steps, topology=None, seed=1):
     async def work(scope):
         async with scope.access("test") as cluster:
             report = await up(cluster, UpRequest("test", topology, timeout_s=300, runtime="virtual"))
-            assert report.ending is Ending.OK, report.trouble
+            assert report.ending is ReportOutcome.OK, report.trouble
             return await steps(cluster)
 
     async def run():

@@ -5,6 +5,8 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
+from drillyard import released
+
 if TYPE_CHECKING:
     from drillyard.access import ClusterAccess
     from drillyard.health.survivability import Survivability
@@ -15,7 +17,7 @@ ANSWER_S = (1.0, 2.5)  # for each answer: in a first observation, and in a secon
 
 
 @dataclass(frozen=True, slots=True)
-class Cost:
+class ActionCost:
     """The loss that the action causes while it lasts, or for good."""
 
     members: tuple[str, ...] = ()  # that serve nobody meanwhile
@@ -61,11 +63,14 @@ async def observe(cluster: ClusterAccess, *roles: Role) -> tuple[Observation, Su
     return seen, found
 
 
-async def loss_of(cluster: ClusterAccess, member: str) -> Cost:
+async def loss_of(cluster: ClusterAccess, member: str) -> ActionCost:
     """The cost of being without a member for a while."""
     one = cluster.member(member)
     if not one.running or one.paused:
-        return Cost()
+        return ActionCost()
     _, found = await observe(cluster, one.role)
     is_critical = any(loss.member == member for loss in found.of(one.role).critical)
-    return Cost((member,), breaks_quorum=is_critical, is_unknown=not is_critical and not found.is_known(one.role))
+    return ActionCost((member,), breaks_quorum=is_critical, is_unknown=not is_critical and not found.is_known(one.role))
+
+
+released.add_old_names(globals())

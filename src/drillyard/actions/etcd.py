@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Annotated, Any
 
-from drillyard.actions.cost import Cost
+from drillyard.actions.cost import ActionCost
 from drillyard.actions.parameters import PdName
 from drillyard.actions.table import action
 
@@ -31,8 +31,8 @@ async def etcd_status(cluster: ClusterAccess, member: PdName) -> dict[str, Any]:
     }
 
 
-async def _cost_of_compacting(cluster: ClusterAccess) -> Cost:
-    return Cost(is_final=True)
+async def _cost_of_compacting(cluster: ClusterAccess) -> ActionCost:
+    return ActionCost(is_final=True)
 
 
 @action(cost=_cost_of_compacting)
@@ -63,8 +63,8 @@ async def etcd_disarm(cluster: ClusterAccess) -> list[str]:
     return [alarm["alarm"] for alarm in alarms]
 
 
-async def _cost_of_deleting(cluster: ClusterAccess, key: str) -> Cost:
-    return Cost(is_final=True)
+async def _cost_of_deleting(cluster: ClusterAccess, key: str) -> ActionCost:
+    return ActionCost(is_final=True)
 
 
 @action(cost=_cost_of_deleting)

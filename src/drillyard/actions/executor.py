@@ -16,8 +16,8 @@ from typing import Annotated, Any
 
 from drillyard import released
 from drillyard.access import ClusterAccess
-from drillyard.actions.cost import Cost
-from drillyard.actions.requests import Answer, Outcome, Policy, Prediction, Request
+from drillyard.actions.cost import ActionCost
+from drillyard.actions.requests import ActionResult, Outcome, Policy, Prediction, Request
 from drillyard.actions.table import Action, Call, action, action_named, actions
 from drillyard.clients.calls import CallFailed
 from drillyard.errors import DrillyardError, Misuse, RuntimeRefusal, WrongState
@@ -28,8 +28,8 @@ from drillyard.operations.hosts import check_host
 NO_CHANGES = "the policy allows no changes"
 
 Approve = Callable[[Request], Awaitable[bool]]  # asks a person
-Record = Callable[[Request, Answer | None], None]  # without an answer: before it is carried out
-OnAnswer = Callable[[Answer], None]
+Record = Callable[[Request, ActionResult | None], None]  # without an answer: before it is carried out
+OnAnswer = Callable[[ActionResult], None]
 
 
 @action()
@@ -71,7 +71,7 @@ class ActionExecutor:
         self.record = record
         self._number = 0
         self._undoable: dict[int, _Undoable] = {}
-        self._running: set[asyncio.Task[Answer]] = set()
+        self._running: set[asyncio.Task[ActionResult]] = set()
         self._operated: dict[int, tuple[str, float, float]] = {}  # by request: the member or none, beginning, end
         self._costly = asyncio.Lock()  # a cost is only right while no other action takes something away
 
@@ -83,7 +83,7 @@ class ActionExecutor:
         *,
         approve: Approve | None = None,
         on_answer: OnAnswer = lambda answer: None,
-    ) -> Answer:
+    ) -> ActionResult:
         """Carries an action out, or says why not. It raises nothing that an operator could cause. `approve` is asked
         for this call instead of the usual one. `on_answer` is called with the answer, also if the caller has left."""
         self._number += 1
@@ -96,16 +96,16 @@ class ActionExecutor:
             found = await self._examine(request)
             request = found.request
             if found.refusal:
-                return self._closed(Answer(request, Outcome.REFUSED, why=found.refusal), on_answer)
+                return self._closed(ActionResult(request, Outcome.REFUSED, why=found.refusal), on_answer)
             if found.needs_consent and not await (approve or self.approve)(request):
-                return self._closed(Answer(request, Outcome.HELD, why=_why_held(request.cost)), on_answer)
+                return self._closed(ActionResult(request, Outcome.HELD, why=_why_held(request.cost)), on_answer)
             if not request.changes:
                 return self._closed(await self._perform(request), on_answer)
             self.record(request, None)
             change = self._change(request, held.pop_all(), on_answer)
         return await self._finished(change)
 
-    async def _finished(self, work: Coroutine[Any, Any, Answer]) -> Answer:
+    async def _finished(self, work: Coroutine[Any, Any, ActionResult]) -> ActionResult:
         """The work goes on if the caller leaves."""
         self._running.add(task := asyncio.create_task(work))
         task.add_done_callback(self._running.discard)
@@ -154,7 +154,7 @@ class ActionExecutor:
         is_free = self.policy is Policy.ALL or (self.policy is Policy.SAFE and not request.cost.needs_consent)
         return Prediction(request, needs_consent=request.changes and not is_free)
 
-    async def _cost_of(self, action: Action, arguments: Mapping[str, Any]) -> Cost:
+    async def _cost_of(self, action: Action, arguments: Mapping[str, Any]) -> ActionCost:
         """Raises DrillyardError when it cannot be done now."""
         deployment = await self.cluster.refresh()
         if action.changes:
@@ -167,17 +167,17 @@ class ActionExecutor:
                 if action.states and (state := state_of(deployment.member(member))) not in action.states:
                     raise WrongState(f"{member} is {state}")
         try:
-            return await action.cost(self.cluster, **arguments) if action.cost else Cost()
+            return await action.cost(self.cluster, **arguments) if action.cost else ActionCost()
         except CallFailed:
-            return Cost(is_unknown=True)
+            return ActionCost(is_unknown=True)
 
     # ---- carrying out ----
 
-    async def _change(self, request: Request, held: AsyncExitStack, on_answer: OnAnswer) -> Answer:
+    async def _change(self, request: Request, held: AsyncExitStack, on_answer: OnAnswer) -> ActionResult:
         member, began = request.arguments.get("member", ""), self.cluster.clock.now()
         if actions()[request.name].operates:
             self._operated[request.number] = member, began, math.inf
-        answer = Answer(request, Outcome.FAILED, why="it was interrupted")
+        answer = ActionResult(request, Outcome.FAILED, why="it was interrupted")
         try:
             async with held:
                 answer = await self._perform(request)
@@ -187,7 +187,7 @@ class ActionExecutor:
             self._closed(answer, on_answer)
         return answer
 
-    async def _perform(self, request: Request) -> Answer:
+    async def _perform(self, request: Request) -> ActionResult:
         action, arguments = actions()[request.name], request.arguments
         undoing = None if request.cost.is_final else action.undo
 
@@ -201,15 +201,15 @@ class ActionExecutor:
             before = await read_state()
             value = _as_json(await action.run(self.cluster, **arguments))
         except DrillyardError as failed:
-            return Answer(request, Outcome.FAILED, why=str(failed))
+            return ActionResult(request, Outcome.FAILED, why=str(failed))
         if undoing is not None:
             with suppress(DrillyardError):  # then it is done, and cannot be undone by its number
                 after = await read_state()
                 calls = undoing.calls(before, after, **arguments) if after != before else ()
                 self._undoable[request.number] = _Undoable(read_state, after, list(calls))
-        return Answer(request, Outcome.DONE, value)
+        return ActionResult(request, Outcome.DONE, value)
 
-    def _closed(self, answer: Answer, on_answer: OnAnswer) -> Answer:
+    def _closed(self, answer: ActionResult, on_answer: OnAnswer) -> ActionResult:
         if answer.request.changes:
             self.record(answer.request, answer)
         on_answer(answer)
@@ -217,12 +217,12 @@ class ActionExecutor:
 
     # ---- undoing ----
 
-    async def _undo(self, request: Request, approve: Approve | None, on_answer: OnAnswer) -> Answer:
+    async def _undo(self, request: Request, approve: Approve | None, on_answer: OnAnswer) -> ActionResult:
         """Each of its calls is a request of its own. One that is not done can be tried again."""
         try:
             undoable = await self._still_undoable(request)
         except DrillyardError as refused:
-            return self._closed(Answer(request, Outcome.REFUSED, why=str(refused)), on_answer)
+            return self._closed(ActionResult(request, Outcome.REFUSED, why=str(refused)), on_answer)
         answer = None
         while undoable.calls:
             answer = await self.call(*undoable.calls[0], request.reason, approve=approve, on_answer=on_answer)
@@ -233,7 +233,7 @@ class ActionExecutor:
                     undoable.state = await undoable.read_state()
             del undoable.calls[:1]
         self._undoable = {number: one for number, one in self._undoable.items() if one is not undoable}
-        return answer or self._closed(Answer(request, Outcome.DONE, "It had changed nothing."), on_answer)
+        return answer or self._closed(ActionResult(request, Outcome.DONE, "It had changed nothing."), on_answer)
 
     async def _still_undoable(self, request: Request) -> _Undoable:
         """Raises DrillyardError."""
@@ -252,7 +252,7 @@ def _changes(name: str) -> bool:
     return name == undo.name or (name in actions() and actions()[name].changes)
 
 
-def _why_held(cost: Cost) -> str:
+def _why_held(cost: ActionCost) -> str:
     why = "it would cost a quorum, so it needs consent" if cost.breaks_quorum else "it needs the consent of a person"
     return " ".join((f"{why}, and nobody gave it.", *cost.warnings[cost.breaks_quorum :])).removesuffix(".")
 

@@ -8,7 +8,7 @@ from contextlib import suppress
 from fnmatch import fnmatchcase
 from typing import TYPE_CHECKING, Annotated, Any
 
-from drillyard.actions.cost import Cost
+from drillyard.actions.cost import ActionCost
 from drillyard.actions.hosts import check_able, shown
 from drillyard.actions.parameters import MemberName
 from drillyard.actions.table import Call, Undo, action
@@ -57,14 +57,14 @@ def check_setting(setting: str) -> None:
         raise Misuse(f"{setting} names a file or an address", "set it in a topology file")
 
 
-async def _cost_of_editing(cluster: ClusterAccess, member: str, setting: str, value: object = None) -> Cost:
+async def _cost_of_editing(cluster: ClusterAccess, member: str, setting: str, value: object = None) -> ActionCost:
     from drillyard.model.member import Ability
 
     check_able(cluster, member, Ability.CONFIG_FILE)
     check_setting(setting)
     if not isinstance(await _own_value(cluster, member, setting), str | int | float | None):
         raise Misuse(f"{setting} is a list or a table", "set it in a topology file")
-    return Cost()
+    return ActionCost()
 
 
 def _as_toml_has_it(value: str | float) -> str | float | bool:
@@ -128,9 +128,9 @@ def _matching(cluster: ClusterAccess, member: str, pattern: str) -> list[Path]:
     return found
 
 
-async def _cost_of_deleting(cluster: ClusterAccess, member: str, pattern: str) -> Cost:
+async def _cost_of_deleting(cluster: ClusterAccess, member: str, pattern: str) -> ActionCost:
     _matching(cluster, member, pattern)
-    return Cost(is_final=True, lowers_redundancy=pattern.startswith("data/"))
+    return ActionCost(is_final=True, lowers_redundancy=pattern.startswith("data/"))
 
 
 @action(cost=_cost_of_deleting, is_on_host=True)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Annotated, Any
 
-from drillyard.actions.cost import Cost
+from drillyard.actions.cost import ActionCost
 from drillyard.actions.parameters import Least, StoreName
 from drillyard.actions.table import action
 
@@ -15,9 +15,9 @@ COMPACT_S = 120.0
 FAMILIES = ("write", "default", "lock")  # compacting the first makes garbage in the second
 
 
-async def _cost_of_collecting(cluster: ClusterAccess, keep_s: float) -> Cost:
+async def _cost_of_collecting(cluster: ClusterAccess, keep_s: float) -> ActionCost:
     cluster.check_gc()
-    return Cost(is_final=True)
+    return ActionCost(is_final=True)
 
 
 @action(cost=_cost_of_collecting)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from itertools import dropwhile
 from typing import TYPE_CHECKING, Annotated, Any
 
-from drillyard.actions.cost import Cost
+from drillyard.actions.cost import ActionCost
 from drillyard.actions.members import DOWN
 from drillyard.actions.parameters import MemberName
 from drillyard.actions.table import Call, Undo, action
@@ -74,7 +74,7 @@ async def ping(cluster: ClusterAccess, member: MemberName) -> dict[str, Any]:
     return await ping(cluster, member)
 
 
-async def _cost_of_ending(cluster: ClusterAccess, member: str, pid: int | None = None) -> Cost:
+async def _cost_of_ending(cluster: ClusterAccess, member: str, pid: int | None = None) -> ActionCost:
     from drillyard.model.member import Ability
 
     one = check_able(cluster, member, Ability.HOST)
@@ -82,7 +82,7 @@ async def _cost_of_ending(cluster: ClusterAccess, member: str, pid: int | None =
     if stray is None or pid not in (None, stray):
         which = "" if pid is None else f" {pid}"
         raise Misuse(f"no other program's process{which} listens on {one.address}", "`kill` ends a member")
-    return Cost(is_final=True)
+    return ActionCost(is_final=True)
 
 
 @action(cost=_cost_of_ending, is_on_host=True)
@@ -115,9 +115,9 @@ def _directory_at(cluster: ClusterAccess, member: str, path: str) -> Path:
     return deployment.directory / path
 
 
-async def _cost_of_path(cluster: ClusterAccess, member: str, path: str) -> Cost:
+async def _cost_of_path(cluster: ClusterAccess, member: str, path: str) -> ActionCost:
     _directory_at(cluster, member, path)
-    return Cost()
+    return ActionCost()
 
 
 async def _data_dir(cluster: ClusterAccess, member: str, path: str = "") -> str:

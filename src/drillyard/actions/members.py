@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Annotated
 
-from drillyard.actions.cost import Cost, loss_of, observe
+from drillyard.actions.cost import ActionCost, loss_of, observe
 from drillyard.actions.parameters import MemberName, StoreName
 from drillyard.actions.table import Call, OwnCommand, Undo, action
 from drillyard.errors import WrongState
@@ -75,12 +75,12 @@ async def pause(cluster: ClusterAccess, member: MemberName) -> MemberRow:
     return await _operate(cluster, "pause", member)
 
 
-async def _cost_of_replacing(cluster: ClusterAccess, member: str) -> Cost:
+async def _cost_of_replacing(cluster: ClusterAccess, member: str) -> ActionCost:
     from drillyard.operations.replace import check_replacement
 
     await check_replacement(cluster, member)
     one = cluster.member(member)
-    return Cost((member,) if one.running and not one.paused else (), is_final=True)
+    return ActionCost((member,) if one.running and not one.paused else (), is_final=True)
 
 
 @action(cost=_cost_of_replacing, command=OwnCommand())
@@ -93,7 +93,7 @@ async def replace(cluster: ClusterAccess, member: MemberName) -> Report:
     return await replace_member(cluster, member)
 
 
-async def _cost_of_restarting_all(cluster: ClusterAccess) -> Cost:
+async def _cost_of_restarting_all(cluster: ClusterAccess) -> ActionCost:
     from drillyard.model.topology import Role
 
     for one in cluster.deployment.members:
@@ -103,7 +103,7 @@ async def _cost_of_restarting_all(cluster: ClusterAccess) -> Cost:
     if critical := [loss.member for role in Role for loss in found.of(role).critical]:
         raise WrongState(f"a restart of {critical[0]} would cost a quorum", "restart members by name, if that may be")
     names = tuple(member.name for member in cluster.deployment.members)
-    return Cost(names, is_unknown=not all(map(found.is_known, Role)), is_in_turn=True)
+    return ActionCost(names, is_unknown=not all(map(found.is_known, Role)), is_in_turn=True)
 
 
 @action(cost=_cost_of_restarting_all, command=OwnCommand(option_of="restart"))
@@ -116,7 +116,7 @@ async def rolling_restart(cluster: ClusterAccess) -> Report:
 
 async def _cost_of_scaling(
     cluster: ClusterAccess, timeout_s: float, pd: int | None = None, tikv: int | None = None
-) -> Cost:
+) -> ActionCost:
     from drillyard.model.resize import Size, leaving
     from drillyard.model.topology import FULL_REPLICAS, Role
 
@@ -124,7 +124,7 @@ async def _cost_of_scaling(
     pds, stores = leaving(topology, Role.PD, size.pd), leaving(topology, Role.TIKV, size.tikv)
     has_fewer = bool(pds) or (bool(stores) and (tikv or 0) < FULL_REPLICAS)
     names = tuple(member.name for member in (*stores, *pds))
-    return Cost(names, is_final=bool(names), lowers_redundancy=has_fewer)
+    return ActionCost(names, is_final=bool(names), lowers_redundancy=has_fewer)
 
 
 @action(cost=_cost_of_scaling, command=OwnCommand())
@@ -163,10 +163,10 @@ async def add_stores(cluster: ClusterAccess, tikv: Annotated[int, "number of TiK
     return [member.name for member in (await cluster.refresh()).members if member.name not in known]
 
 
-async def _cost_of_forgetting(cluster: ClusterAccess, member: str) -> Cost:
+async def _cost_of_forgetting(cluster: ClusterAccess, member: str) -> ActionCost:
     if any(store.address == cluster.member(member).address for store in await cluster.pd.stores()):
         raise WrongState(f"PD still has the store of {member}", "remove it (remove-store), and wait until it is empty")
-    return Cost(is_final=True)
+    return ActionCost(is_final=True)
 
 
 @action(cost=_cost_of_forgetting, operates=True)

@@ -7,7 +7,7 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import TYPE_CHECKING, Annotated, Any
 
-from drillyard.actions.cost import Cost, loss_of
+from drillyard.actions.cost import ActionCost, loss_of
 from drillyard.actions.parameters import Least, OfRole, PdName, StoreName
 from drillyard.actions.table import Call, Undo, action
 from drillyard.errors import Misuse
@@ -79,8 +79,8 @@ async def evict_leaders(cluster: ClusterAccess, member: StoreName) -> dict[str, 
     return {"scheduler": f"{EVICTION}-{store_id}"}
 
 
-async def _cost_of_adding(cluster: ClusterAccess, scheduler: str, member: str | None = None) -> Cost:
-    return Cost(is_final=scheduler == _MERGING)
+async def _cost_of_adding(cluster: ClusterAccess, scheduler: str, member: str | None = None) -> ActionCost:
+    return ActionCost(is_final=scheduler == _MERGING)
 
 
 @action(cost=_cost_of_adding, undo=Undo(_parts, _restore))
@@ -96,9 +96,9 @@ async def add_scheduler(
     return await cluster.pd.add_scheduler(scheduler, store_id)
 
 
-async def _cost_of_removing(cluster: ClusterAccess, scheduler: str) -> Cost:
+async def _cost_of_removing(cluster: ClusterAccess, scheduler: str) -> ActionCost:
     listed = await cluster.pd.schedulers_named(scheduler)
-    return Cost(is_final=any(one.has_ranges or one.name.startswith(_WITH_ARGUMENTS) for one in listed))
+    return ActionCost(is_final=any(one.has_ranges or one.name.startswith(_WITH_ARGUMENTS) for one in listed))
 
 
 @action(cost=_cost_of_removing, undo=Undo(_parts, _restore))
@@ -128,17 +128,17 @@ def _set_again(before: object, after: object, setting: str, value: object) -> li
     return [("set", {"setting": setting, "value": before})]
 
 
-async def _cost_of_setting(cluster: ClusterAccess, setting: str, value: object) -> Cost:
+async def _cost_of_setting(cluster: ClusterAccess, setting: str, value: object) -> ActionCost:
     section, _, key = setting.partition(".")
     if section not in SECTIONS or not isinstance((await cluster.pd.config())[section].get(key), str | int | float):
         sections = " and ".join(SECTIONS)
         raise Misuse(f"{setting} is not a setting for operators", f"write SECTION.KEY; `config` shows {sections}")
     number = _as_pd_takes_it(value)
     if setting == "replication.max-replicas" and isinstance(number, int | float):
-        return Cost(lowers_redundancy=number < await cluster.pd.max_replicas())
+        return ActionCost(lowers_redundancy=number < await cluster.pd.max_replicas())
     if setting == "schedule.max-store-down-time":
-        return Cost(lowers_redundancy=seconds(value, setting) > LONG_DOWN_S)
-    return Cost(lowers_redundancy=bool(weakened_by(setting, value)))
+        return ActionCost(lowers_redundancy=seconds(value, setting) > LONG_DOWN_S)
+    return ActionCost(lowers_redundancy=bool(weakened_by(setting, value)))
 
 
 @action(cost=_cost_of_setting, undo=Undo(_setting, _set_again))
@@ -156,7 +156,7 @@ async def set_(
 # ---- stores ----
 
 
-async def _cost_of_removal(cluster: ClusterAccess, member: str) -> Cost:
+async def _cost_of_removal(cluster: ClusterAccess, member: str) -> ActionCost:
     return replace(await loss_of(cluster, member), members=(member,), is_final=True)
 
 

@@ -7,7 +7,7 @@ import re
 from typing import TYPE_CHECKING, Annotated, Any
 from urllib.parse import unquote
 
-from drillyard.actions.cost import Cost
+from drillyard.actions.cost import ActionCost
 from drillyard.actions.parameters import Least, OfRole, StoreName
 from drillyard.actions.table import Call, Undo, action
 from drillyard.errors import Misuse
@@ -60,7 +60,7 @@ async def pd_get(cluster: ClusterAccess, path: ApiPath) -> Any:
     return found
 
 
-async def _cost_of_sending(cluster: ClusterAccess, method: str, path: str, body: str | None = None) -> Cost:
+async def _cost_of_sending(cluster: ClusterAccess, method: str, path: str, body: str | None = None) -> ActionCost:
     _checked(path)
     if method not in METHODS:
         raise Misuse(f"{quoted(method)} is no method that changes PD", f"use {', '.join(METHODS)}; or pd-get")
@@ -68,7 +68,7 @@ async def _cost_of_sending(cluster: ClusterAccess, method: str, path: str, body:
         sent = json.dumps(parse_json(body, "the body")).lower()
         if named := [name for name in _OF_ADDRESSES if name in sent]:
             raise Misuse(f"{named[0]} names an address", "set it in a topology file")
-    return Cost(is_final=True)
+    return ActionCost(is_final=True)
 
 
 @action(cost=_cost_of_sending)

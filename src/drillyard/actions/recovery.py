@@ -5,7 +5,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Annotated, Any
 
-from drillyard.actions.cost import Cost
+from drillyard.actions.cost import ActionCost
 from drillyard.actions.hosts import check_able
 from drillyard.actions.parameters import LARGEST, Least, PdName
 from drillyard.actions.table import action
@@ -25,14 +25,14 @@ FAILURE_S = 100.0  # after its time is over, PD takes this long to give a recove
 # ---- PD ----
 
 
-async def _cost_of_forcing(cluster: ClusterAccess, member: str) -> Cost:
+async def _cost_of_forcing(cluster: ClusterAccess, member: str) -> ActionCost:
     from drillyard.model.member import Ability
 
     check_able(cluster, member, Ability.CONFIG_FILE)
     pds = cluster.deployment.of_role(cluster.member(member).role)
     if 2 * sum(pd.running for pd in pds) > len(pds):
         raise WrongState("a majority of PD runs, and would go on as a second group", "`replace` the others one by one")
-    return Cost(is_final=True, lowers_redundancy=True)
+    return ActionCost(is_final=True, lowers_redundancy=True)
 
 
 @action(cost=_cost_of_forcing, is_on_host=True, operates=True)
@@ -66,14 +66,14 @@ async def force_new_cluster(cluster: ClusterAccess, member: PdName) -> str:
 
 async def _cost_of_recovering(
     cluster: ClusterAccess, member: str, cluster_id: str | None = None, alloc_id: int | None = None
-) -> Cost:
+) -> ActionCost:
     if (cluster_id is None) != (alloc_id is None):
         raise Misuse("cluster_id and alloc_id go together", "give both for an empty PD, or neither for one with data")
     if cluster_id is not None and not (
         cluster_id.isascii() and cluster_id.isdecimal() and 0 < int(cluster_id) <= 2 * LARGEST
     ):
         raise Misuse(f"{quoted(cluster_id)} is no id of a cluster", "take it from a store's log")
-    return Cost(is_final=True)
+    return ActionCost(is_final=True)
 
 
 @action(states=("running",), cost=_cost_of_recovering)
@@ -122,11 +122,11 @@ async def pd_recover(
 # ---- stores ----
 
 
-async def _cost_of_removing(cluster: ClusterAccess, members: str, timeout_s: float) -> Cost:
+async def _cost_of_removing(cluster: ClusterAccess, members: str, timeout_s: float) -> ActionCost:
     stores = [one.name for one in cluster.deployment.members if one.role.value == "tikv"]
     if unknown := [name for name in _names(members) if name not in stores]:
         raise Misuse(f"there is no store {quoted(unknown[0])}", f"there are: {', '.join(stores)}")
-    return Cost(is_final=True, lowers_redundancy=True)
+    return ActionCost(is_final=True, lowers_redundancy=True)
 
 
 def _names(members: str) -> list[str]:

@@ -7,7 +7,8 @@ from dataclasses import dataclass, field
 from enum import StrEnum
 from typing import Any
 
-from drillyard.actions.cost import Cost
+from drillyard import released
+from drillyard.actions.cost import ActionCost
 
 
 class Policy(StrEnum):
@@ -35,11 +36,11 @@ class Request:
     arguments: Mapping[str, Any]
     reason: str
     changes: bool
-    cost: Cost = field(default_factory=Cost)
+    cost: ActionCost = field(default_factory=ActionCost)
 
 
 @dataclass(frozen=True, slots=True)
-class Answer:
+class ActionResult:
     """The outcome of a request."""
 
     request: Request
@@ -55,3 +56,6 @@ class Prediction:
     request: Request
     refusal: str = ""
     needs_consent: bool = False
+
+
+released.add_old_names(globals())

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Annotated, Any
 
-from drillyard.actions.cost import Cost
+from drillyard.actions.cost import ActionCost
 from drillyard.actions.files import check_setting
 from drillyard.actions.parameters import StoreName
 from drillyard.actions.table import Call, Undo, action
@@ -40,9 +40,9 @@ def _set_again(before: object, after: object, member: str, setting: str, value: 
     return [("set-store-config", {"member": member, "setting": setting, "value": value})]
 
 
-async def _cost_of_setting(cluster: ClusterAccess, member: str, setting: str, value: object) -> Cost:
+async def _cost_of_setting(cluster: ClusterAccess, member: str, setting: str, value: object) -> ActionCost:
     check_setting(setting)
-    return Cost(may_stop_writes=True)
+    return ActionCost(may_stop_writes=True)
 
 
 @action(states=("running",), cost=_cost_of_setting, undo=Undo(_value, _set_again))

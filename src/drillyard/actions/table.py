@@ -21,7 +21,7 @@ from drillyard.actions.parameters import Parameter, parameters_of
 from drillyard.errors import Misuse
 
 if TYPE_CHECKING:
-    from drillyard.actions.cost import Cost
+    from drillyard.actions.cost import ActionCost
 
 MODULES = (
     *("reads", "members", "hosts", "files", "store_settings", "disks", "garbage"),
@@ -60,7 +60,7 @@ class Action:
     changes: bool = True
     states: tuple[str, ...] = ()  # of its member, in which it can be done; empty: any
     is_repair: bool = False  # the live page offers it for a member in trouble
-    cost: Callable[..., Awaitable[Cost]] | None = None
+    cost: Callable[..., Awaitable[ActionCost]] | None = None
     undo: Undo | None = None
     command: OwnCommand | None = None
     is_on_host: bool = False  # of its member, which has to answer
@@ -114,7 +114,7 @@ def action(
     changes: bool = True,
     states: tuple[str, ...] = (),
     is_repair: bool = False,
-    cost: Callable[..., Awaitable[Cost]] | None = None,
+    cost: Callable[..., Awaitable[ActionCost]] | None = None,
     undo: Undo | None = None,
     command: OwnCommand | None = None,
     is_on_host: bool = False,

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from typing import TYPE_CHECKING, Annotated, Any
 
-from drillyard.actions.cost import Cost
+from drillyard.actions.cost import ActionCost
 from drillyard.actions.parameters import Least
 from drillyard.actions.table import action
 from drillyard.errors import Misuse, RuntimeRefusal
@@ -50,10 +50,10 @@ async def locks(cluster: ClusterAccess, older_s: Age = 2) -> list[dict[str, Any]
     ]
 
 
-async def _cost_of_ending(cluster: ClusterAccess, older_s: float, primary: str | None = None) -> Cost:
+async def _cost_of_ending(cluster: ClusterAccess, older_s: float, primary: str | None = None) -> ActionCost:
     if older_s < LEAST_OLD_S and primary is None:
         raise Misuse(f"clients of transactions under {LEAST_OLD_S} s may be alive")
-    return Cost(is_final=True)
+    return ActionCost(is_final=True)
 
 
 @action(cost=_cost_of_ending)
@@ -84,9 +84,9 @@ async def _faults_of(cluster: ClusterAccess, job: str) -> list[int]:
     return found
 
 
-async def _cost_of_stopping(cluster: ClusterAccess, job: str) -> Cost:
+async def _cost_of_stopping(cluster: ClusterAccess, job: str) -> ActionCost:
     await _faults_of(cluster, job)
-    return Cost(is_final=True)
+    return ActionCost(is_final=True)
 
 
 @action(cost=_cost_of_stopping)

@@ -15,42 +15,51 @@ from __future__ import annotations
 from drillyard.api.blocking import SyncCluster, SyncLoad, cluster_sync
 from drillyard.api.cluster_handle import Cluster
 from drillyard.api.context import NotReady, cluster
-from drillyard.api.options import Wanted
+from drillyard.api.options import ClusterOptions
 from drillyard.api.yard import Yard
 from drillyard.errors import DrillyardError, EvidenceLost, Misuse, NotServed, RuntimeRefusal
-from drillyard.health.report import Diagnosis, DownReport, Ending, Listener, MemberRow, ProofReport, Report, ResetReport
+from drillyard.health.report import (
+    Diagnosis,
+    DownReport,
+    MemberRow,
+    ProgressListener,
+    ProofReport,
+    Report,
+    ReportOutcome,
+    ResetReport,
+)
 from drillyard.health.survivability import Survivability
 from drillyard.model.deployment import DEFAULT_NAME, Operation
 from drillyard.model.topology import TopologyError
-from drillyard.operations.status import Connection, Listing, LogLine, Standing
+from drillyard.operations.status import Connection, DeploymentList, DeploymentStatus, LogLine
 
 __all__ = [
     "DEFAULT_NAME",
     "Cluster",
+    "ClusterOptions",
     "Connection",
+    "DeploymentList",
+    "DeploymentStatus",
     "Diagnosis",
     "DownReport",
     "DrillyardError",
-    "Ending",
     "EvidenceLost",
-    "Listener",
-    "Listing",
     "LogLine",
     "MemberRow",
     "Misuse",
     "NotReady",
     "NotServed",
     "Operation",
+    "ProgressListener",
     "ProofReport",
     "Report",
+    "ReportOutcome",
     "ResetReport",
     "RuntimeRefusal",
-    "Standing",
     "Survivability",
     "SyncCluster",
     "SyncLoad",
     "TopologyError",
-    "Wanted",
     "Yard",
     "cluster",
     "cluster_sync",

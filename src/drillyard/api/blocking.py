@@ -15,14 +15,14 @@ from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, TypeVar, Unpack
 from drillyard.api.action_methods import BlockingActionMethods
 from drillyard.api.cluster_handle import Cluster
 from drillyard.api.context import cluster
-from drillyard.api.options import ClusterOptions
+from drillyard.api.options import ContextKwargs
 from drillyard.api.yard import Yard
 from drillyard.health.report import DownReport, Report
 from drillyard.inputs.quantities import Duration
 
 if TYPE_CHECKING:  # what few programs ask for is imported when they do: every command pays for imports
-    from drillyard.faults.fault import Injected
-    from drillyard.load import Line, LoadEnd, LoadPlan, Running
+    from drillyard.faults.fault import InjectedFault
+    from drillyard.load import Line, LoadPlan, LoadResult, RunningLoad
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -90,7 +90,7 @@ class SyncCluster(BlockingActionMethods):
         for_s: Duration | None = None,
         force: bool = False,
         **options: str | float | bool,
-    ) -> Iterator[Injected]:
+    ) -> Iterator[InjectedFault]:
         context = self._handle.fault(kind, target, for_s=for_s, force=force, **options)
         injected = self._loop.run(_entered(context))
         try:
@@ -112,7 +112,7 @@ class SyncCluster(BlockingActionMethods):
 class SyncLoad:
     """A load that runs beside the block."""
 
-    def __init__(self, loop: _LoopThread, running: Running) -> None:
+    def __init__(self, loop: _LoopThread, running: RunningLoad) -> None:
         self._loop = loop
         self._running = running
 
@@ -125,7 +125,7 @@ class SyncLoad:
         """Wait until the records are written and the load has begun."""
         self._loop.run(self._running.ready())
 
-    def stop(self) -> LoadEnd:
+    def stop(self) -> LoadResult:
         """End the load, and take its verdict."""
         return self._loop.run(self._running.stop())
 
@@ -139,7 +139,7 @@ async def _left(context: AbstractAsyncContextManager[object]) -> None:
 
 
 @contextmanager
-def cluster_sync(name: str | None = None, **options: Unpack[ClusterOptions]) -> Iterator[SyncCluster]:
+def cluster_sync(name: str | None = None, **options: Unpack[ContextKwargs]) -> Iterator[SyncCluster]:
     """`cluster` for code without an event loop; takes the same options."""
     with _LoopThread() as loop:
         context = cluster(name, **options)

@@ -21,7 +21,7 @@ from drillyard.inputs.quantities import Duration, timeout, whole_seconds
 from drillyard.model.deployment import Operation
 from drillyard.operations import operate, status, up
 from drillyard.operations.reset import reset
-from drillyard.operations.status import Connection, LogLine, Standing
+from drillyard.operations.status import Connection, DeploymentStatus, LogLine
 from drillyard.runtimes.contract import TIMEOUT_S
 from drillyard.runtimes.releases import check_start
 from drillyard.runtimes.trials import check_no_trial
@@ -30,9 +30,9 @@ from drillyard.system.waiting import to_its_end
 if TYPE_CHECKING:  # what few programs ask for is imported when they do: every command pays for imports
     from drillyard.actions.executor import ActionExecutor
     from drillyard.actions.requests import Policy
-    from drillyard.faults.fault import Injected
+    from drillyard.faults.fault import InjectedFault
     from drillyard.health.incidents import IncidentEvent
-    from drillyard.load import LoadPlan, Running
+    from drillyard.load import LoadPlan, RunningLoad
     from drillyard.operations.measure_outage import OutageReport
     from drillyard.watch.watcher import Health
 
@@ -87,7 +87,7 @@ class Cluster(ActionMethods):
         self.report = diagnosis.report
         return diagnosis
 
-    async def status(self) -> Standing:
+    async def status(self) -> DeploymentStatus:
         """Each member's state, and how many failures the cluster still tolerates, with a second for each answer.
         Raises `NoSuchDeployment`."""
         return await self._run(status.status)
@@ -167,10 +167,10 @@ class Cluster(ActionMethods):
     ) -> OutageReport:
         """Do it, and measure what clients lose by it: kill, stop, pause or restart. `timeout_s` is how long the service
         may be away, `watch_s` how long after it is back PD is given to notice."""
-        from drillyard.operations.measure_outage import Order, measure
+        from drillyard.operations.measure_outage import OutageRequest, measure
 
         times = timeout(timeout_s, "timeout_s"), timeout(watch_s, "watch_s")
-        return await self._run(measure, Order(self.name, Operation(operation), member, *times))
+        return await self._run(measure, OutageRequest(self.name, Operation(operation), member, *times))
 
     async def get(self, key: bytes) -> bytes | None:
         """The value of a key (RawKV), or None if there is no such key. Raises `NotServed`, as `put` and `scan` do."""
@@ -199,7 +199,7 @@ class Cluster(ActionMethods):
         for_s: Duration | None = None,
         force: bool = False,
         **options: str | float | bool,
-    ) -> AsyncIterator[Injected]:
+    ) -> AsyncIterator[InjectedFault]:
         """Bring a fault about for a block, and undo it at its end, also when this program is killed. Which kinds there
         are, and their options, is in docs/faults.md. `force` allows what would take a quorum."""
         from drillyard.faults.fault import Fault
@@ -219,7 +219,7 @@ class Cluster(ActionMethods):
         for_s: Duration | None = None,
         force: bool = False,
         **options: str | float | bool,
-    ) -> Injected:
+    ) -> InjectedFault:
         """Bring a fault about that stays after this program, until its time is over or it is healed."""
         from drillyard.faults.fault import Fault
         from drillyard.faults.inject import add
@@ -228,14 +228,14 @@ class Cluster(ActionMethods):
         wanted = Fault(kind, target, options, None if for_s is None else timeout(for_s, "for_s"))
         return await self._run(add, wanted, is_kept=True, force=force)
 
-    async def faults(self) -> tuple[Injected, ...]:
+    async def faults(self) -> tuple[InjectedFault, ...]:
         """Every fault that is not undone."""
         from drillyard.faults.inject import active
 
         self._check_no_trial()
         return await active(self._scope, self.name)
 
-    async def heal(self, fault_id: int | None = None) -> tuple[Injected, ...]:
+    async def heal(self, fault_id: int | None = None) -> tuple[InjectedFault, ...]:
         """Undo one fault, or all, and return once nothing of them is left."""
         from drillyard.faults.inject import heal, heal_all
 
@@ -245,7 +245,7 @@ class Cluster(ActionMethods):
         return (await self._run(heal, fault_id),)
 
     @asynccontextmanager
-    async def load(self, plan: LoadPlan | None = None) -> AsyncIterator[Running]:
+    async def load(self, plan: LoadPlan | None = None) -> AsyncIterator[RunningLoad]:
         """Put load on it for a block, from a process of its own; `stop` ends it and gives the verdict on its data. See
         docs/drills.md."""
         from drillyard.load import LoadPlan

@@ -17,10 +17,10 @@ from contextlib import (
 from typing import TYPE_CHECKING, Unpack
 
 from drillyard.api.cluster_handle import Cluster
-from drillyard.api.options import Wanted, WantedOptions, new_name
+from drillyard.api.options import ClusterKwargs, ClusterOptions, new_name
 from drillyard.api.yard import Yard
 from drillyard.errors import DrillyardError, EvidenceLost, RuntimeRefusal
-from drillyard.health.report import Ending, Listener, Report
+from drillyard.health.report import ProgressListener, Report, ReportOutcome
 from drillyard.operations import status
 from drillyard.system.waiting import to_its_end
 
@@ -44,10 +44,10 @@ async def cluster(
     *,
     keep: bool = False,
     home: str | os.PathLike[str] | None = None,
-    listener: Listener | None = None,
-    **wanted: Unpack[WantedOptions],
+    listener: ProgressListener | None = None,
+    **wanted: Unpack[ClusterKwargs],
 ) -> AsyncIterator[Cluster]:
-    """A cluster for the block; what is wanted is as in `Wanted`. Raises `NotReady`, or a refusal with its fix."""
+    """A cluster for the block; what is wanted is as in `ClusterOptions`. Raises `NotReady`, or a refusal with its fix."""
     yard = Yard(home, listener)
     chosen = name or new_name("cluster")
     handle = yard.cluster(chosen)
@@ -58,8 +58,8 @@ async def cluster(
     is_saved = True
     with nullcontext() if keep or existed else yard._scope.runtime.own(chosen):
         try:
-            report = await yard.up(Wanted(**wanted), chosen)
-            if report.ending is not Ending.OK:
+            report = await yard.up(ClusterOptions(**wanted), chosen)
+            if report.ending is not ReportOutcome.OK:
                 is_saved = report.may_be_removed
                 raise NotReady(report)
             handle.report = report

@@ -8,17 +8,17 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import TypedDict
 
-from drillyard.health.report import Listener
+from drillyard.health.report import ProgressListener
 from drillyard.inputs.limits import BadInput
 from drillyard.inputs.quantities import Duration, timeout
 from drillyard.model.deployment import DEFAULT_NAME
-from drillyard.model.topology import Problem, Profile, Role, Topology, TopologyError
+from drillyard.model.topology import Profile, Role, Topology, TopologyError, TopologyProblem
 from drillyard.runtimes.contract import TIMEOUT_S, Images, UpRequest
 from drillyard.runtimes.registry import entry_named
 
 
 @dataclass(frozen=True, slots=True)
-class Wanted:
+class ClusterOptions:
     """A request for a cluster. Counts, profile and file are left open to take an existing deployment as it is."""
 
     pd: int | None = None
@@ -40,10 +40,10 @@ class Wanted:
         try:
             timeout_s = timeout(self.timeout_s)
         except BadInput as error:
-            raise TopologyError([Problem("timeout", error.problem, error.fix)]) from None
+            raise TopologyError([TopologyProblem("timeout", error.problem, error.fix)]) from None
         if not timeout_s > 0:
             wrong = f"must be above 0, not {timeout_s:g}"
-            raise TopologyError([Problem("timeout", wrong, "give a number of seconds")])
+            raise TopologyError([TopologyProblem("timeout", wrong, "give a number of seconds")])
         return UpRequest(
             name=name,
             topology=self._topology(),
@@ -66,7 +66,9 @@ class Wanted:
     def _topology(self) -> Topology | None:
         counts = (self.pd, self.tikv, self.profile)
         if self.topology is not None and any(value is not None for value in counts):
-            problem = Problem("topology", "a topology and counts or a profile were given", "give one or the other")
+            problem = TopologyProblem(
+                "topology", "a topology and counts or a profile were given", "give one or the other"
+            )
             raise TopologyError([problem])
         if isinstance(self.topology, Topology):
             return self.topology
@@ -76,12 +78,12 @@ class Wanted:
             return None
         pd, tikv = (3 if count is None else count for count in (self.pd, self.tikv))
         if tikv == 0:
-            raise TopologyError([Problem("tikv", "0 TiKV members", "give a number from 1 to 50")])
+            raise TopologyError([TopologyProblem("tikv", "0 TiKV members", "give a number from 1 to 50")])
         return Topology.of(pd, tikv, _profile(self.profile or usual_profile(self.runtime).value))
 
 
-class WantedOptions(TypedDict, total=False):
-    """The fields of `Wanted` as options of `cluster`."""
+class ClusterKwargs(TypedDict, total=False):
+    """The fields of `ClusterOptions` as options of `cluster`."""
 
     pd: int | None
     tikv: int | None
@@ -99,12 +101,12 @@ class WantedOptions(TypedDict, total=False):
     context: str | None
 
 
-class ClusterOptions(WantedOptions, total=False):
+class ContextKwargs(ClusterKwargs, total=False):
     """The options of `cluster_sync`: those of `cluster`."""
 
     keep: bool
     home: str | os.PathLike[str] | None
-    listener: Listener | None
+    listener: ProgressListener | None
 
 
 def new_name(stem: str) -> str:
@@ -119,7 +121,7 @@ def _read_topology(path: Path, usual: Profile) -> Topology:
     try:
         text = read_text(path)
     except BadInput as error:
-        raise TopologyError([Problem("topology", error.problem, error.fix)]) from error
+        raise TopologyError([TopologyProblem("topology", error.problem, error.fix)]) from error
     return parse_topology(text, str(path), usual)
 
 
@@ -128,7 +130,7 @@ def usual_profile(runtime: str | None) -> Profile:
     return entry_named(runtime).profile
 
 
-def render_compose(wanted: Wanted) -> str:
+def render_compose(wanted: ClusterOptions) -> str:
     """The Compose file of the topology that is wanted; the usual one is subjects/tikv/docker-compose.yaml."""
     from drillyard.runtimes.compose import compose_file
 
@@ -136,7 +138,7 @@ def render_compose(wanted: Wanted) -> str:
     return compose_file.render(topology or compose_file.default_topology())
 
 
-def render_kubernetes(wanted: Wanted, name: str) -> str:
+def render_kubernetes(wanted: ClusterOptions, name: str) -> str:
     """The objects that `up` makes for a new deployment of this name."""
     from drillyard.runtimes.home import check_name
     from drillyard.runtimes.kubernetes import manifests, plans
@@ -152,4 +154,4 @@ def _profile(name: str) -> Profile:
         return Profile(name)
     except ValueError:
         known = " or ".join(profile.value for profile in Profile)
-        raise TopologyError([Problem("profile", f"unknown profile {name!r}", f"use {known}")]) from None
+        raise TopologyError([TopologyProblem("profile", f"unknown profile {name!r}", f"use {known}")]) from None

@@ -13,16 +13,16 @@ from typing import TYPE_CHECKING
 
 from drillyard.access import Scope
 from drillyard.api.cluster_handle import Cluster
-from drillyard.api.options import Wanted, new_name
+from drillyard.api.options import ClusterOptions, new_name
 from drillyard.errors import Misuse, RuntimeRefusal
-from drillyard.health.report import DownReport, Listener, ProofReport, Report
+from drillyard.health.report import DownReport, ProgressListener, ProofReport, Report
 from drillyard.inputs.quantities import Duration, timeout
 from drillyard.model.deployment import DEFAULT_NAME
 from drillyard.model.topology import TLS_KEYS, Role, Topology
 from drillyard.operations import operate, status
 from drillyard.operations.prove import prove
 from drillyard.operations.scale import up_to_size
-from drillyard.operations.status import Listing, Standing
+from drillyard.operations.status import DeploymentList, DeploymentStatus
 from drillyard.runtimes.contract import AttachRequest
 from drillyard.runtimes.trials import is_in_trial
 
@@ -30,7 +30,7 @@ if TYPE_CHECKING:  # what few programs ask for is imported when they do: every c
     from drillyard.conformance.results import ConformanceReport
     from drillyard.drills.replay import Replay
     from drillyard.drills.run import GradedTrial
-    from drillyard.faults.fault import Injected
+    from drillyard.faults.fault import InjectedFault
     from drillyard.model.tape import TapeEvent
     from drillyard.operators.registry import Operate, Operator, OperatorOptions
 
@@ -38,18 +38,18 @@ if TYPE_CHECKING:  # what few programs ask for is imported when they do: every c
 class Yard:
     """Every deployment under one home (DRILLYARD_HOME, or this user's state directory)."""
 
-    def __init__(self, home: str | os.PathLike[str] | None = None, listener: Listener | None = None) -> None:
+    def __init__(self, home: str | os.PathLike[str] | None = None, listener: ProgressListener | None = None) -> None:
         self._scope = Scope.of(Path(home) if home is not None else None, listener)
 
-    async def up(self, wanted: Wanted | None = None, name: str = DEFAULT_NAME) -> Report:
+    async def up(self, wanted: ClusterOptions | None = None, name: str = DEFAULT_NAME) -> Report:
         """Bring up, or take as it runs, and wait for all six gates. The report says how that ended; what cannot
         be started at all is raised (`RuntimeRefusal`, `TopologyError`)."""
         async with self._scope.access(name) as cluster:
-            report = await up_to_size(cluster, (wanted or Wanted()).request(name))
+            report = await up_to_size(cluster, (wanted or ClusterOptions()).request(name))
         await self.recover()  # a fault in the data of a cluster that was down can be undone now
         return report
 
-    async def recover(self) -> tuple[Injected, ...]:
+    async def recover(self) -> tuple[InjectedFault, ...]:
         """Undo the faults of killed programs that no guard undoes."""
         home = self._scope.runtime.home
         if not home.has_faults:
@@ -62,16 +62,16 @@ class Yard:
             return ()
         return tuple(one for one in undone if not is_in_trial(home.directory(one.deployment)))
 
-    async def prove(self, wanted: Wanted | None = None, name: str | None = None) -> ProofReport:
+    async def prove(self, wanted: ClusterOptions | None = None, name: str | None = None) -> ProofReport:
         """The whole procedure: a new deployment up, proven, and down with nothing left. Raises refusals before anything
         is started, `Misuse` for a name that is there already; the report has what happens afterwards."""
-        request = (wanted or Wanted()).request(name or new_name("prove"))
+        request = (wanted or ClusterOptions()).request(name or new_name("prove"))
         async with self._scope.access(request.name) as cluster:
             return await prove(cluster, request)
 
     async def adopt(
         self, project: str, name: str, *, context: str | None = None, namespace: str | None = None
-    ) -> Standing:
+    ) -> DeploymentStatus:
         """Take a Compose project that was started without drillyard as the deployment `name`; with a `context` or
         `namespace` of Kubernetes, a cluster of TiDB Operator. Raises `Misuse` when there is no such project, or a
         deployment of this name."""
@@ -87,7 +87,7 @@ class Yard:
         key: str | os.PathLike[str] | None = None,
         allow_writes: bool = False,
         allow_actions: bool = False,
-    ) -> Standing:
+    ) -> DeploymentStatus:
         """Take a cluster that runs elsewhere as the deployment `name`. `pd` is HOST:PORT of one PD or more; without
         it, only the permissions of an attached cluster are set. Raises `Misuse`, and `NotServed` when no PD answers."""
         paths = [str(Path.cwd() / path) for path in (cacert, cert, key) if path is not None]
@@ -138,7 +138,7 @@ class Yard:
             operator = operator_of(operator, seed, self.home, print, name, given)
         elif not isinstance(operator, Operator):
             operator = Operator(getattr(operator, "__name__", "function"), operator)
-        wanted = Wanted(topology=topology, pd_binary=pd_binary, tikv_binary=tikv_binary, runtime=runtime)
+        wanted = ClusterOptions(topology=topology, pd_binary=pd_binary, tikv_binary=tikv_binary, runtime=runtime)
         return await run_drill(
             self._scope, TrialOrder(drill, operator, seed, wanted.request(name), tapes, options), hear
         )
@@ -154,7 +154,7 @@ class Yard:
         is not in the catalogue, `topology` the one that the trial had."""
         from drillyard.drills.replay import replay
 
-        return await replay(self._scope, Path(tape), drill, Wanted(topology=topology).request("drill").topology)
+        return await replay(self._scope, Path(tape), drill, ClusterOptions(topology=topology).request("drill").topology)
 
     async def conformance(
         self,
@@ -203,7 +203,7 @@ class Yard:
         """A deployment that is made under this name in the block ends with this process."""
         return self._scope.runtime.own(name, may_exist=True)
 
-    async def list(self) -> Listing:
+    async def list(self) -> DeploymentList:
         """Every deployment, with the state of its members."""
         return await status.listing(self._scope)
 

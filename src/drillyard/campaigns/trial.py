@@ -36,7 +36,7 @@ from drillyard.campaigns.records import (
 )
 from drillyard.campaigns.usage import usage_in
 from drillyard.drills import catalogue, run
-from drillyard.drills.grading import Clocks, Grade, GradeResult
+from drillyard.drills.grading import Grade, GradeResult, TrialTimes
 from drillyard.drills.reports.html_report import page_of
 from drillyard.drills.trial.external_changes import OUTSIDE
 from drillyard.drills.trial.options import TrialOptions
@@ -96,7 +96,7 @@ def void_result(job: TrialJob, reason: str) -> TrialResult:
         terms=job.terms,
         operator_hash=hash_of(job.operator),
         isolation="",
-        grade=Grade(GradeResult.VOID, Clocks(), (reason,)),
+        grade=Grade(GradeResult.VOID, TrialTimes(), (reason,)),
         has_tape=False,
         is_combined=job.drill.is_combined,
     )

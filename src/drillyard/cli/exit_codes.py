@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from drillyard.health.report import Ending
+from drillyard.health.report import ReportOutcome
 
 OK = 0
 FAULT = 1  # ours: a bug
@@ -17,11 +17,11 @@ INTERRUPTED = 130
 TERMINATED = 143
 
 OF_ENDING = {
-    Ending.OK: OK,
-    Ending.COULD_NOT_START: COULD_NOT_START,
-    Ending.NOT_READY: NOT_READY,
-    Ending.MEMBER_EXITED: MEMBER_EXITED,
-    Ending.NOT_CLEAN: NOT_CLEAN,
-    Ending.WRITES_LOST: NOT_READY,  # the cluster is not as it was promised, which no wait will fix
-    Ending.INTERRUPTED: INTERRUPTED,
+    ReportOutcome.OK: OK,
+    ReportOutcome.COULD_NOT_START: COULD_NOT_START,
+    ReportOutcome.NOT_READY: NOT_READY,
+    ReportOutcome.MEMBER_EXITED: MEMBER_EXITED,
+    ReportOutcome.NOT_CLEAN: NOT_CLEAN,
+    ReportOutcome.WRITES_LOST: NOT_READY,  # the cluster is not as it was promised, which no wait will fix
+    ReportOutcome.INTERRUPTED: INTERRUPTED,
 }

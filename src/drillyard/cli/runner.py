@@ -23,7 +23,7 @@ from typing import Any
 from drillyard.cli import exit_codes
 from drillyard.errors import DrillyardError, Misuse, NotServed
 from drillyard.health.causes.cause import KEPT, Cause
-from drillyard.health.report import Ending, Trouble, cause_record
+from drillyard.health.report import Problem, ReportOutcome, cause_record
 from drillyard.model.topology import TopologyError
 from drillyard.output import console, json_output
 
@@ -50,7 +50,7 @@ class CommandRun:
         else:
             self.listener = console.Lines(self.began)
 
-    def end(self, exit_code: int, show: Callable[[], object], trouble: Trouble | None = None, /, **parts: Any) -> int:
+    def end(self, exit_code: int, show: Callable[[], object], trouble: Problem | None = None, /, **parts: Any) -> int:
         """Report the result: one document, with the trouble as its error if there is one, or what `show` writes."""
         self.listener.stop()
         if trouble is not None:
@@ -100,13 +100,15 @@ def run(command: CommandRun, work: Callable[[], Awaitable[int]]) -> int:
     except (Misuse, TopologyError) as error:
         return command.refuse(exit_codes.BAD_INPUT, "bad-input", error)
     except NotServed as error:
-        return command.refuse(exit_codes.NOT_READY, Ending.NOT_READY.value, error)
+        return command.refuse(exit_codes.NOT_READY, ReportOutcome.NOT_READY.value, error)
     except DrillyardError as error:
-        return command.refuse(exit_codes.COULD_NOT_START, Ending.COULD_NOT_START.value, error)
+        return command.refuse(exit_codes.COULD_NOT_START, ReportOutcome.COULD_NOT_START.value, error)
     except OSError as error:
         wrong = f"{error.filename}: {error.strerror}" if error.filename else str(error.strerror or error)
         fix = "see that the directory of DRILLYARD_HOME can be written and has space"
-        return command.refuse(exit_codes.COULD_NOT_START, Ending.COULD_NOT_START.value, DrillyardError(wrong, fix))
+        return command.refuse(
+            exit_codes.COULD_NOT_START, ReportOutcome.COULD_NOT_START.value, DrillyardError(wrong, fix)
+        )
     except Exception as error:
         return _fault(command, error)
 
@@ -128,7 +130,7 @@ def _interrupted(command: CommandRun, exit_code: int) -> int:
     if command.is_endless:
         return exit_code
     if trouble is None:
-        return command.refuse(exit_code, Ending.INTERRUPTED.value, DrillyardError("interrupted"))
+        return command.refuse(exit_code, ReportOutcome.INTERRUPTED.value, DrillyardError("interrupted"))
     return command.end(exit_code, lambda: console.show_trouble(trouble), trouble)
 
 

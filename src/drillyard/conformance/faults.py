@@ -12,8 +12,8 @@ from collections.abc import Iterator, Sequence
 from itertools import count
 
 from drillyard.access import ClusterAccess
-from drillyard.conformance.results import Check
-from drillyard.health.report import Ending
+from drillyard.conformance.results import ConformanceCheck
+from drillyard.health.report import ReportOutcome
 from drillyard.model.deployment import Operation
 from drillyard.model.topology import Role
 from drillyard.operations.operate import operate
@@ -36,7 +36,7 @@ def faults(stores: Sequence[str], pds: Sequence[str]) -> Iterator[tuple[Operatio
         yield kind, members[index % len(members)]
 
 
-async def disturb(cluster: ClusterAccess, duration_s: float) -> tuple[Check, ...]:
+async def disturb(cluster: ClusterAccess, duration_s: float) -> tuple[ConformanceCheck, ...]:
     """Inject faults for so long, and leave the deployment healthy."""
     deployment = await cluster.refresh()
     stores, pds = ([member.name for member in deployment.of_role(role)] for role in (Role.TIKV, Role.PD))
@@ -51,8 +51,8 @@ async def disturb(cluster: ClusterAccess, duration_s: float) -> tuple[Check, ...
             await operate(cluster, UNDO[operation], member)
         done[operation] += 1
         report = await verify(cluster, READY_S)
-        if report.ending is not Ending.OK:
+        if report.ending is not ReportOutcome.OK:
             why = report.trouble.text if report.trouble else "not ready"
-            return (Check("ready again after each fault", False, f"after {operation} {member}: {why}"),)
+            return (ConformanceCheck("ready again after each fault", False, f"after {operation} {member}: {why}"),)
     note = ", ".join(f"{operation} {number}" for operation, number in sorted(done.items()))
-    return (Check("ready again after each fault", True, note=note),)
+    return (ConformanceCheck("ready again after each fault", True, note=note),)

@@ -22,7 +22,7 @@ from drillyard.clients.calls import CallFailed, directly
 from drillyard.clients.pd_api import PdApi
 from drillyard.conformance import juicefs, pd_ctl, programs
 from drillyard.conformance.pd_ctl import PdCtlCommand
-from drillyard.conformance.results import Check
+from drillyard.conformance.results import ConformanceCheck
 from drillyard.health.report import Report
 from drillyard.system.waiting import Clock, Deadline, until
 
@@ -67,7 +67,7 @@ class Job:
     program: str
     area: str
     version: Callable[[], Awaitable[str]]
-    run: Callable[[TargetCluster], Awaitable[tuple[Check, ...]]]
+    run: Callable[[TargetCluster], Awaitable[tuple[ConformanceCheck, ...]]]
     needs: tuple[str, ...] = ()  # executables, or FUSE
 
 
@@ -83,32 +83,32 @@ async def _printed_version(executable: str) -> str:
     return ran.out.strip().removeprefix("juicefs version ")
 
 
-def _checks_from(ran: programs.ProgramResult) -> tuple[Check, ...]:
+def _checks_from(ran: programs.ProgramResult) -> tuple[ConformanceCheck, ...]:
     """The checks that a program printed, and one more if it did not end well."""
     checks = []
     for line in ran.out.splitlines():
         try:
             result = json.loads(line)
             why, note = str(result.get("why", "")), str(result.get("note", ""))
-            checks.append(Check(str(result["check"]), bool(result["passed"]), why, note))
+            checks.append(ConformanceCheck(str(result["check"]), bool(result["passed"]), why, note))
         except (ValueError, TypeError, KeyError):
             continue
     if ran.code != 0 or not checks:
         last = (ran.errors.strip().splitlines() or ["it printed nothing"])[-1]
         why = "it was still running when its time was over" if ran.code is None else f"exit code {ran.code}: {last}"
-        checks.append(Check("runs to its end", False, why))
+        checks.append(ConformanceCheck("runs to its end", False, why))
     return tuple(checks)
 
 
-async def _script(name: str, area: str, subject: TargetCluster) -> tuple[Check, ...]:
+async def _script(name: str, area: str, subject: TargetCluster) -> tuple[ConformanceCheck, ...]:
     return _checks_from(await programs.run([*programs.client_script(name), area, subject.endpoints]))
 
 
-async def _compiled(executable: str, area: str, subject: TargetCluster) -> tuple[Check, ...]:
+async def _compiled(executable: str, area: str, subject: TargetCluster) -> tuple[ConformanceCheck, ...]:
     return _checks_from(await programs.run([programs.executable(executable), area, subject.endpoints]))
 
 
-async def _bank(executable: str, subject: TargetCluster) -> tuple[Check, ...]:
+async def _bank(executable: str, subject: TargetCluster) -> tuple[ConformanceCheck, ...]:
     command = (programs.executable(executable), "bank", subject.endpoints, str(round(subject.duration_s)))
     return _checks_from(await programs.run(command, subject.duration_s + LAST_COMMITS_S))
 
@@ -128,8 +128,10 @@ def _under_faults(program: str, executable: str) -> Job:
     return Job(program, area, partial(_printed_version, executable), partial(_bank, executable), (executable,))
 
 
-def _juicefs(use: Callable[[str, Clock, float], Awaitable[tuple[Check, ...]]], area: str, *needs: str) -> Job:
-    async def run(subject: TargetCluster) -> tuple[Check, ...]:
+def _juicefs(
+    use: Callable[[str, Clock, float], Awaitable[tuple[ConformanceCheck, ...]]], area: str, *needs: str
+) -> Job:
+    async def run(subject: TargetCluster) -> tuple[ConformanceCheck, ...]:
         return await use(subject.endpoints, subject.clock, subject.duration_s)
 
     return Job("JuiceFS", area, partial(_printed_version, "juicefs"), run, ("juicefs", *needs))
@@ -171,7 +173,7 @@ async def _control(subject: TargetCluster, words: str) -> programs.ProgramResult
     return await programs.run(command, COMMAND_S)
 
 
-async def _commands(areas: Sequence[str], subject: TargetCluster) -> tuple[Check, ...]:
+async def _commands(areas: Sequence[str], subject: TargetCluster) -> tuple[ConformanceCheck, ...]:
     checks = []
     for area in areas:
         spare = (await _names(subject))["spare"]
@@ -179,7 +181,7 @@ async def _commands(areas: Sequence[str], subject: TargetCluster) -> tuple[Check
     return tuple(checks)
 
 
-async def _command(subject: TargetCluster, command: PdCtlCommand, spare: str) -> Check:
+async def _command(subject: TargetCluster, command: PdCtlCommand, spare: str) -> ConformanceCheck:
     """PD may move a replica to the `spare` store meanwhile, but a command that undoes another must name the same one.
     Only an operator needs a store that is spare now."""
     await subject.comes_true(partial(_is_led_by_a_pd, subject))  # the command before may have moved PD's leader
@@ -188,7 +190,7 @@ async def _command(subject: TargetCluster, command: PdCtlCommand, spare: str) ->
     words = command.words.format_map(await _names(subject) | ({} if is_operator else {"spare": spare}))
     ran = await _control(subject, words)
     failure = pd_ctl.failure_of(command, ran.code, ran.out, ran.errors)
-    return Check(command.words, not failure, failure)
+    return ConformanceCheck(command.words, not failure, failure)
 
 
 async def _is_led_by_a_pd(subject: TargetCluster) -> bool:
@@ -237,9 +239,9 @@ def _with_pd_ctl(area: str) -> Job:
 # ---- operators that are carried out ----
 
 
-async def _operators(subject: TargetCluster) -> tuple[Check, ...]:
+async def _operators(subject: TargetCluster) -> tuple[ConformanceCheck, ...]:
     """Leadership and a peer are moved by pd-ctl; both PD and stores have to agree on it, and clients are served."""
-    checks = [Check("three PD, four stores, six gates", True)]
+    checks = [ConformanceCheck("three PD, four stores, six gates", True)]
     for name in ("balance-leader-scheduler", "balance-region-scheduler"):  # nothing is moved back
         await _control(subject, f"scheduler remove {name}")
     await subject.comes_true(partial(_is_calm, subject))  # nor under way, when the stores are chosen
@@ -255,15 +257,15 @@ async def _carried_out(
     words: str,
     names: Mapping[str, str],
     is_done: Callable[[Mapping[str, Any], Mapping[str, str]], bool],
-) -> Check:
+) -> ConformanceCheck:
     async def holds() -> bool:
         return is_done(await subject.ask(f"region/id/{names['region']}") or {}, names)
 
     ran = await _control(subject, words.format_map(names))
     if "uccess" not in ran.out:
-        return Check(words, False, ran.out.strip() or ran.errors.strip())
+        return ConformanceCheck(words, False, ran.out.strip() or ran.errors.strip())
     done = await subject.comes_true(holds)
-    return Check(words, done, "" if done else f"it is not carried out within {OBEYED_S:g} s")
+    return ConformanceCheck(words, done, "" if done else f"it is not carried out within {OBEYED_S:g} s")
 
 
 def _is_led(region: Mapping[str, Any], names: Mapping[str, str]) -> bool:
@@ -276,7 +278,7 @@ def _has_moved(region: Mapping[str, Any], names: Mapping[str, str]) -> bool:
     return len(peers) == 3 and names["spare"] in voters and names["store"] not in voters
 
 
-async def _is_written(subject: TargetCluster) -> Check:
+async def _is_written(subject: TargetCluster) -> ConformanceCheck:
     """A key through the leaders, by our own client."""
     from drillyard.clients.tikv import RawClient
 
@@ -287,7 +289,7 @@ async def _is_written(subject: TargetCluster) -> Check:
     finally:
         client.close()
     why = "" if put.is_ok and got.value == b"written" else f"put: {put}, get: {got}"
-    return Check("a key is written and read", not why, why)
+    return ConformanceCheck("a key is written and read", not why, why)
 
 
 async def _released(executable: str) -> str:

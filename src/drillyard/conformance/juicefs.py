@@ -21,7 +21,7 @@ from functools import partial
 from pathlib import Path
 
 from drillyard.conformance import programs
-from drillyard.conformance.results import Check
+from drillyard.conformance.results import ConformanceCheck
 from drillyard.system.waiting import Clock, Deadline, until
 
 FILES = 12  # synced in each round
@@ -121,10 +121,10 @@ def _failure(command: str | Path, how: str, printed: str) -> JuiceFsFailed:
     return JuiceFsFailed(f"juicefs {command}: {how}: {' '.join(printed.strip().splitlines()[-3:])}")
 
 
-async def files(endpoints: str, clock: Clock, duration_s: float) -> tuple[Check, ...]:
+async def files(endpoints: str, clock: Clock, duration_s: float) -> tuple[ConformanceCheck, ...]:
     """Sync directories into a volume, and write files over WebDAV."""
 
-    async def use(volume: Volume) -> tuple[Check, ...]:
+    async def use(volume: Volume) -> tuple[ConformanceCheck, ...]:
         port = _free_port()
         async with volume.service(partial(_answers, port), "webdav", volume.metadata, f"127.0.0.1:{port}"):
             steps = {"sync": partial(_sync, volume), "WebDAV": partial(_over_webdav, volume, port)}
@@ -133,10 +133,10 @@ async def files(endpoints: str, clock: Clock, duration_s: float) -> tuple[Check,
     return await _on_a_volume("files", endpoints, clock, use)
 
 
-async def mounted(endpoints: str, clock: Clock, duration_s: float) -> tuple[Check, ...]:
+async def mounted(endpoints: str, clock: Clock, duration_s: float) -> tuple[ConformanceCheck, ...]:
     """Write files in a FUSE mount."""
 
-    async def use(volume: Volume) -> tuple[Check, ...]:
+    async def use(volume: Volume) -> tuple[ConformanceCheck, ...]:
         mount = volume.directory / "mount"
         mount.mkdir()
 
@@ -154,8 +154,8 @@ async def mounted(endpoints: str, clock: Clock, duration_s: float) -> tuple[Chec
 
 
 async def _on_a_volume(
-    name: str, endpoints: str, clock: Clock, use: Callable[[Volume], Awaitable[tuple[Check, ...]]]
-) -> tuple[Check, ...]:
+    name: str, endpoints: str, clock: Clock, use: Callable[[Volume], Awaitable[tuple[ConformanceCheck, ...]]]
+) -> tuple[ConformanceCheck, ...]:
     """Make a volume, use it and verify its files. A failure of JuiceFS is a check, so that other programs go on."""
     directory = await asyncio.to_thread(tempfile.mkdtemp, prefix="drillyard-juicefs-")
     try:
@@ -163,15 +163,15 @@ async def _on_a_volume(
         await volume.format()
         return (*await use(volume), *await _verify_files(volume))
     except JuiceFsFailed as error:
-        return (Check("starts and ends", False, str(error)),)
+        return (ConformanceCheck("starts and ends", False, str(error)),)
     finally:
         await asyncio.to_thread(shutil.rmtree, directory, ignore_errors=True)
 
 
-async def _use(clock: Clock, duration_s: float, steps: Mapping[str, Step]) -> tuple[Check, ...]:
+async def _use(clock: Clock, duration_s: float, steps: Mapping[str, Step]) -> tuple[ConformanceCheck, ...]:
     """Take all steps again and again. One that failed is not taken again."""
     deadline, number = Deadline.after(clock, duration_s), 0
-    checks: dict[str, Check] = {}
+    checks: dict[str, ConformanceCheck] = {}
     while deadline.left_s:
         number += 1
         for name, step in steps.items():
@@ -181,18 +181,18 @@ async def _use(clock: Clock, duration_s: float, steps: Mapping[str, Step]) -> tu
     return tuple(checks.values())
 
 
-async def _checked(name: str, act: Callable[[], Awaitable[str | None]], note: str = "") -> Check:
+async def _checked(name: str, act: Callable[[], Awaitable[str | None]], note: str = "") -> ConformanceCheck:
     try:
         async with asyncio.timeout(STEP_S):
             found = await act()
     except TimeoutError:
-        return Check(name, False, "no end in time")
+        return ConformanceCheck(name, False, "no end in time")
     except (JuiceFsFailed, OSError, http.client.HTTPException) as error:
-        return Check(name, False, f"{type(error).__name__}: {error}")
-    return Check(name, True, note=found or note)
+        return ConformanceCheck(name, False, f"{type(error).__name__}: {error}")
+    return ConformanceCheck(name, True, note=found or note)
 
 
-async def _verify_files(volume: Volume) -> tuple[Check, ...]:
+async def _verify_files(volume: Volume) -> tuple[ConformanceCheck, ...]:
     compared = await _checked("every file is there, byte for byte", partial(_compare, volume))
     return compared, await _checked("fsck finds nothing", partial(volume.run, "fsck", volume.metadata))
 

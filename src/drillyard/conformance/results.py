@@ -14,14 +14,14 @@ from enum import StrEnum
 LONGEST_WHY = 160
 
 
-class Result(StrEnum):
+class ConformanceResult(StrEnum):
     PASSED = "passed"
     FAILED = "failed"
     NOT_RUN = "not run"
 
 
 @dataclass(frozen=True, slots=True)
-class Check:
+class ConformanceCheck:
     """One thing that a program was made to do."""
 
     name: str
@@ -31,24 +31,28 @@ class Check:
 
 
 @dataclass(frozen=True, slots=True)
-class Row:
+class ConformanceRow:
     """The result of one program in one area."""
 
     program: str
     version: str
     area: str
-    checks: tuple[Check, ...] = ()
+    checks: tuple[ConformanceCheck, ...] = ()
     not_run: str = ""  # why
     mend: str = ""
 
     @property
-    def result(self) -> Result:
+    def result(self) -> ConformanceResult:
         if self.not_run:
-            return Result.NOT_RUN
-        return Result.PASSED if self.checks and all(check.is_passed for check in self.checks) else Result.FAILED
+            return ConformanceResult.NOT_RUN
+        return (
+            ConformanceResult.PASSED
+            if self.checks and all(check.is_passed for check in self.checks)
+            else ConformanceResult.FAILED
+        )
 
     @property
-    def failed(self) -> tuple[Check, ...]:
+    def failed(self) -> tuple[ConformanceCheck, ...]:
         return tuple(check for check in self.checks if not check.is_passed)
 
 
@@ -56,7 +60,7 @@ class Row:
 class ConformanceReport:
     """The whole table."""
 
-    rows: tuple[Row, ...]
+    rows: tuple[ConformanceRow, ...]
     at: float
     emulated: str  # which version the emulated members say they are
     elapsed_s: float
@@ -64,32 +68,32 @@ class ConformanceReport:
     @property
     def has_passed(self) -> bool:
         """All that ran."""
-        return all(row.result is not Result.FAILED for row in self.rows)
+        return all(row.result is not ConformanceResult.FAILED for row in self.rows)
 
     @property
     def is_complete(self) -> bool:
-        return all(row.result is not Result.NOT_RUN for row in self.rows)
+        return all(row.result is not ConformanceResult.NOT_RUN for row in self.rows)
 
     @property
     def absent(self) -> tuple[str, ...]:
         """The programs of which nothing was run."""
         programs = dict.fromkeys(row.program for row in self.rows)
-        there = {row.program for row in self.rows if row.result is not Result.NOT_RUN}
+        there = {row.program for row in self.rows if row.result is not ConformanceResult.NOT_RUN}
         return tuple(program for program in programs if program not in there)
 
     @property
     def summary(self) -> str:
-        counts = {result: sum(1 for row in self.rows if row.result is result) for result in Result}
+        counts = {result: sum(1 for row in self.rows if row.result is result) for result in ConformanceResult}
         totals = ", ".join(f"{count} {result}" for result, count in counts.items() if count)
         checks = [check for row in self.rows for check in row.checks]
         passed = sum(1 for check in checks if check.is_passed)
         return f"{totals}; {passed} of {len(checks)} checks in {self.elapsed_s:.0f} s"
 
 
-def lines_of(row: Row) -> list[str]:
+def lines_of(row: ConformanceRow) -> list[str]:
     """One row for a terminal: the result, and what failed."""
     head = f"{row.result:<8} {row.program} {row.version}: {row.area} ({_count(row)})"
-    if row.result is Result.NOT_RUN:
+    if row.result is ConformanceResult.NOT_RUN:
         return [f"{row.result:<8} {row.program} {row.version}: {row.area}: {row.not_run}", f"  fix: {row.mend}"]
     return [head, *(f"  failed: {check.name}: {_short(check.why)}" for check in row.failed)]
 
@@ -128,18 +132,20 @@ def markdown(report: ConformanceReport) -> str:
     return "\n".join(lines).rstrip("\n") + "\n"
 
 
-def _result(row: Row) -> str:
-    if row.result is Result.NOT_RUN:
+def _result(row: ConformanceRow) -> str:
+    if row.result is ConformanceResult.NOT_RUN:
         return f"not run: {_cell(row.not_run)}"
-    return f"**{row.result}**: {_count(row)}" if row.result is Result.FAILED else f"{row.result}: {_count(row)}"
+    return (
+        f"**{row.result}**: {_count(row)}" if row.result is ConformanceResult.FAILED else f"{row.result}: {_count(row)}"
+    )
 
 
-def _count(row: Row) -> str:
+def _count(row: ConformanceRow) -> str:
     passed = len(row.checks) - len(row.failed)
     return f"all {len(row.checks)}" if not row.failed else f"{passed} of {len(row.checks)}"
 
 
-def _sections(rows: Iterable[Row]) -> list[str]:
+def _sections(rows: Iterable[ConformanceRow]) -> list[str]:
     lines = []
     for row in rows:
         if not row.checks:
@@ -153,7 +159,7 @@ def _sections(rows: Iterable[Row]) -> list[str]:
     return lines
 
 
-def _noted(check: Check) -> str:
+def _noted(check: ConformanceCheck) -> str:
     return f" ({check.note})" if check.note else ""
 
 

@@ -18,9 +18,9 @@ from drillyard.access import Scope
 from drillyard.conformance import faults, jobs, programs
 from drillyard.conformance.jobs import Job, TargetCluster
 from drillyard.conformance.programs import Missing
-from drillyard.conformance.results import Check, ConformanceReport, Row, lines_of
+from drillyard.conformance.results import ConformanceCheck, ConformanceReport, ConformanceRow, lines_of
 from drillyard.errors import Misuse
-from drillyard.health.report import Ending, Entry, Report
+from drillyard.health.report import Report, ReportOutcome, TimelineEntry
 from drillyard.model.topology import Role, Topology
 from drillyard.operations.operate import down
 from drillyard.operations.up import up
@@ -75,7 +75,7 @@ async def conformance(scope: Scope, wanted: SuiteOptions) -> ConformanceReport:
     """Run the programs that are on this machine, and report what each could do."""
     names = wanted.names()
     began, started = scope.clock.now(), scope.clock.monotonic()
-    rows: list[Row] = []
+    rows: list[ConformanceRow] = []
     emulated = ""
     for part in PARTS:
         chosen = [job for job in part.jobs if job.program in names]
@@ -94,13 +94,13 @@ async def conformance(scope: Scope, wanted: SuiteOptions) -> ConformanceReport:
     return ConformanceReport(tuple(rows), began, emulated, scope.clock.monotonic() - started)
 
 
-async def _run_under_faults(scope: Scope, subject: TargetCluster, there: Sequence[Job]) -> list[Row]:
+async def _run_under_faults(scope: Scope, subject: TargetCluster, there: Sequence[Job]) -> list[ConformanceRow]:
     """All jobs at once, while members fail."""
 
-    async def run(job: Job) -> Row:
+    async def run(job: Job) -> ConformanceRow:
         return _log_row(scope, await _done(job, subject))
 
-    async def disturb(_: TargetCluster) -> tuple[Check, ...]:
+    async def disturb(_: TargetCluster) -> tuple[ConformanceCheck, ...]:
         async with scope.access(subject.report.deployment) as cluster:
             return await faults.disturb(cluster.quiet(), subject.duration_s)
 
@@ -147,23 +147,23 @@ def _topology(part: Part) -> Topology:
     return Topology(tuple(replace(one, config=config) if one.role is Role.TIKV else one for one in usual.members))
 
 
-async def _done(job: Job, subject: TargetCluster) -> Row:
+async def _done(job: Job, subject: TargetCluster) -> ConformanceRow:
     version = await job.version()
     trouble = subject.report.trouble
-    if subject.report.ending is not Ending.OK and trouble is not None:
-        checks: tuple[Check, ...] = (Check("six gates open", False, trouble.text),)
+    if subject.report.ending is not ReportOutcome.OK and trouble is not None:
+        checks: tuple[ConformanceCheck, ...] = (ConformanceCheck("six gates open", False, trouble.text),)
     else:
         checks = await job.run(subject)
-    return Row(job.program, version, job.area, checks)
+    return ConformanceRow(job.program, version, job.area, checks)
 
 
-def _not_run(job: Job, missing: Missing) -> Row:
-    return Row(job.program, "", job.area, not_run=str(missing), mend=missing.fix)
+def _not_run(job: Job, missing: Missing) -> ConformanceRow:
+    return ConformanceRow(job.program, "", job.area, not_run=str(missing), mend=missing.fix)
 
 
-def _log_row(scope: Scope, row: Row) -> Row:
+def _log_row(scope: Scope, row: ConformanceRow) -> ConformanceRow:
     for line in lines_of(row):
-        scope.listener.hear(Entry(scope.clock.now(), line))
+        scope.listener.hear(TimelineEntry(scope.clock.now(), line))
     return row
 
 

@@ -20,7 +20,7 @@ from pathlib import Path
 from drillyard.access import Scope
 from drillyard.drills import catalogue
 from drillyard.drills.grading import GradeResult, mitigation
-from drillyard.drills.grading.history import Course
+from drillyard.drills.grading.history import TrialHistory
 from drillyard.drills.grading.states import ABSENT, fault_key
 from drillyard.drills.run import GradedTrial, TrialOrder, grade_tape, request_for, run_drill
 from drillyard.drills.spec.drill import Drill, Script
@@ -74,7 +74,7 @@ class CheckedProof:
         """Why a solution's trial proves too little: a phase was not played, or a key of the goal may be mistyped."""
         if not self.proof.must_pass or self.trial.grade.result is not GradeResult.PASSED:
             return []
-        course = Course(self.trial.events)
+        course = TrialHistory(self.trial.events)
         refused = [one.effect for one in all_of(course.tape, FaultEvent) if one.state == LEFT_OUT]
         conditions = {**course.expected.goal.state, **course.expected.goal.always}.items()
         unseen = [key for key, wanted in conditions if wanted.startswith("not ") and key not in course.states.first]
@@ -200,7 +200,7 @@ async def _wait_until_restored(drill: Drill, tape: LiveTape) -> None:
 
 
 def _diagnose(session: OperatorSession, tape: LiveTape) -> None:
-    for true in Course(tape.recorder.events).truth:
+    for true in TrialHistory(tape.recorder.events).truth:
         if not true.is_optional:
             session.diagnose(true.causes[0], true.subjects)
 

@@ -24,11 +24,11 @@ from drillyard.drills.trial.tape_file import LiveTape
 from drillyard.errors import Misuse
 from drillyard.model.tape import (
     CallEvent,
-    ClaimEvent,
     ConsentEvent,
     CrashEvent,
     DiagnosisEvent,
     EndEvent,
+    ResolutionEvent,
     TapeEvent,
     TrialEvent,
     all_of,
@@ -136,7 +136,7 @@ def _answer(session: OperatorSession, event: TapeEvent) -> None:
             session.diagnose(event.cause, event.members)
         case DiagnosisEvent():
             session.withdraw(event.members)
-        case ClaimEvent():
+        case ResolutionEvent():
             session.close(event.closing, event.note)
         case ConsentEvent():
             session.ask_consent(event.name, event.arguments, event.reason)
@@ -147,7 +147,7 @@ def _answer(session: OperatorSession, event: TapeEvent) -> None:
 def _is_the_operators(event: TapeEvent) -> bool:
     if isinstance(event, CallEvent):
         return event.given_up_s is None
-    return isinstance(event, DiagnosisEvent | ClaimEvent | ConsentEvent | CrashEvent)
+    return isinstance(event, DiagnosisEvent | ResolutionEvent | ConsentEvent | CrashEvent)
 
 
 def _due_at(event: TapeEvent) -> float:

@@ -10,7 +10,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 
 from drillyard.health.causes.cause import Cause
-from drillyard.health.report import Entry, Picture, Report, Trouble
+from drillyard.health.report import ClusterStatus, Problem, Report, TimelineEntry
 from drillyard.model.deployment import Deployment
 from drillyard.model.observation import Reading
 
@@ -21,13 +21,13 @@ class Subject:
 
     reason: str
     deployment: Deployment
-    picture: Picture | None = None
+    picture: ClusterStatus | None = None
     report: Report | None = None
-    timeline: tuple[Entry, ...] = ()
-    trouble: Trouble | None = None
+    timeline: tuple[TimelineEntry, ...] = ()
+    trouble: Problem | None = None
 
     @property
-    def what_is_wrong(self) -> Trouble | None:
+    def what_is_wrong(self) -> Problem | None:
         return self.report.trouble if self.report is not None else self.trouble
 
 

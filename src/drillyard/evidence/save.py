@@ -27,7 +27,7 @@ from drillyard.evidence.exhibits import Subject as Subject
 from drillyard.health.causes import exit_diagnosis
 from drillyard.health.causes.cause import Cause
 from drillyard.health.exits import EndedMember
-from drillyard.health.report import Ending, Entry, Saved, Trouble, cause_record
+from drillyard.health.report import Problem, ReportOutcome, SavedEvidence, TimelineEntry, cause_record
 from drillyard.health.report import clock_text as clock_text
 from drillyard.inputs.documents import parse_json
 from drillyard.inputs.files import read_text
@@ -83,12 +83,12 @@ async def save(runtime: Runtime, subject: Subject, now: float) -> Path:
         raise EvidenceLost(f"evidence could not be saved: {error.strerror or error}") from error
 
 
-async def save_if_possible(runtime: Runtime, subject: Subject, now: float) -> Saved:
+async def save_if_possible(runtime: Runtime, subject: Subject, now: float) -> SavedEvidence:
     """Where the bundle is, or why there is none: the failure is reported in both cases."""
     try:
-        return Saved(str(await save(runtime, subject, now)))
+        return SavedEvidence(str(await save(runtime, subject, now)))
     except EvidenceLost as lost:
-        return Saved(str(lost), is_saved=False)
+        return SavedEvidence(str(lost), is_saved=False)
 
 
 async def save_unseen_end(runtime: Runtime, deployment: Deployment, now: float) -> str:
@@ -102,7 +102,7 @@ async def save_unseen_end(runtime: Runtime, deployment: Deployment, now: float) 
     if not unseen:
         return ""
     words = "; ".join(f"{name} ended: {end}" for name, end in unseen)
-    trouble = Trouble(Ending.MEMBER_EXITED, f"{deployment.name}: {words}", culprit=unseen[0][0])
+    trouble = Problem(ReportOutcome.MEMBER_EXITED, f"{deployment.name}: {words}", culprit=unseen[0][0])
     return str(await save(runtime, Subject("unasked-end", deployment, trouble=trouble), now))
 
 
@@ -265,7 +265,7 @@ def _readings(observation: Observation) -> list[dict[str, Any]]:
     return [dataclasses.asdict(reading) for reading in observation.readings]
 
 
-def _timeline_text(entries: Iterable[Entry]) -> str:
+def _timeline_text(entries: Iterable[TimelineEntry]) -> str:
     return "".join(f"{clock_text(entry.at)} {entry.text}\n" for entry in entries)
 
 

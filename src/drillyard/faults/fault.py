@@ -18,6 +18,7 @@ from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Annotated, Any, Literal
 
+from drillyard import released
 from drillyard.errors import Misuse, RuntimeRefusal
 from drillyard.faults.ledger import FaultEntry, FaultState, opened
 from drillyard.inputs.documents import storable
@@ -51,7 +52,7 @@ class Fault:
 
 
 @dataclass(frozen=True, slots=True)
-class Injected:
+class InjectedFault:
     """A fault in the ledger. `since` is when it was brought about, `effect` what was measured of it: empty when it had
     none. `by` says who had it undone, `note` why it is not yet, or why it could not be brought about."""
 
@@ -69,10 +70,12 @@ class Injected:
         return bool(self.effect)
 
 
-def injected_of(entry: FaultEntry) -> Injected:
+def injected_of(entry: FaultEntry) -> InjectedFault:
     intent = entry.intent
     fault = Fault(intent.kind, intent.target, intent.options, intent.for_s)
-    return Injected(entry.id, fault, intent.deployment, entry.state, entry.since, entry.effect, entry.by, entry.note)
+    return InjectedFault(
+        entry.id, fault, intent.deployment, entry.state, entry.since, entry.effect, entry.by, entry.note
+    )
 
 
 class FaultRefused(Misuse):
@@ -172,3 +175,6 @@ def _value(kind: FaultKind, option: FaultOption, given: Value) -> Value:
     except msgspec.ValidationError:
         raise FaultRefused(wrong, fix) from None
     return storable(value) if isinstance(value, str) else value
+
+
+released.add_old_names(globals())

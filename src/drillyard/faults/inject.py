@@ -22,7 +22,7 @@ from drillyard.faults.fault import (
     FaultFailed,
     FaultKind,
     FaultRefused,
-    Injected,
+    InjectedFault,
     Undo,
     check_abilities,
     injected_of,
@@ -51,7 +51,7 @@ class NoSuchFault(Misuse):
     """There is no fault of this number."""
 
 
-async def add(cluster: ClusterAccess, fault: Fault, *, is_kept: bool = False, force: bool = False) -> Injected:
+async def add(cluster: ClusterAccess, fault: Fault, *, is_kept: bool = False, force: bool = False) -> InjectedFault:
     """Bring a fault about and return once its effect was measured, or looked for in vain (`has_effect`).
 
     It belongs to this process and ends with it, unless `is_kept`. `force` allows what would take a quorum. Raises
@@ -90,7 +90,7 @@ async def add(cluster: ClusterAccess, fault: Fault, *, is_kept: bool = False, fo
 
 
 @asynccontextmanager
-async def during(cluster: ClusterAccess, fault: Fault, *, force: bool = False) -> AsyncIterator[Injected]:
+async def during(cluster: ClusterAccess, fault: Fault, *, force: bool = False) -> AsyncIterator[InjectedFault]:
     """A fault for the block, undone at its end, also when this process is killed meanwhile."""
     injected = await add(cluster, fault, force=force)
     guarding = asyncio.create_task(_keep_guarded(cluster.scope, injected.id))
@@ -113,7 +113,7 @@ async def _keep_guarded(scope: Scope, number: int) -> None:
             await _start_guard(scope)
 
 
-async def heal(cluster: ClusterAccess, number: int, *, by: UndoneBy = UndoneBy.HEAL) -> Injected:
+async def heal(cluster: ClusterAccess, number: int, *, by: UndoneBy = UndoneBy.HEAL) -> InjectedFault:
     """Undo a fault and return once nothing of it is left; one that is undone already stays so. Raises NoSuchFault, and
     FaultFailed when it takes too long."""
     scope, name = cluster.scope, cluster.name
@@ -129,7 +129,9 @@ async def heal(cluster: ClusterAccess, number: int, *, by: UndoneBy = UndoneBy.H
         return injected_of(await _wait_undone(scope, ledger, number))
 
 
-async def heal_all(cluster: ClusterAccess, patience_s: float = UNDO_S, *, force: bool = False) -> tuple[Injected, ...]:
+async def heal_all(
+    cluster: ClusterAccess, patience_s: float = UNDO_S, *, force: bool = False
+) -> tuple[InjectedFault, ...]:
     """Undo every fault of a deployment. Raises FaultFailed when it takes too long. `force` also requests an undo that
     can only end when the deployment is down."""
     scope, name = cluster.scope, cluster.name
@@ -145,7 +147,7 @@ async def heal_all(cluster: ClusterAccess, patience_s: float = UNDO_S, *, force:
         return tuple([injected_of(await _wait_undone(scope, ledger, number, patience_s)) for number in numbers])
 
 
-async def active(scope: Scope, name: str | None = None) -> tuple[Injected, ...]:
+async def active(scope: Scope, name: str | None = None) -> tuple[InjectedFault, ...]:
     """Every fault that is not undone, of one deployment or of all."""
     if not ledgers.exists(scope.home):
         return ()
@@ -153,7 +155,7 @@ async def active(scope: Scope, name: str | None = None) -> tuple[Injected, ...]:
         return tuple(map(injected_of, ledger.open_faults(name)))
 
 
-async def recover(scope: Scope) -> tuple[Injected, ...]:
+async def recover(scope: Scope) -> tuple[InjectedFault, ...]:
     """After a guard that was lost: start another, and wait until it has undone what is due. What that was."""
     home = scope.home
     if is_guarded(home):

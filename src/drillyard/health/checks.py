@@ -42,7 +42,7 @@ from drillyard.model.observation import (
 from drillyard.model.topology import Role
 
 
-class Gate(StrEnum):
+class HealthCheck(StrEnum):
     """The six gates, in the order in which they open."""
 
     PROCESSES = "processes"
@@ -53,14 +53,14 @@ class Gate(StrEnum):
     DATA_PATH = "data-path"
 
 
-class Status(StrEnum):
+class CheckStatus(StrEnum):
     HOLDS = "holds"
     VIOLATED = "violated"
     UNKNOWN = "unknown"
 
 
 @dataclass(frozen=True, slots=True)
-class Lack:
+class UnmetCondition:
     """One reason why a gate is not open: a sentence, the members it is about, whether it is broken or only not known,
     the reading that says so, if there is one, and whether a member was asked."""
 
@@ -75,9 +75,9 @@ class Lack:
 class Verdict:
     """The state of one gate: what was found when it holds, else the reasons why not, the broken before the unknown."""
 
-    gate: Gate
-    status: Status
-    lacks: tuple[Lack, ...] = ()
+    gate: HealthCheck
+    status: CheckStatus
+    lacks: tuple[UnmetCondition, ...] = ()
     found: str = ""
 
     @property
@@ -104,26 +104,26 @@ class Readiness:
 
     @property
     def is_ready(self) -> bool:
-        return all(verdict.status is Status.HOLDS for verdict in self.verdicts)
+        return all(verdict.status is CheckStatus.HOLDS for verdict in self.verdicts)
 
     @property
     def first_closed(self) -> Verdict | None:
-        return next((verdict for verdict in self.verdicts if verdict.status is not Status.HOLDS), None)
+        return next((verdict for verdict in self.verdicts if verdict.status is not CheckStatus.HOLDS), None)
 
-    def of(self, gate: Gate) -> Verdict:
+    def of(self, gate: HealthCheck) -> Verdict:
         return next(verdict for verdict in self.verdicts if verdict.gate is gate)
 
 
 def judge(observation: Observation) -> Readiness:
     """Fold the readings of one observation into the six verdicts."""
-    return Readiness(tuple(judge_gate(gate, observation) for gate in Gate))
+    return Readiness(tuple(judge_gate(gate, observation) for gate in HealthCheck))
 
 
-def judge_gate(gate: Gate, observation: Observation) -> Verdict:
+def judge_gate(gate: HealthCheck, observation: Observation) -> Verdict:
     lacks = tuple(sorted(_RULES[gate](observation), key=lambda lack: not lack.is_broken))
     if not lacks:
-        return Verdict(gate, Status.HOLDS, found=_FOUND[gate](observation))
-    status = Status.VIOLATED if any(lack.is_broken for lack in lacks) else Status.UNKNOWN
+        return Verdict(gate, CheckStatus.HOLDS, found=_FOUND[gate](observation))
+    status = CheckStatus.VIOLATED if any(lack.is_broken for lack in lacks) else CheckStatus.UNKNOWN
     return Verdict(gate, status, lacks)
 
 
@@ -131,20 +131,20 @@ NOT_WRITTEN = "writes not tried"
 DISCONNECTED_S = 20.0  # after so long without a heartbeat PD calls a store Disconnected
 CLOCK_SKEW_S = 5.0  # clocks that are further apart are not kept right
 PD_PROBES = (Probe.PD_MEMBERS, Probe.PD_SELF, Probe.PD_HEALTH)
-PROBES_OF: dict[Gate, tuple[Probe, ...]] = {
-    Gate.PROCESSES: (Probe.PROCESS,),
-    Gate.PD_QUORUM: PD_PROBES,
-    Gate.TIMESTAMPS: (Probe.TIMESTAMPS,),
-    Gate.STORES_UP: (Probe.STORES, Probe.STORE_SELF),
-    Gate.REPLICATED: (Probe.REGION_COUNT, Probe.STORES, Probe.MAX_REPLICAS, *REGION_CHECKS),
-    Gate.DATA_PATH: (Probe.DATA_PATH,),
+PROBES_OF: dict[HealthCheck, tuple[Probe, ...]] = {
+    HealthCheck.PROCESSES: (Probe.PROCESS,),
+    HealthCheck.PD_QUORUM: PD_PROBES,
+    HealthCheck.TIMESTAMPS: (Probe.TIMESTAMPS,),
+    HealthCheck.STORES_UP: (Probe.STORES, Probe.STORE_SELF),
+    HealthCheck.REPLICATED: (Probe.REGION_COUNT, Probe.STORES, Probe.MAX_REPLICAS, *REGION_CHECKS),
+    HealthCheck.DATA_PATH: (Probe.DATA_PATH,),
 }
 
 
 # --- the gates -------------------------------------------------------------------------------------------------------
 
 
-def _processes(observation: Observation) -> Iterable[Lack]:
+def _processes(observation: Observation) -> Iterable[UnmetCondition]:
     for member in observation.started.members:
         reading = observation.reading(Probe.PROCESS, member.name)
         seen = observation.answer(Probe.PROCESS, member.name, DeployedMember)
@@ -154,21 +154,23 @@ def _processes(observation: Observation) -> Iterable[Lack]:
         since = observation.started.since
         if seen.is_waiting:
             text = f"{member.name} starts as soon as PD grants timestamps"
-            yield Lack(text, (member.name,), is_broken=False, reading=reading)
+            yield UnmetCondition(text, (member.name,), is_broken=False, reading=reading)
         elif seen.pending:
-            yield Lack(f"{member.name} is starting: {seen.pending}", (member.name,), is_broken=False, reading=reading)
+            yield UnmetCondition(
+                f"{member.name} is starting: {seen.pending}", (member.name,), is_broken=False, reading=reading
+            )
         elif not seen.running:
-            yield Lack(f"{member.name} {exit_words(seen)}", (member.name,), reading=reading)
+            yield UnmetCondition(f"{member.name} {exit_words(seen)}", (member.name,), reading=reading)
         elif seen.paused:
-            yield Lack(f"{member.name} is paused", (member.name,), reading=reading)
+            yield UnmetCondition(f"{member.name} is paused", (member.name,), reading=reading)
         elif seen.exit is not None and not seen.exit.asked and since is not None and seen.ended_at >= since:
             text = f"{member.name} {how_ended(seen.exit)}, and is running again"
-            yield Lack(text, (member.name,), reading=reading)
+            yield UnmetCondition(text, (member.name,), reading=reading)
     if not observation.started.members:
-        yield Lack("no member was started")
+        yield UnmetCondition("no member was started")
 
 
-def _pd_quorum(observation: Observation) -> Iterable[Lack]:
+def _pd_quorum(observation: Observation) -> Iterable[UnmetCondition]:
     members = observation.started.of_role(Role.PD)
     views: dict[str, PdMembersSeen] = {}
     for member in members:
@@ -184,57 +186,57 @@ def _pd_quorum(observation: Observation) -> Iterable[Lack]:
         yield from _own_health_problems(observation, member.name)
         yield from _health_list_problems(observation, member.name)
     if not members:
-        yield Lack("no PD was started")
+        yield UnmetCondition("no PD was started")
 
 
-def _view_problems(observation: Observation, member: DeployedMember, view: PdMembersSeen) -> Iterable[Lack]:
+def _view_problems(observation: Observation, member: DeployedMember, view: PdMembersSeen) -> Iterable[UnmetCondition]:
     """Differences between one PD's member list and the members that were started."""
     name, started = member.name, observation.started
     if view.cluster_id == 0:
-        yield Lack(f"{name} has no cluster id yet", (name,))
+        yield UnmetCondition(f"{name} has no cluster id yet", (name,))
     elif started.cluster_id is not None and view.cluster_id != started.cluster_id:
         text = f"{name} answers for cluster {view.cluster_id}, ours is {started.cluster_id}: this is a foreign cluster"
-        yield Lack(text, (name,))
+        yield UnmetCondition(text, (name,))
     ours = {pd.name: pd for pd in started.of_role(Role.PD)}
     theirs = {pd.name for pd in view.members}
     if foreign := sorted(theirs - ours.keys()):
         is_ours = started.cluster_id is not None and view.cluster_id == started.cluster_id
         text = f"{name} lists {_join(foreign)}, which we did not start"
-        yield Lack(text if is_ours else f"{text}: this is a foreign cluster", (name,))
+        yield UnmetCondition(text if is_ours else f"{text}: this is a foreign cluster", (name,))
     if missing := sorted(ours.keys() - theirs):
-        yield Lack(f"{name} does not list {_join(missing)}", (name, *missing))
+        yield UnmetCondition(f"{name} does not list {_join(missing)}", (name, *missing))
     for listed in view.members:
         if listed.name in ours and listed.client_urls and not _is_at(ours[listed.name].address, listed.client_urls):
             where = _join(listed.client_urls)
-            yield Lack(
+            yield UnmetCondition(
                 f"{name} knows {listed.name} at {where}, we started it at {ours[listed.name].address}", (listed.name,)
             )
     if not view.leader:
-        yield Lack(f"{name} knows no PD leader", (name,))
+        yield UnmetCondition(f"{name} knows no PD leader", (name,))
     elif view.leader not in ours:
-        yield Lack(f"{name} names {view.leader} as PD leader, which we did not start", (name,))
+        yield UnmetCondition(f"{name} names {view.leader} as PD leader, which we did not start", (name,))
 
 
-def _agreement_problems(views: dict[str, PdMembersSeen]) -> Iterable[Lack]:
+def _agreement_problems(views: dict[str, PdMembersSeen]) -> Iterable[UnmetCondition]:
     """PD members that answered, but not with one voice."""
     clusters = {name: view.cluster_id for name, view in views.items() if view.cluster_id}
     if len(set(clusters.values())) > 1:
         text = _join([f"{name} for {cluster}" for name, cluster in clusters.items()])
-        yield Lack(f"the PD members answer for different clusters: {text}", tuple(clusters))
+        yield UnmetCondition(f"the PD members answer for different clusters: {text}", tuple(clusters))
     leaders = {name: view.leader for name, view in views.items() if view.leader}
     if len(set(leaders.values())) > 1:
         text = _join([f"{name} says {leader}" for name, leader in leaders.items()])
-        yield Lack(f"the PD members name different leaders: {text}", tuple(leaders))
+        yield UnmetCondition(f"the PD members name different leaders: {text}", tuple(leaders))
 
 
-def _own_health_problems(observation: Observation, name: str) -> Iterable[Lack]:
+def _own_health_problems(observation: Observation, name: str) -> Iterable[UnmetCondition]:
     own = observation.answer(Probe.PD_SELF, name, SelfSeen)
     if own is not None and not own.healthy:
         reading = observation.reading(Probe.PD_SELF, name)
-        yield Lack(f"{name} says that it is not healthy{_because(own.text)}", (name,), reading=reading)
+        yield UnmetCondition(f"{name} says that it is not healthy{_because(own.text)}", (name,), reading=reading)
 
 
-def _health_list_problems(observation: Observation, name: str) -> Iterable[Lack]:
+def _health_list_problems(observation: Observation, name: str) -> Iterable[UnmetCondition]:
     """Problems of one PD in the health lists of the other PDs."""
     against: dict[str, list[str]] = {}
     for other in observation.started.of_role(Role.PD):
@@ -245,18 +247,18 @@ def _health_list_problems(observation: Observation, name: str) -> Iterable[Lack]
             against.setdefault(how, []).append(other.name)
     for how, reporters in against.items():
         reading = observation.reading(Probe.PD_HEALTH, reporters[0])
-        yield Lack(f"{name} {how} in the health list from {_join(reporters)}", (name,), reading=reading)
+        yield UnmetCondition(f"{name} {how} in the health list from {_join(reporters)}", (name,), reading=reading)
 
 
-def _timestamps(observation: Observation) -> Iterable[Lack]:
+def _timestamps(observation: Observation) -> Iterable[UnmetCondition]:
     seen = observation.answer_once(Probe.TIMESTAMPS, TimestampsSeen)
     yield from _unanswered_once(observation, (Probe.TIMESTAMPS,))
     if seen is not None and seen.second <= seen.first:
         text = f"timestamps do not increase: {seen.first} was followed by {seen.second}"
-        yield Lack(text, reading=observation.once(Probe.TIMESTAMPS))
+        yield UnmetCondition(text, reading=observation.once(Probe.TIMESTAMPS))
 
 
-def _stores_up(observation: Observation) -> Iterable[Lack]:
+def _stores_up(observation: Observation) -> Iterable[UnmetCondition]:
     members = observation.started.of_role(Role.TIKV)
     reading = observation.once(Probe.STORES)
     seen = observation.answer_once(Probe.STORES, StoresSeen)
@@ -268,38 +270,40 @@ def _stores_up(observation: Observation) -> Iterable[Lack]:
         own = observation.answer(Probe.STORE_SELF, member.name, SelfSeen)
         if own is not None and not own.healthy:
             text = f"{member.name} says that it is not healthy{_because(own.text)}"
-            yield Lack(text, (member.name,), reading=observation.reading(Probe.STORE_SELF, member.name))
+            yield UnmetCondition(text, (member.name,), reading=observation.reading(Probe.STORE_SELF, member.name))
     for store in seen.tiflash if seen is not None else ():
         if store.state != "Up" and not store.is_leaving:
-            yield Lack(f"{store.name} is {store.state}, not Up", (store.name,), reading=reading)
+            yield UnmetCondition(f"{store.name} is {store.state}, not Up", (store.name,), reading=reading)
     if not members:
-        yield Lack("no TiKV was started")
+        yield UnmetCondition("no TiKV was started")
 
 
 def _store_problems(
     observation: Observation, member: DeployedMember, listed: tuple[Reading, StoresSeen]
-) -> Iterable[Lack]:
+) -> Iterable[UnmetCondition]:
     """Problems in PD's entry for one started store."""
     reading, seen = listed
     name = member.name
     store = store_at(seen.stores, member.address)
     if store is None:
-        yield Lack(f"{name} is not registered with PD under {member.address}", (name,))
+        yield UnmetCondition(f"{name} is not registered with PD under {member.address}", (name,))
         return
     age_s = reading.answered_at - store.last_heartbeat
     if store.state != "Up":
-        yield Lack(f"{name} is {store.state}, not Up ({_heartbeat_words(store, age_s)})", (name,))
+        yield UnmetCondition(f"{name} is {store.state}, not Up ({_heartbeat_words(store, age_s)})", (name,))
         return
     process = observation.answer(Probe.PROCESS, name, DeployedMember)
     if process is None:
-        yield Lack(f"{name}: not known when its process started, so not whether its heartbeat is fresh", (name,), False)
+        yield UnmetCondition(
+            f"{name}: not known when its process started, so not whether its heartbeat is fresh", (name,), False
+        )
     elif store.last_heartbeat < process.began_at:
-        yield Lack(f"{name} is Up in PD's list, but has sent no heartbeat since it was started", (name,))
+        yield UnmetCondition(f"{name} is Up in PD's list, but has sent no heartbeat since it was started", (name,))
     if age_s < -CLOCK_SKEW_S:
         text = f"{name} is Up in PD's list by a heartbeat {-age_s:.0f} s ahead of this machine's clock"
-        yield Lack(f"{text}: not known whether it is fresh", (name,), False)
+        yield UnmetCondition(f"{text}: not known whether it is fresh", (name,), False)
     if age_s > observation.started.heartbeat_fresh_s:
-        yield Lack(f"{name} is Up in PD's list, but its {_heartbeat_words(store, age_s)}", (name,))
+        yield UnmetCondition(f"{name} is Up in PD's list, but its {_heartbeat_words(store, age_s)}", (name,))
 
 
 def has_too_few_replicas(observation: Observation) -> bool:
@@ -320,20 +324,22 @@ def _replica_counts(observation: Observation) -> tuple[int, int]:
     return sum(one.region_count for one in stores.stores if one.store_id in current), regions.count * replicas.count
 
 
-def _replicated(observation: Observation) -> Iterable[Lack]:
+def _replicated(observation: Observation) -> Iterable[UnmetCondition]:
     regions = observation.answer_once(Probe.REGION_COUNT, CountSeen)
     stores = observation.answer_once(Probe.STORES, StoresSeen)
-    yield from _unanswered_once(observation, PROBES_OF[Gate.REPLICATED])
+    yield from _unanswered_once(observation, PROBES_OF[HealthCheck.REPLICATED])
     if regions is not None and regions.count == 0:
-        yield Lack("PD knows no region yet", reading=observation.once(Probe.REGION_COUNT))
+        yield UnmetCondition("PD knows no region yet", reading=observation.once(Probe.REGION_COUNT))
     if regions is not None and stores is not None:
         reading = observation.once(Probe.STORES)
         leaders = sum(store.leader_count for store in stores.stores)
         if leaders < regions.count:
-            yield Lack(f"{regions.count - leaders} of {_regions(regions.count)} without a leader", reading=reading)
+            yield UnmetCondition(
+                f"{regions.count - leaders} of {_regions(regions.count)} without a leader", reading=reading
+            )
         peers, wanted = _replica_counts(observation)
         if peers < wanted:
-            yield Lack(f"{_regions(regions.count)} with {peers} of {wanted} replicas", reading=reading)
+            yield UnmetCondition(f"{_regions(regions.count)} with {peers} of {wanted} replicas", reading=reading)
             yield from _said_by(reading, _space_problems(observation, stores))
     is_counted = False
     for check in REGION_CHECKS:
@@ -342,44 +348,44 @@ def _replicated(observation: Observation) -> Iterable[Lack]:
             is_counted = True
             which = f" ({_join([str(region) for region in listed.regions])})" if listed.regions else ""
             text = f"{_regions(listed.count)}{which} with {_CHECK_WORDS[check]}"
-            yield Lack(text, reading=observation.once(check))
+            yield UnmetCondition(text, reading=observation.once(check))
     if not is_counted:  # the regions are read after the counts, and may show more
         late = late_by_pd(observation).items()
-        yield from (Lack(text, (name,), reading=observation.once(Probe.REGIONS)) for name, text in late)
+        yield from (UnmetCondition(text, (name,), reading=observation.once(Probe.REGIONS)) for name, text in late)
     yield from _replica_problems(observation)
 
 
-def _replica_problems(observation: Observation) -> Iterable[Lack]:
+def _replica_problems(observation: Observation) -> Iterable[UnmetCondition]:
     """What PD's counts do not show."""
     stores, current = observation.answer_once(Probe.STORES, StoresSeen), observation.store_names()
     for store in stores.stores if stores is not None else ():
         if store.region_count and store.store_id not in current:
             name = observation.started.name_at(store.address)
             text = f"{_regions(store.region_count)} with a replica on the store that {name} has replaced"
-            yield Lack(text, (name,), reading=observation.once(Probe.STORES))
+            yield UnmetCondition(text, (name,), reading=observation.once(Probe.STORES))
     for link in cut_links(observation):
-        yield Lack(link_text(link), link, reading=observation.reading(Probe.LINKS, link[0]))
+        yield UnmetCondition(link_text(link), link, reading=observation.reading(Probe.LINKS, link[0]))
     for (leader, name), text in lagging(observation).items():
-        yield Lack(text, (name,), reading=observation.reading(Probe.PROGRESS, leader))
+        yield UnmetCondition(text, (name,), reading=observation.reading(Probe.PROGRESS, leader))
     for reading in observation.each(Probe.LINKS, Probe.PROGRESS, Probe.SPACE):
         yield from _unanswered(observation, reading.member, (reading.probe,))
     if stores is not None and observation.once(Probe.REGIONS) is not None:
         yield from _unanswered_once(observation, (Probe.REGIONS,))
 
 
-def _space_problems(observation: Observation, stores: StoresSeen) -> Iterable[Lack]:
+def _space_problems(observation: Observation, stores: StoresSeen) -> Iterable[UnmetCondition]:
     """Why PD may be placing no replica: it passes over a store that is low on space."""
     names = {member.address: member.name for member in observation.started.of_role(Role.TIKV)}
     for store in stores.stores:
         if store.is_low_on_space:
             name = names.get(store.address, store.address)
             left = f"{store.available / store.capacity:.0%}"
-            yield Lack(
+            yield UnmetCondition(
                 f"{name} is low on space ({left} left): PD places no replica there below {LOW_SPACE:.0%}", (name,)
             )
 
 
-def _data_path(observation: Observation) -> Iterable[Lack]:
+def _data_path(observation: Observation) -> Iterable[UnmetCondition]:
     yield from _unanswered_once(observation, (Probe.DATA_PATH,))
     named = set[str]()  # one sentence for each store
     for reading in observation.each(Probe.DATA_PATH, Probe.LEADER_WRITE):
@@ -390,24 +396,24 @@ def _data_path(observation: Observation) -> Iterable[Lack]:
             named.add(seen.store)
             at = f" at {seen.store}" if seen.store else ""
             text = f"{seen.step} of a key in region {seen.region_id}{at}: {seen.reason}"
-            yield Lack(text, (seen.store,) if seen.store else (), reading=reading)
+            yield UnmetCondition(text, (seen.store,) if seen.store else (), reading=reading)
         elif reading.failure is not None:
             named.add(reading.failure.member)
             if reading.probe is Probe.LEADER_WRITE:
                 text = f"{reading.member} leads regions and took no write: {reading.failure.text}"
-                yield Lack(text, (reading.member,), False, reading)
+                yield UnmetCondition(text, (reading.member,), False, reading)
     for name, text in full_in_effect(observation).items():
         if name not in named:
-            yield Lack(text, (name,), reading=observation.reading(Probe.SPACE, name))
+            yield UnmetCondition(text, (name,), reading=observation.reading(Probe.SPACE, name))
 
 
-_RULES: dict[Gate, Callable[[Observation], Iterable[Lack]]] = {
-    Gate.PROCESSES: _processes,
-    Gate.PD_QUORUM: _pd_quorum,
-    Gate.TIMESTAMPS: _timestamps,
-    Gate.STORES_UP: _stores_up,
-    Gate.REPLICATED: _replicated,
-    Gate.DATA_PATH: _data_path,
+_RULES: dict[HealthCheck, Callable[[Observation], Iterable[UnmetCondition]]] = {
+    HealthCheck.PROCESSES: _processes,
+    HealthCheck.PD_QUORUM: _pd_quorum,
+    HealthCheck.TIMESTAMPS: _timestamps,
+    HealthCheck.STORES_UP: _stores_up,
+    HealthCheck.REPLICATED: _replicated,
+    HealthCheck.DATA_PATH: _data_path,
 }
 
 
@@ -418,13 +424,13 @@ def _data_path_summary(seen: Observation) -> str:
     return f"a key was read; {NOT_WRITTEN}" + (f": {reason}" if reason else "")
 
 
-_FOUND: dict[Gate, Callable[[Observation], str]] = {
-    Gate.PROCESSES: lambda seen: f"{_all(seen.started.members)} members run{_restarts(seen)}",
-    Gate.PD_QUORUM: lambda seen: f"{_all(seen.started.of_role(Role.PD))} PD healthy, leader {_leader(seen)}",
-    Gate.TIMESTAMPS: lambda seen: "PD grants increasing timestamps",
-    Gate.STORES_UP: lambda seen: f"{_all(seen.started.of_role(Role.TIKV))} stores Up",
-    Gate.REPLICATED: lambda seen: f"every region has {_replicas(seen)} and a leader",
-    Gate.DATA_PATH: _data_path_summary,
+_FOUND: dict[HealthCheck, Callable[[Observation], str]] = {
+    HealthCheck.PROCESSES: lambda seen: f"{_all(seen.started.members)} members run{_restarts(seen)}",
+    HealthCheck.PD_QUORUM: lambda seen: f"{_all(seen.started.of_role(Role.PD))} PD healthy, leader {_leader(seen)}",
+    HealthCheck.TIMESTAMPS: lambda seen: "PD grants increasing timestamps",
+    HealthCheck.STORES_UP: lambda seen: f"{_all(seen.started.of_role(Role.TIKV))} stores Up",
+    HealthCheck.REPLICATED: lambda seen: f"every region has {_replicas(seen)} and a leader",
+    HealthCheck.DATA_PATH: _data_path_summary,
 }
 
 _CHECK_WORDS = {
@@ -445,29 +451,31 @@ def exit_words(seen: DeployedMember) -> str:
     return f"is not running: it {how_ended(seen.exit)}" if seen.exit is not None else "is not running"
 
 
-def _unanswered(observation: Observation, member: str, probes: Iterable[Probe]) -> Iterable[Lack]:
+def _unanswered(observation: Observation, member: str, probes: Iterable[Probe]) -> Iterable[UnmetCondition]:
     """The questions that one member was not asked or did not answer; probes that failed in the same way make one
     sentence."""
     for failure, failed in _unanswered_by_failure([(probe, observation.reading(probe, member)) for probe in probes]):
         if failure is None:
-            yield Lack(f"{member} was not asked yet ({_join(failed)})", (member,), is_broken=False, is_asked=False)
+            yield UnmetCondition(
+                f"{member} was not asked yet ({_join(failed)})", (member,), is_broken=False, is_asked=False
+            )
         else:
             text = f"{member} gave no answer ({_join(failed)}): {failure.text}"
-            yield Lack(text, (member,), False, observation.reading(failed[0], member))
+            yield UnmetCondition(text, (member,), False, observation.reading(failed[0], member))
 
 
-def _unanswered_once(observation: Observation, probes: Iterable[Probe]) -> Iterable[Lack]:
+def _unanswered_once(observation: Observation, probes: Iterable[Probe]) -> Iterable[UnmetCondition]:
     """The same for the probes that are asked once per cluster."""
     for failure, failed in _unanswered_by_failure([(probe, observation.once(probe)) for probe in probes]):
         if failure is None:
-            yield Lack(f"not known ({_join(failed)}): not asked yet", is_broken=False, is_asked=False)
+            yield UnmetCondition(f"not known ({_join(failed)}): not asked yet", is_broken=False, is_asked=False)
             continue
         reading = observation.once(failed[0])
         members = (reading.member,) if reading is not None and reading.member else ()
-        yield Lack(f"not known ({_join(failed)}): {failure.text}", members, False, reading)
+        yield UnmetCondition(f"not known ({_join(failed)}): {failure.text}", members, False, reading)
 
 
-def _said_by(reading: Reading | None, lacks: Iterable[Lack]) -> Iterable[Lack]:
+def _said_by(reading: Reading | None, lacks: Iterable[UnmetCondition]) -> Iterable[UnmetCondition]:
     """The same lacks, with the reading that they were found in."""
     return (replace(lack, reading=reading) for lack in lacks)
 

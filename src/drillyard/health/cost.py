@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 
-from drillyard.health.outage import Gap
+from drillyard.health.outage import ServiceGap
 
 SLOW_MS = 500.0  # an operation that takes longer is worth a word
 
@@ -57,7 +57,7 @@ class MeasuredCost:
         return f"{text}; the slowest took {(self.slowest_ms or 0) / 1000:.1f} s." if is_slow else f"{text}."
 
 
-def cost_of(begins: float, ends: float, gaps: Iterable[Gap], load: Sequence[LoadSecond]) -> MeasuredCost:
+def cost_of(begins: float, ends: float, gaps: Iterable[ServiceGap], load: Sequence[LoadSecond]) -> MeasuredCost:
     """Of the time from `begins` to `ends`; a gap that is not over lasts until then."""
     inside = [gap for gap in gaps if gap.begins <= ends and (gap.ends is None or gap.ends >= begins)]
     spans = sorted((gap.begins, gap.begins + gap.length_s) for gap in inside)

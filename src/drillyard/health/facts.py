@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 
-from drillyard.health.checks import Readiness, Status
+from drillyard.health.checks import CheckStatus, Readiness
 from drillyard.health.exits import EndedMember
 from drillyard.health.log_lines import logged_at, of_last_run
 from drillyard.model.member import DeployedMember
@@ -104,6 +104,6 @@ class Facts:
 
     def named(self) -> tuple[str, ...]:
         """The members that keep a gate closed; who was not asked yet does not."""
-        closed = (verdict for verdict in self.readiness.verdicts if verdict.status is not Status.HOLDS)
+        closed = (verdict for verdict in self.readiness.verdicts if verdict.status is not CheckStatus.HOLDS)
         lacks = (lack for verdict in closed for lack in verdict.lacks if lack.is_asked)
         return tuple(dict.fromkeys(name for lack in lacks for name in lack.members))

@@ -56,7 +56,7 @@ SILENT_S = 5.0  # a running member that answers nothing for so long is down
 SLOW_S = 0.5  # a write that takes longer is slow
 
 
-class Change(StrEnum):
+class IncidentChange(StrEnum):
     OPENED = "opened"
     CLOSED = "closed"
 
@@ -90,7 +90,7 @@ class Incident:
 @dataclass(frozen=True, slots=True)
 class IncidentEvent:
     at: float
-    change: Change
+    change: IncidentChange
     incident: Incident
 
 
@@ -123,13 +123,13 @@ class OpenIncidents:
             elif key not in cleared or at <= known.last:
                 incidents[key] = known
             elif known.is_open:
-                closed.append(IncidentEvent(at, Change.CLOSED, replace(known, last=at)))
+                closed.append(IncidentEvent(at, IncidentChange.CLOSED, replace(known, last=at)))
         for key, finding in findings.items():
             known = incidents.get(key) or Incident(finding, at, at)
             lasts = at - known.first >= _patience_s(finding)
             if lasts and not known.is_open:
                 known = replace(known, is_open=True)
-                opened.append(IncidentEvent(at, Change.OPENED, known))
+                opened.append(IncidentEvent(at, IncidentChange.OPENED, known))
             incidents[key] = known
         return OpenIncidents(incidents), (*opened, *closed)
 

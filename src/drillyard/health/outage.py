@@ -38,7 +38,7 @@ UP = "Up"
 
 
 @dataclass(frozen=True, slots=True)
-class Strike:
+class Disruption:
     """The operation: on which member, and from when until when."""
 
     member: str
@@ -51,13 +51,13 @@ class Strike:
 class WatchedChanges:
     """The operation, the changes in PD's answers, and until when both were watched."""
 
-    strike: Strike
+    strike: Disruption
     changes: tuple[PdChange, ...]
     until: float
 
 
 @dataclass(frozen=True, slots=True)
-class Gap:
+class ServiceGap:
     """Between two acknowledgements. `ends` is None when the watch ended first."""
 
     begins: float
@@ -69,7 +69,7 @@ class Gap:
 
 
 @dataclass(frozen=True, slots=True)
-class Move:
+class LeaderMove:
     at: float
     before: str
     after: str
@@ -80,11 +80,11 @@ class Outage:
     """The measurements of one outage client for one operation. `region_id` is 0 for timestamps."""
 
     region_id: int
-    gap: Gap | None  # the outage; None: none was seen
-    further: tuple[Gap, ...]  # the other interruptions
+    gap: ServiceGap | None  # the outage; None: none was seen
+    further: tuple[ServiceGap, ...]  # the other interruptions
     longest_s: float  # of all gaps, interruptions or not
     noticed: PdChange | None  # None: not while it was watched
-    moved: Move | None
+    moved: LeaderMove | None
     lost: int | None  # acknowledgements that proved wrong; None: nothing was read since
     is_steady: bool
 
@@ -139,7 +139,7 @@ def is_steady(history: Sequence[Attempt], since: float) -> bool:
     return False
 
 
-def noticed(region_id: int, strike: Strike, changes: Iterable[PdChange]) -> PdChange | None:
+def noticed(region_id: int, strike: Disruption, changes: Iterable[PdChange]) -> PdChange | None:
     """The first word of PD by which the operation shows. `region_id` 0: of what concerns no region."""
     for change in changes:
         if change.at > strike.asked_at and _shows(change, region_id, strike):
@@ -147,7 +147,7 @@ def noticed(region_id: int, strike: Strike, changes: Iterable[PdChange]) -> PdCh
     return None
 
 
-def _shows(change: PdChange, region_id: int, strike: Strike) -> bool:
+def _shows(change: PdChange, region_id: int, strike: Disruption) -> bool:
     match change.word:
         case PdChangeKind.REGION_LEADER:
             return change.subject == str(region_id) and change.before == strike.member
@@ -160,7 +160,7 @@ def _shows(change: PdChange, region_id: int, strike: Strike) -> bool:
 # --- gaps ------------------------------------------------------------------------------------------------------------
 
 
-def interruptions(history: Sequence[Attempt], until: float) -> tuple[Gap, ...]:
+def interruptions(history: Sequence[Attempt], until: float) -> tuple[ServiceGap, ...]:
     """Those in a history that was watched until then, from its first acknowledgement on."""
     first = next((attempt for attempt in history if is_service(attempt)), None)
     return tuple(gap for gap in _gaps(history, first.ended, until) if gap.failures) if first is not None else ()
@@ -171,7 +171,7 @@ def is_service(attempt: Attempt) -> bool:
     return attempt.act is not AttemptKind.READ and attempt.result is AttemptResult.OK
 
 
-def _gaps(history: Sequence[Attempt], asked_at: float, watched_until: float) -> list[Gap]:
+def _gaps(history: Sequence[Attempt], asked_at: float, watched_until: float) -> list[ServiceGap]:
     """Every gap that was not over when the operation was asked for; the last one ends with the watch."""
     good = [attempt for attempt in history if is_service(attempt)]
     if not good or good[0].ended > asked_at:
@@ -187,13 +187,13 @@ def _gaps(history: Sequence[Attempt], asked_at: float, watched_until: float) -> 
         failures = bisect_left(begins, until) - bisect_left(begins, before.ended)
         came = after.member if after is not None else ""
         closed_at = after.ended if after is not None else None
-        gaps.append(Gap(before.ended, closed_at, until - before.ended, failures, before.member, came))
+        gaps.append(ServiceGap(before.ended, closed_at, until - before.ended, failures, before.member, came))
     if gaps[-1].ends is None and not gaps[-1].failures and len(gaps) > 1:
         gaps.pop()  # the watch ended between two acknowledgements
     return gaps
 
 
-def _outage(gaps: Iterable[Gap]) -> tuple[Gap | None, tuple[Gap, ...]]:
+def _outage(gaps: Iterable[ServiceGap]) -> tuple[ServiceGap | None, tuple[ServiceGap, ...]]:
     """The longest interruption, and the others."""
     interruptions = [gap for gap in gaps if gap.failures]
     if not interruptions:
@@ -202,20 +202,20 @@ def _outage(gaps: Iterable[Gap]) -> tuple[Gap | None, tuple[Gap, ...]]:
     return longest, tuple(gap for gap in interruptions if gap is not longest)
 
 
-def _move(region_id: int, watch: WatchedChanges) -> Move | None:
+def _move(region_id: int, watch: WatchedChanges) -> LeaderMove | None:
     """Where the leader went, by PD's word."""
     for change in watch.changes:
         is_of_region = change.word is PdChangeKind.REGION_LEADER and change.subject == str(region_id)
         if is_of_region and change.at > watch.strike.asked_at:
-            return Move(change.at, change.before, change.after)
+            return LeaderMove(change.at, change.before, change.after)
     return None
 
 
-def _between(outage: Gap | None) -> Move | None:
+def _between(outage: ServiceGap | None) -> LeaderMove | None:
     """And by who acknowledged before and after."""
     if outage is None or outage.ends is None or outage.left == outage.came:
         return None
-    return Move(outage.ends, outage.left, outage.came)
+    return LeaderMove(outage.ends, outage.left, outage.came)
 
 
 # --- what was acknowledged and is not there --------------------------------------------------------------------------

@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Any, Protocol
 
 from drillyard.health.causes.cause import Cause
-from drillyard.health.checks import NOT_WRITTEN, Gate, Readiness, Status, exit_words
+from drillyard.health.checks import NOT_WRITTEN, CheckStatus, HealthCheck, Readiness, exit_words
 from drillyard.health.survivability import Survivability, survivability_of
 from drillyard.model.deployment import Deployment, Network, TiFlashStore
 from drillyard.model.deployment import name_option as name_option
@@ -41,7 +41,7 @@ from drillyard.model.topology import Role
 PAGE = "index.html"  # of an evidence bundle
 
 
-class Ending(StrEnum):
+class ReportOutcome(StrEnum):
     """How a flow ended. Faces map each to an exit code."""
 
     OK = "ok"
@@ -53,7 +53,7 @@ class Ending(StrEnum):
     WRITES_LOST = "writes-lost"
 
 
-class Happened(Enum):
+class EventKind(Enum):
     """The subject of an entry of the time line."""
 
     OTHER = "other"
@@ -65,18 +65,18 @@ class Happened(Enum):
 
 
 @dataclass(frozen=True, slots=True)
-class Entry:
+class TimelineEntry:
     """One line of the time line."""
 
     at: float
     text: str
     member: str = ""
     gate: str = ""
-    what: Happened = Happened.OTHER
+    what: EventKind = EventKind.OTHER
 
 
 @dataclass(frozen=True, slots=True)
-class Picture:
+class ClusterStatus:
     """A deployment at one instant: its processes, what was read, and the verdicts over it."""
 
     deployment: Deployment
@@ -85,27 +85,27 @@ class Picture:
     elapsed_s: float
 
 
-class Listener(Protocol):
+class ProgressListener(Protocol):
     """The receiver of a flow's progress: each observation, each entry of the time line, and what is known of a flow
     that was interrupted and so returns nothing."""
 
-    def see(self, picture: Picture) -> None: ...
+    def see(self, picture: ClusterStatus) -> None: ...
 
-    def hear(self, entry: Entry) -> None: ...
+    def hear(self, entry: TimelineEntry) -> None: ...
 
-    def cut_short(self, trouble: Trouble) -> None: ...
+    def cut_short(self, trouble: Problem) -> None: ...
 
 
 class Silence:
     """Nobody listens."""
 
-    def see(self, picture: Picture) -> None:
+    def see(self, picture: ClusterStatus) -> None:
         pass
 
-    def hear(self, entry: Entry) -> None:
+    def hear(self, entry: TimelineEntry) -> None:
         pass
 
-    def cut_short(self, trouble: Trouble) -> None:
+    def cut_short(self, trouble: Problem) -> None:
         pass
 
 
@@ -143,7 +143,7 @@ class MemberRow:
 
 
 @dataclass(frozen=True, slots=True)
-class GateRow:
+class HealthCheckRow:
     """The verdict of one gate: `status` is holds, violated or unknown; `members` are those that keep it closed;
     `open_after_s` is when it opened in this wait."""
 
@@ -162,7 +162,7 @@ class GateRow:
 
 
 @dataclass(frozen=True, slots=True)
-class Saved:
+class SavedEvidence:
     """The directory of a bundle, or why there is none."""
 
     text: str
@@ -170,10 +170,10 @@ class Saved:
 
 
 @dataclass(frozen=True, slots=True)
-class Trouble:
+class Problem:
     """Why a flow did not end well, and what to do: everything a person needs to go on from here."""
 
-    ending: Ending
+    ending: ReportOutcome
     text: str
     gate: str = ""
     lacks: tuple[str, ...] = ()
@@ -189,7 +189,7 @@ class Trouble:
     is_saved: bool = False  # `evidence` is a directory and not the reason why there is none
     is_log_telling: bool = True  # the log lines may say more than the cause
 
-    def with_evidence(self, saved: Saved) -> Trouble:
+    def with_evidence(self, saved: SavedEvidence) -> Problem:
         return replace(self, evidence=saved.text, is_saved=saved.is_saved)
 
 
@@ -199,9 +199,9 @@ class Report:
 
     deployment: str
     runtime: str
-    ending: Ending
+    ending: ReportOutcome
     is_ready: bool
-    gates: tuple[GateRow, ...]
+    gates: tuple[HealthCheckRow, ...]
     members: tuple[MemberRow, ...]
     pd_endpoints: tuple[str, ...]
     network: Network | None = None  # None: the members listen on this machine itself
@@ -209,8 +209,8 @@ class Report:
     cluster_id: int = 0
     proven: str = ""
     elapsed_s: float = 0.0
-    timeline: tuple[Entry, ...] = ()
-    trouble: Trouble | None = None
+    timeline: tuple[TimelineEntry, ...] = ()
+    trouble: Problem | None = None
     survivability: Survivability | None = None  # None: a wait that ended before all gates were open did not ask
     were_writes_tried: bool = True  # False: `is_ready` is proven for reads alone
     tiflash: tuple[TiFlashStore, ...] = ()
@@ -269,7 +269,7 @@ class ResetReport:
     evidence: str = ""  # of an unexpected exit, saved before the reset
 
     @property
-    def ending(self) -> Ending:
+    def ending(self) -> ReportOutcome:
         return self.report.ending
 
 
@@ -282,13 +282,15 @@ class ProofReport:
     checks: tuple[tuple[str, bool], ...] = field(default=())
 
     @property
-    def ending(self) -> Ending:
-        if self.report.ending is not Ending.OK:
+    def ending(self) -> ReportOutcome:
+        if self.report.ending is not ReportOutcome.OK:
             return self.report.ending
-        return Ending.OK if self.down is not None and self.down.is_clean else Ending.NOT_CLEAN
+        return ReportOutcome.OK if self.down is not None and self.down.is_clean else ReportOutcome.NOT_CLEAN
 
 
-def report_of(picture: Picture, timeline: Iterable[Entry], opened: dict[Gate, float], ending: Ending) -> Report:
+def report_of(
+    picture: ClusterStatus, timeline: Iterable[TimelineEntry], opened: dict[HealthCheck, float], ending: ReportOutcome
+) -> Report:
     """The records for one picture. `opened` says how many seconds after the start each gate opened."""
     deployment, observation = picture.deployment, picture.observation
     members = member_rows(deployment, observation)
@@ -312,12 +314,12 @@ def report_of(picture: Picture, timeline: Iterable[Entry], opened: dict[Gate, fl
     )
 
 
-def gate_rows(readiness: Readiness, opened: dict[Gate, float]) -> tuple[GateRow, ...]:
+def gate_rows(readiness: Readiness, opened: dict[HealthCheck, float]) -> tuple[HealthCheckRow, ...]:
     rows = []
     for verdict in readiness.verdicts:
         lacks = tuple(lack.text for lack in verdict.lacks)
-        after_s = opened.get(verdict.gate) if verdict.status is Status.HOLDS else None
-        row = GateRow(verdict.gate.value, verdict.status.value, lacks, verdict.members, verdict.found, after_s)
+        after_s = opened.get(verdict.gate) if verdict.status is CheckStatus.HOLDS else None
+        row = HealthCheckRow(verdict.gate.value, verdict.status.value, lacks, verdict.members, verdict.found, after_s)
         rows.append(replace(row, is_waiting=verdict.is_waiting))
     return tuple(rows)
 
@@ -354,13 +356,13 @@ def cause_record(cause: Cause) -> dict[str, Any]:
     return {"name": cause.name, "text": cause.text, "data": cause.data, "mend": cause.fix, "members": members}
 
 
-def started_entry(member: str, at: float, pid: int | None) -> Entry:
-    return Entry(at, f"{member} started{pid_words(pid)}", member, what=Happened.MEMBER_STARTED)
+def started_entry(member: str, at: float, pid: int | None) -> TimelineEntry:
+    return TimelineEntry(at, f"{member} started{pid_words(pid)}", member, what=EventKind.MEMBER_STARTED)
 
 
-def ended_entry(member: str, end: Exit) -> Entry:
-    what = Happened.MEMBER_STOPPED if end.asked else Happened.MEMBER_FELL
-    return Entry(end.at, f"{member} ended: {end}", member, what=what)
+def ended_entry(member: str, end: Exit) -> TimelineEntry:
+    what = EventKind.MEMBER_STOPPED if end.asked else EventKind.MEMBER_FELL
+    return TimelineEntry(end.at, f"{member} ended: {end}", member, what=what)
 
 
 def pid_words(pid: int | None) -> str:

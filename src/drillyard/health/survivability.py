@@ -64,7 +64,7 @@ UNREAD = "regions that were not checked may have no replica to spare"
 
 
 @dataclass(frozen=True, slots=True)
-class Quorums:
+class LostQuorums:
     """Quorums that are missing or would be: PD's own, or those of so many regions, of which the first are named.
     `because` says who does not count already, or that there is nothing to spare."""
 
@@ -74,24 +74,24 @@ class Quorums:
 
 
 @dataclass(frozen=True, slots=True)
-class Loss:
+class CriticalMember:
     """A member that must not fail now, and the quorums that would be lost with it."""
 
     member: str
-    breaks: Quorums
+    breaks: LostQuorums
 
 
 @dataclass(frozen=True, slots=True)
-class Margin:
+class FailureTolerance:
     """The failures that one role tolerates. `may_fail` is None when it is not known; `unknown` says what is not. `lost`
     are the quorums that are missing, `short` those that are there only with replicas that still catch up. `others` are
     the members that are there and may fail, one of them. `is_pd_silent`: nothing is known because no PD answers."""
 
     role: Role
     may_fail: int | None
-    critical: tuple[Loss, ...] = ()
-    lost: Quorums = Quorums()
-    short: Quorums = Quorums()
+    critical: tuple[CriticalMember, ...] = ()
+    lost: LostQuorums = LostQuorums()
+    short: LostQuorums = LostQuorums()
     unknown: tuple[str, ...] = ()
     others: tuple[str, ...] = ()
     is_pd_silent: bool = False
@@ -107,13 +107,13 @@ class Survivability:
     """The failures that a cluster tolerates. `regions` is how many were checked, `is_complete` whether those are
     all."""
 
-    pd: Margin
-    tikv: Margin
+    pd: FailureTolerance
+    tikv: FailureTolerance
     regions: int = 0
     is_complete: bool = True
     has_all_links: bool = True
 
-    def of(self, role: Role) -> Margin:
+    def of(self, role: Role) -> FailureTolerance:
         return self.pd if role is Role.PD else self.tikv
 
     def is_known(self, role: Role) -> bool:
@@ -192,14 +192,16 @@ class _Group:
         return self.has_quorum(self.hoped | behind)
 
 
-def _margin_of(role: Role, groups: Sequence[_Group], there: Iterable[str], unknown: tuple[str, ...] = ()) -> Margin:
+def _margin_of(
+    role: Role, groups: Sequence[_Group], there: Iterable[str], unknown: tuple[str, ...] = ()
+) -> FailureTolerance:
     """The failures that the members that are `there` tolerate, when these quorums are to be kept."""
     best = _outcome_of([(group, group.hoped) for group in groups])
     worst = _outcome_of([(group, group.sure) for group in groups])
-    return Margin(
+    return FailureTolerance(
         role=role,
         may_fail=best.may_fail if best.may_fail == worst.may_fail else None,
-        critical=tuple(Loss(member, _quorums(broken)) for member, broken in sorted(best.critical.items())),
+        critical=tuple(CriticalMember(member, _quorums(broken)) for member, broken in sorted(best.critical.items())),
         lost=_quorums([group for group in best.lost if not group.is_short]),
         short=_quorums([group for group in best.lost if group.is_short]),
         unknown=() if best == worst else unknown,
@@ -207,7 +209,7 @@ def _margin_of(role: Role, groups: Sequence[_Group], there: Iterable[str], unkno
     )
 
 
-def _with_doubts(margin: Margin, doubts: Iterable[str]) -> Margin:
+def _with_doubts(margin: FailureTolerance, doubts: Iterable[str]) -> FailureTolerance:
     reasons = tuple(dict.fromkeys(doubts))[:MOST_NAMED]
     if not reasons:
         return margin
@@ -242,10 +244,10 @@ def _outcome_of(votes: Sequence[tuple[_Group, frozenset[str]]]) -> _Outcome:
     return outcome
 
 
-def _quorums(groups: Sequence[_Group]) -> Quorums:
+def _quorums(groups: Sequence[_Group]) -> LostQuorums:
     regions = sorted(region for group in groups for region in group.regions)
     count = sum(max(1, len(group.regions)) for group in groups)
-    return Quorums(count, tuple(regions[:MOST_NAMED]), _because(groups))
+    return LostQuorums(count, tuple(regions[:MOST_NAMED]), _because(groups))
 
 
 def _because(groups: Sequence[_Group]) -> str:
@@ -272,10 +274,10 @@ def _because(groups: Sequence[_Group]) -> str:
 # --- PD --------------------------------------------------------------------------------------------------------------
 
 
-def _margin_of_pd(observation: Observation) -> Margin:
+def _margin_of_pd(observation: Observation) -> FailureTolerance:
     voters = _pd_voters(observation)
     if not voters:
-        return Margin(Role.PD, None, unknown=("no PD was started",))
+        return FailureTolerance(Role.PD, None, unknown=("no PD was started",))
     processes = {name: _unusable_process(observation, name) for name in voters}
     unusable = {name: process for name, process in processes.items() if process is not None}
     own = {name: observation.answer(Probe.PD_SELF, name, SelfSeen) for name in voters if name not in unusable}
@@ -336,17 +338,17 @@ class _Store:
     is_known: bool = True
 
 
-def _margin_of_tikv(observation: Observation) -> Margin:
+def _margin_of_tikv(observation: Observation) -> FailureTolerance:
     listed = observation.once(Probe.STORES)
     regions = observation.answer_once(Probe.REGIONS, RegionsSeen)
     if listed is None or not isinstance(listed.answer, StoresSeen) or regions is None:
         if _is_pd_silent(observation):
-            return Margin(Role.TIKV, None, unknown=(NO_PD_ANSWERS,), is_pd_silent=True)
+            return FailureTolerance(Role.TIKV, None, unknown=(NO_PD_ANSWERS,), is_pd_silent=True)
         readings = (observation.once(probe) for probe in (Probe.STORES, Probe.REGIONS))
         why = next(filter(None, map(_why_silent, readings)), "PD was not asked")
-        return Margin(Role.TIKV, None, unknown=(why,))
+        return FailureTolerance(Role.TIKV, None, unknown=(why,))
     if not regions.regions:
-        return Margin(Role.TIKV, None, unknown=("PD knows no region yet",))
+        return FailureTolerance(Role.TIKV, None, unknown=("PD knows no region yet",))
     stores = _stores(observation, listed.answer, listed.answered_at)
     unknown = [
         _why_silent(observation.reading(Probe.STORE_SELF, one.name)) or f"it is not known whether {one.name} runs"
@@ -367,7 +369,7 @@ def _margin_of_tikv(observation: Observation) -> Margin:
     return _with_doubts(margin, _doubts(observation, running | (unread_holders(observation) & set(there))))
 
 
-def _with_unread(margin: Margin, observation: Observation, stores: Collection[_Store]) -> Margin:
+def _with_unread(margin: FailureTolerance, observation: Observation, stores: Collection[_Store]) -> FailureTolerance:
     """A region that was not read may have its replicas on any stores. It is like the others only while all stores with
     replicas count, all links work, and PD's counts show no region with a missing or a late replica."""
     holders = unread_holders(observation)
@@ -495,11 +497,11 @@ def _lines(seen: Survivability) -> Iterable[Line]:
         yield "", "only three links of each store were checked"
 
 
-def _failures(margin: Margin) -> str:
+def _failures(margin: FailureTolerance) -> str:
     return f"{margin.may_fail} {margin.role.title} failure{'' if margin.may_fail == 1 else 's'}"
 
 
-def _lines_of(margin: Margin) -> Iterable[Line]:
+def _lines_of(margin: FailureTolerance) -> Iterable[Line]:
     title, lost, short = margin.role.title, margin.lost, margin.short
     if margin.may_fail:
         yield TOLERATES, _failures(margin)
@@ -516,9 +518,9 @@ def _lines_of(margin: Margin) -> Iterable[Line]:
         yield "", f"unknown for the other {title}: {'; '.join(margin.unknown)}"
 
 
-def _lines_of_losses(margin: Margin) -> Iterable[Line]:
+def _lines_of_losses(margin: FailureTolerance) -> Iterable[Line]:
     title = margin.role.title
-    alike: dict[Quorums, list[str]] = {}
+    alike: dict[LostQuorums, list[str]] = {}
     for loss in margin.critical:
         alike.setdefault(loss.breaks, []).append(loss.member)
     found = [(breaks, _loss_words(margin.role, members, breaks)) for breaks, members in alike.items()]
@@ -535,12 +537,12 @@ def _lines_of_losses(margin: Margin) -> Iterable[Line]:
         yield TOLERATES, f"the failure of 1 other {title}"
 
 
-def _loss_words(role: Role, members: Sequence[str], breaks: Quorums) -> str:
+def _loss_words(role: Role, members: Sequence[str], breaks: LostQuorums) -> str:
     would_lose = "would lose its quorum" if breaks.count == 1 else "would lose their quorums"
     return f"without {_listed(members, 'or')}, {_whose(role, breaks)} {would_lose}"
 
 
-def _whose(role: Role, quorums: Quorums) -> str:
+def _whose(role: Role, quorums: LostQuorums) -> str:
     return role.title if role is Role.PD else _named(quorums.count, quorums.regions)
 
 

@@ -19,11 +19,11 @@ from typing import Any
 
 import pytest
 
-from drillyard.api import NotReady, SyncCluster, Wanted, cluster_sync
+from drillyard.api import ClusterOptions, NotReady, SyncCluster, cluster_sync
 from drillyard.api.blocking import down_orphans_sync
 from drillyard.api.options import new_name
 from drillyard.errors import EvidenceLost, NoSuchDeployment, RuntimeRefusal
-from drillyard.health.report import Ending, Report, Silence, Trouble
+from drillyard.health.report import Problem, Report, ReportOutcome, Silence
 from drillyard.inputs.quantities import timeout
 from drillyard.model.deployment import name_option
 from drillyard.model.topology import TopologyError
@@ -105,14 +105,14 @@ class Clusters:
             if done.evidence:
                 self._note(f"{name}: a member had ended unexpectedly before {test}{_evidence(done.evidence)}")
             is_scaled = _members(done.report) != begun.members
-            if done.ending is Ending.OK:
+            if done.ending is ReportOutcome.OK:
                 return "other members" if is_scaled else ""
             why = _trouble_words(done.report.trouble)
         self._note(f"{name} could not be reset before {test} and is replaced by a new cluster: {why}")
         return why
 
     def _begin(self, test: str, options: Mapping[str, Any]) -> _Begun:
-        known = [field.name for field in fields(Wanted)]
+        known = [field.name for field in fields(ClusterOptions)]
         for name in options:
             if name not in known:
                 pytest.fail(f"tikv_cluster_options: {name!r} is no option; there are {', '.join(known)}", pytrace=False)
@@ -169,7 +169,7 @@ class _Begun:
 
     @property
     def timeout_s(self) -> float:
-        return timeout(self.options.get("timeout_s", Wanted().timeout_s), "timeout_s")
+        return timeout(self.options.get("timeout_s", ClusterOptions().timeout_s), "timeout_s")
 
 
 class _CutShortListener(Silence):
@@ -178,7 +178,7 @@ class _CutShortListener(Silence):
     def __init__(self, note: Note) -> None:
         self._note = note
 
-    def cut_short(self, trouble: Trouble) -> None:
+    def cut_short(self, trouble: Problem) -> None:
         self._note(_trouble_words(trouble))
 
 
@@ -217,7 +217,7 @@ def _members(report: Report | None) -> tuple[str, ...]:
     return tuple(row.name for row in report.members) if report is not None else ()
 
 
-def _trouble_words(trouble: Trouble | None) -> str:
+def _trouble_words(trouble: Problem | None) -> str:
     return "" if trouble is None else f"{trouble.text}{_evidence(trouble.evidence)}"
 
 

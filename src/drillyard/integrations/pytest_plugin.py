@@ -58,7 +58,7 @@ def pytest_configure(config: pytest.Config) -> None:
 
 
 def _options_of(config: pytest.Config) -> dict[str, Any]:
-    """The requested values, by the fields of `Wanted`; the others are left out."""
+    """The requested values, by the fields of `ClusterOptions`; the others are left out."""
     found: dict[str, Any] = {}
     for one in WANTED:
         name = one.name

@@ -4,8 +4,12 @@ plan.py: what is wanted   process.py: its process   control.py: the same from Py
 properties, operations, distributions, records: PURE, YCSB   bank, registers: PURE, who judges   history, verdict: files
 """
 
-from drillyard.load.control import Line, LoadEnd, LoadFailed, Running, running
+from drillyard import released
+from drillyard.load.control import Line, LoadFailed, LoadResult, RunningLoad, running
 from drillyard.load.plan import LoadPlan
 from drillyard.load.properties import BadPlan
 
-__all__ = ["BadPlan", "Line", "LoadEnd", "LoadFailed", "LoadPlan", "Running", "running"]
+__all__ = ["BadPlan", "Line", "LoadFailed", "LoadPlan", "LoadResult", "RunningLoad", "running"]
+
+
+released.add_old_names(globals())

@@ -22,9 +22,9 @@ from drillyard.load.distributions import Chance
 from drillyard.load.history import History
 from drillyard.load.operations import LoadOperationKind, Operations
 from drillyard.load.pacing import OperationResult
-from drillyard.load.properties import BadPlan, Core
+from drillyard.load.properties import BadPlan, WorkloadProperties
 from drillyard.load.verdict import LoadVerdict
-from drillyard.model.topology import Problem
+from drillyard.model.topology import TopologyProblem
 from drillyard.system.waiting import CLOCK, Clock
 
 AT_ONCE = 200  # accounts opened in one transaction
@@ -32,7 +32,13 @@ AT_ONCE = 200  # accounts opened in one transaction
 
 class BankLoad:
     def __init__(
-        self, client: TxnClient, core: Core, chance: Chance, log: History, timeout_s: float, clock: Clock = CLOCK
+        self,
+        client: TxnClient,
+        core: WorkloadProperties,
+        chance: Chance,
+        log: History,
+        timeout_s: float,
+        clock: Clock = CLOCK,
     ) -> None:
         self.acknowledged = 0
         self.unknown = 0
@@ -62,7 +68,7 @@ class BankLoad:
             if failure.kind != NO_TRANSACTIONS:
                 raise
             fix = "use a workload from a to f, or a cluster without TTL or of API version 2"
-            raise BadPlan([Problem("workload", failure.text, fix)]) from None
+            raise BadPlan([TopologyProblem("workload", failure.text, fix)]) from None
         accounts = range(self._core.first, self._core.first + self._core.count)
         self._keys = {account: prefix + account_key(self._core.table, account) for account in accounts}
         self._accounts = {key: account for account, key in self._keys.items()}

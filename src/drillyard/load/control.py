@@ -24,10 +24,11 @@ from typing import TYPE_CHECKING, Any, BinaryIO
 
 from msgspec.structs import astuple
 
+from drillyard import released
 from drillyard.errors import DrillyardError
 from drillyard.load.plan import LoadPlan
 from drillyard.load.properties import BadPlan
-from drillyard.model.topology import Problem
+from drillyard.model.topology import TopologyProblem
 from drillyard.system import environment
 from drillyard.system.waiting import CLOCK, Clock, to_its_end
 from drillyard.wire import tls
@@ -48,7 +49,7 @@ class LoadFailed(DrillyardError):
 
 
 @dataclass(frozen=True, slots=True)
-class LoadEnd:
+class LoadResult:
     """The result of a load. Writes: `acknowledged`, `unknown` (they may have been applied), `lost` (acknowledged, and
     gone). Records: `wrong` (what was read fits no order), `undecided` (could not be read at the end). Reads:
     `not_found` (they succeeded, and the record was not there)."""
@@ -74,7 +75,7 @@ class LoadEnd:
         return not (self.lost or self.wrong or self.undecided)
 
 
-class Running:
+class RunningLoad:
     """A load that runs in its process; `lines` are those that it has written so far."""
 
     def __init__(self, process: Process | LoadTask, copy: BinaryIO | None = None, clock: Clock = CLOCK) -> None:
@@ -127,17 +128,17 @@ class Running:
             "the load's process ended before it was ready; its standard error says why"
         )
 
-    async def end(self) -> LoadEnd:
+    async def end(self) -> LoadResult:
         """Wait until the load ends by itself, and take its verdict."""
         async for line in self.follow():
             _raise_if_refused(line)
             if line["kind"] == "end":
-                return LoadEnd(**{field.name: line[field.name] for field in fields(LoadEnd)})
+                return LoadResult(**{field.name: line[field.name] for field in fields(LoadResult)})
         raise self._abort_reason or LoadFailed(
             "the load's process ended without a verdict; its standard error says why"
         )
 
-    async def stop(self) -> LoadEnd:
+    async def stop(self) -> LoadResult:
         """End the load now, and take its verdict."""
         patience_s = VERDICT_S + self._clock.monotonic() - self._began
         try:
@@ -204,12 +205,12 @@ async def running(
     dials: Mapping[str, str] | None = None,
     cluster_id: int = 0,
     copy: BinaryIO | None = None,
-) -> AsyncIterator[Running]:
+) -> AsyncIterator[RunningLoad]:
     """The load for the block; it begins by itself. `dials` says where addresses are reached that this machine cannot
     resolve; empty for a member that does not run. Another cluster than that of `cluster_id` is left alone; 0: the first
     that answers. `copy` gets each line as it comes. Raises `BadPlan`."""
     plan.core()
-    running = Running(await _start(plan, {"pd": list(pd_endpoints), "cluster_id": cluster_id}, dials or {}), copy)
+    running = RunningLoad(await _start(plan, {"pd": list(pd_endpoints), "cluster_id": cluster_id}, dials or {}), copy)
     try:
         yield running
         if not running.is_killed:
@@ -240,5 +241,8 @@ async def _start(plan: LoadPlan, job: dict[str, Any], dials: Mapping[str, str]) 
 def _raise_if_refused(line: Line) -> None:
     if line["kind"] == "refused":
         if line["problems"]:
-            raise BadPlan([Problem(*problem.values()) for problem in line["problems"]])
+            raise BadPlan([TopologyProblem(*problem.values()) for problem in line["problems"]])
         raise LoadFailed(line["why"])
+
+
+released.add_old_names(globals())

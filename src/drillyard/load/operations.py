@@ -14,7 +14,7 @@ from itertools import accumulate
 
 from drillyard.load import distributions
 from drillyard.load.distributions import Chance, Draw, Zipfian
-from drillyard.load.properties import Core
+from drillyard.load.properties import WorkloadProperties
 
 
 class LoadOperationKind(Enum):
@@ -35,7 +35,7 @@ class LoadOperation:
 class Operations:
     """The operations of one load, without end."""
 
-    def __init__(self, core: Core, chance: Chance) -> None:
+    def __init__(self, core: WorkloadProperties, chance: Chance) -> None:
         self._core = core
         self._chance = chance
         shares = {
@@ -75,7 +75,7 @@ class Operations:
             self._finished.remove(self._newest)
 
 
-def _draw_of(core: Core) -> Draw:
+def _draw_of(core: WorkloadProperties) -> Draw:
     first, count = core.first, core.count
     match core.requestdistribution:
         case "zipfian":
@@ -92,7 +92,7 @@ def _draw_of(core: Core) -> Draw:
     return distributions.uniform(first, count)
 
 
-def _length_of(core: Core) -> Callable[[Chance], int]:
+def _length_of(core: WorkloadProperties) -> Callable[[Chance], int]:
     least, count = core.minscanlength, core.maxscanlength - core.minscanlength + 1
     if core.scanlengthdistribution == "zipfian":
         ranks = Zipfian(count)

@@ -9,8 +9,8 @@ from typing import Any, cast
 
 from drillyard.inputs.limits import BadInput
 from drillyard.inputs.quantities import Duration, Size, byte_count, seconds, timeout
-from drillyard.load.properties import BANK, WORKLOADS, BadPlan, Core, core
-from drillyard.model.topology import Problem
+from drillyard.load.properties import BANK, WORKLOADS, BadPlan, WorkloadProperties, core
+from drillyard.model.topology import TopologyProblem
 
 MOST_ACCOUNTS = 10_000
 _PROPERTIES = {  # the fields that are another way to give a property of YCSB
@@ -57,17 +57,19 @@ class LoadPlan:
                 try:
                     object.__setattr__(self, name, read(given))
                 except BadInput as error:
-                    raise BadPlan([Problem(name, error.problem, error.fix)]) from None
+                    raise BadPlan([TopologyProblem(name, error.problem, error.fix)]) from None
 
-    def core(self) -> tuple[Core, tuple[str, ...]]:
+    def core(self) -> tuple[WorkloadProperties, tuple[str, ...]]:
         """YCSB's properties of this plan, and the names of those without effect. Raises `BadPlan`."""
         problems = []
         if self.workload not in WORKLOADS:
             problems.append(
-                Problem("workload", f"there is no workload {self.workload!r}", "use a to f, bank, or a property file")
+                TopologyProblem(
+                    "workload", f"there is no workload {self.workload!r}", "use a to f, bank, or a property file"
+                )
             )
         if not cast(float, self.timeout_s) > 0:
-            problems.append(Problem("timeout", "it is not above 0", "give seconds"))
+            problems.append(TopologyProblem("timeout", "it is not above 0", "give seconds"))
         if problems:
             raise BadPlan(problems)
         given = {name: getattr(self, name) for name in _PROPERTIES}
@@ -78,7 +80,7 @@ class LoadPlan:
         found, idle = core(properties)
         if self.workload == BANK and not 2 <= found.count <= MOST_ACCOUNTS:
             fix = f"use 2 to {MOST_ACCOUNTS}"
-            raise BadPlan([Problem("keys", f"a bank cannot have {found.count} accounts", fix)])
+            raise BadPlan([TopologyProblem("keys", f"a bank cannot have {found.count} accounts", fix)])
         return found, idle
 
     def to_json(self) -> str:
@@ -91,6 +93,9 @@ class LoadPlan:
         unknown = sorted(set(document) - known)
         if unknown:
             raise BadPlan(
-                [Problem(name, "a plan has no such field", f"use {', '.join(sorted(known))}") for name in unknown]
+                [
+                    TopologyProblem(name, "a plan has no such field", f"use {', '.join(sorted(known))}")
+                    for name in unknown
+                ]
             )
         return cls(**document)

@@ -38,9 +38,9 @@ from drillyard.load.call_counts import CallCounts
 from drillyard.load.history import History, HistoryLost
 from drillyard.load.pacing import MOST_AT_ONCE, OperationResult, Pace, Tally
 from drillyard.load.plan import LoadPlan
-from drillyard.load.properties import BANK, BadPlan, Core
+from drillyard.load.properties import BANK, BadPlan, WorkloadProperties
 from drillyard.load.verdict import LoadVerdict
-from drillyard.model.topology import Problem
+from drillyard.model.topology import TopologyProblem
 from drillyard.system import environment
 from drillyard.system.processes import STOP_SIGNALS
 from drillyard.system.waiting import CLOCK
@@ -114,7 +114,7 @@ class Load:
     def __init__(
         self,
         plan: LoadPlan,
-        core: Core,
+        core: WorkloadProperties,
         job: Mapping[str, Any],
         report: Report,
         each_second: Callable[[], None] = lambda: None,
@@ -278,7 +278,7 @@ class Load:
         return Path(name)
 
 
-def _refused(report: Report, why: str, problems: Iterable[Problem] = ()) -> int:
+def _refused(report: Report, why: str, problems: Iterable[TopologyProblem] = ()) -> int:
     report({"kind": "refused", "at": CLOCK.now(), "problems": [asdict(each) for each in problems], "why": why})
     return REFUSED
 

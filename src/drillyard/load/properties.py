@@ -1,6 +1,6 @@
 """YCSB's properties: their names and defaults, the files that hold them, and the six core workloads. PURE.
 
-A property has one of three fates. It is a field of `Core`: it has an effect. It is another name that YCSB or go-ycsb
+A property has one of three fates. It is a field of `WorkloadProperties`: it has an effect. It is another name that YCSB or go-ycsb
 knows: accepted, without effect here, and listed for the user once. Anything else is refused, with the nearest name.
 
 What a property means is YCSB's documentation; what differs here is said at the field.
@@ -14,11 +14,12 @@ from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, fields
 from typing import Any
 
+from drillyard import released
 from drillyard.errors import Misuse
 from drillyard.inputs.documents import storable
 from drillyard.inputs.limits import PROBLEMS, SETTINGS, THREADS, quoted
 from drillyard.inputs.quantities import byte_count, seconds
-from drillyard.model.topology import Problem, ProblemsError
+from drillyard.model.topology import ProblemsError, TopologyProblem
 
 LEAST_VALUE_BYTES = 12  # room for the mark that makes each write unique
 MOST_RECORD_BYTES = 128 << 20  # fits into one gRPC message
@@ -29,7 +30,7 @@ class BadPlan(ProblemsError, Misuse):
 
 
 @dataclass(frozen=True, slots=True)
-class Core:
+class WorkloadProperties:
     """The properties that have an effect, with YCSB's defaults. A dot in a name is an underscore here."""
 
     recordcount: int = 1000
@@ -183,14 +184,16 @@ def _unescaped(text: str) -> str:
     return storable(_ESCAPE.sub(plain, text))
 
 
-def core(properties: Mapping[str, str]) -> tuple[Core, tuple[str, ...]]:
+def core(properties: Mapping[str, str]) -> tuple[WorkloadProperties, tuple[str, ...]]:
     """The workload that these properties describe, and the names of those that have no effect. Raises `BadPlan`."""
-    known = {field.name.replace("_", "."): field for field in fields(Core)}
+    known = {field.name.replace("_", "."): field for field in fields(WorkloadProperties)}
     values: dict[str, Any] = {}
     idle: list[str] = []
-    problems: list[Problem] = []
+    problems: list[TopologyProblem] = []
     if len(properties) > SETTINGS:
-        raise BadPlan([Problem("properties", f"there are more than {SETTINGS}", "name a property file of YCSB")])
+        raise BadPlan(
+            [TopologyProblem("properties", f"there are more than {SETTINGS}", "name a property file of YCSB")]
+        )
     for name, text in properties.items():
         if len(problems) >= PROBLEMS:
             break
@@ -198,17 +201,19 @@ def core(properties: Mapping[str, str]) -> tuple[Core, tuple[str, ...]]:
             try:
                 values[known[name].name] = _value(name, str(known[name].type), text.strip())
             except ValueError as error:
-                problems.append(Problem(name, f"{quoted(text)} is not valid", str(error)))
+                problems.append(TopologyProblem(name, f"{quoted(text)} is not valid", str(error)))
         elif name in _WITHOUT_EFFECT or name.startswith(_FAMILIES):
             problems += _refused_value(name, text.strip())
             idle.append(name)
         else:
             near = difflib.get_close_matches(name[:60], [*known, *_WITHOUT_EFFECT], n=1)
             problems.append(
-                Problem(name[:60], "YCSB has no such property", f"did you mean {near[0]}?" if near else "drop it")
+                TopologyProblem(
+                    name[:60], "YCSB has no such property", f"did you mean {near[0]}?" if near else "drop it"
+                )
             )
     if not problems:
-        problems = _contradictions(found := Core(**values))
+        problems = _contradictions(found := WorkloadProperties(**values))
     if problems:
         raise BadPlan(problems)
     return found, tuple(idle)
@@ -240,30 +245,38 @@ def _number(kind: Callable[[str], float], text: str) -> float | None:
         return None
 
 
-def _refused_value(name: str, text: str) -> list[Problem]:
+def _refused_value(name: str, text: str) -> list[TopologyProblem]:
     """Names without effect whose value asks for something that would be missed."""
     if name == "workload" and text not in _CORE_WORKLOADS:
-        return [Problem(name, f"{text} is not available", "only YCSB's core workload runs here")]
+        return [TopologyProblem(name, f"{text} is not available", "only YCSB's core workload runs here")]
     if name == "tikv.type" and text != "raw":
-        return [Problem(name, f"the core workload does not run in transactions ({text})", "use the workload bank")]
+        return [
+            TopologyProblem(name, f"the core workload does not run in transactions ({text})", "use the workload bank")
+        ]
     return []
 
 
-def _contradictions(core: Core) -> list[Problem]:
+def _contradictions(core: WorkloadProperties) -> list[TopologyProblem]:
     problems = []
     if core.insertstart + core.insertcount > core.recordcount or core.insertstart >= core.recordcount:
         problems.append(
-            Problem("recordcount", "it is smaller than insertstart and insertcount together", "give a larger one")
+            TopologyProblem(
+                "recordcount", "it is smaller than insertstart and insertcount together", "give a larger one"
+            )
         )
     if core.record_bytes + core.zeropadding > MOST_RECORD_BYTES:
         wrong = f"a record would have more than {MOST_RECORD_BYTES >> 20} MiB"
-        problems.append(Problem("fieldlength", wrong, "lower --value-bytes, fieldlength, fieldcount or zeropadding"))
+        problems.append(
+            TopologyProblem("fieldlength", wrong, "lower --value-bytes, fieldlength, fieldcount or zeropadding")
+        )
     if core.threadcount > THREADS:
-        problems.append(Problem("threadcount", f"it is above the limit of {THREADS}", "give fewer threads"))
+        problems.append(TopologyProblem("threadcount", f"it is above the limit of {THREADS}", "give fewer threads"))
     if core.minscanlength > core.maxscanlength:
-        problems.append(Problem("maxscanlength", "it is smaller than minscanlength", "give a larger one"))
+        problems.append(TopologyProblem("maxscanlength", "it is smaller than minscanlength", "give a larger one"))
     if not 0 < core.exponential_percentile < 100 or not core.exponential_frac > 0:
-        problems.append(Problem("exponential.percentile", "it is not between 0 and 100", "YCSB's default is 95"))
+        problems.append(
+            TopologyProblem("exponential.percentile", "it is not between 0 and 100", "YCSB's default is 95")
+        )
     proportions = (
         core.readproportion,
         core.updateproportion,
@@ -272,5 +285,8 @@ def _contradictions(core: Core) -> list[Problem]:
         core.readmodifywriteproportion,
     )
     if not sum(proportions):
-        problems.append(Problem("readproportion", "all proportions are 0", "give one that is not"))
+        problems.append(TopologyProblem("readproportion", "all proportions are 0", "give one that is not"))
     return problems
+
+
+released.add_old_names(globals())

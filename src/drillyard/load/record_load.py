@@ -23,10 +23,10 @@ from drillyard.load.distributions import Chance, fnv64
 from drillyard.load.history import History
 from drillyard.load.operations import LoadOperationKind, Operations
 from drillyard.load.pacing import OperationResult
-from drillyard.load.properties import BadPlan, Core
+from drillyard.load.properties import BadPlan, WorkloadProperties
 from drillyard.load.records import Records, digest
 from drillyard.load.verdict import LoadVerdict
-from drillyard.model.topology import Problem
+from drillyard.model.topology import TopologyProblem
 from drillyard.system.waiting import CLOCK, Clock
 from drillyard.wire import kvrpcpb
 
@@ -40,7 +40,7 @@ class RecordLoad:
     def __init__(
         self,
         requests: RegionRequests,
-        core: Core,
+        core: WorkloadProperties,
         chance: Chance,
         run: int,
         log: History,
@@ -89,10 +89,12 @@ class RecordLoad:
                 names = names[1::2]
             elif failure.kind == ENTRY_TOO_LARGE:
                 fix = "lower --value-bytes or fieldlength, or raise raftstore.raft-entry-max-size"
-                raise BadPlan([Problem("fieldlength", f"the cluster takes no record this large: {failure.text}", fix)])
+                raise BadPlan(
+                    [TopologyProblem("fieldlength", f"the cluster takes no record this large: {failure.text}", fix)]
+                )
             elif failure.kind == KEY_TOO_LARGE:
                 fix = "shorten table, keyprefix or zeropadding, or raise storage.max-key-size"
-                raise BadPlan([Problem("table", f"the cluster takes no key this long: {failure.text}", fix)])
+                raise BadPlan([TopologyProblem("table", f"the cluster takes no key this long: {failure.text}", fix)])
             elif not await pauses.rest():
                 raise failure
 

@@ -13,7 +13,7 @@ from hashlib import blake2b
 from typing import Literal
 
 from drillyard.load.distributions import Chance, Zipfian, fnv64
-from drillyard.load.properties import LEAST_VALUE_BYTES, Core
+from drillyard.load.properties import LEAST_VALUE_BYTES, WorkloadProperties
 
 ABSENT = 0
 _POOL_BYTES = 1 << 16
@@ -28,7 +28,7 @@ def digest(value: bytes | None) -> int:
 class Records:
     """Keys and values of one load. `run` keeps its values apart from those of other runs."""
 
-    def __init__(self, core: Core, chance: Chance, run: int) -> None:
+    def __init__(self, core: WorkloadProperties, chance: Chance, run: int) -> None:
         self._prefix = f"{core.table}:{core.keyprefix}".encode(errors="backslashreplace")
         self.hash_order: Literal["little", "big"] = "little"
         self._is_hashed = core.insertorder == "hashed"
@@ -88,7 +88,7 @@ class Records:
         return text + self._pool * whole + self._pool[:rest]
 
 
-def _length_of(core: Core) -> Callable[[Chance], int]:
+def _length_of(core: WorkloadProperties) -> Callable[[Chance], int]:
     most = max(core.fieldlength, LEAST_VALUE_BYTES)
     least = min(most, max(core.minfieldlength, LEAST_VALUE_BYTES))
     if core.fieldlengthdistribution == "uniform":

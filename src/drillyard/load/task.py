@@ -12,7 +12,7 @@ from drillyard.load.process import Load
 
 
 class LoadTask:
-    """What `control.Running` needs of a process."""
+    """What `control.RunningLoad` needs of a process."""
 
     stdin = returncode = None
 

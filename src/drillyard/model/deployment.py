@@ -49,7 +49,7 @@ class TidbPresence(Enum):
     UNKNOWN = "unknown"  # PD's etcd did not answer
 
 
-class EventKind(Enum):
+class RuntimeEventKind(Enum):
     STARTED = "started"
     STOPPING = "stopping"  # a stop, kill or restart was asked for; written down before it is carried out
     EXITED = "exited"
@@ -61,7 +61,7 @@ class EventKind(Enum):
 class MemberEvent:
     deployment: str
     member: str
-    kind: EventKind
+    kind: RuntimeEventKind
     at: float
     pid: int | None = None
     exit: Exit | None = None

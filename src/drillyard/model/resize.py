@@ -15,11 +15,11 @@ from drillyard.model.topology import (
     FULL_REPLICAS,
     MOST_MEMBERS,
     Member,
-    Problem,
     Purpose,
     Role,
     Topology,
     TopologyError,
+    TopologyProblem,
 )
 
 
@@ -32,12 +32,12 @@ class Size:
 
     def __post_init__(self) -> None:
         problems = [
-            Problem(role.value, f"{wanted} {role.title} members", f"give a number from 1 to {MOST_MEMBERS}")
+            TopologyProblem(role.value, f"{wanted} {role.title} members", f"give a number from 1 to {MOST_MEMBERS}")
             for role in Role
             if (wanted := self.of(role)) is not None and not 1 <= wanted <= MOST_MEMBERS
         ]
         if self.pd is None and self.tikv is None:
-            problems.append(Problem("size", "no size is given", "add `--tikv N` or `--pd N`"))
+            problems.append(TopologyProblem("size", "no size is given", "add `--tikv N` or `--pd N`"))
         if problems:
             raise TopologyError(problems)
 

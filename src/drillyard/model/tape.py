@@ -24,7 +24,7 @@ DONE, SEEN = "done", "seen"  # an action was carried out; a server logged its re
 KILL_LOAD = "kill-load"  # the action of somebody who has killed the process of the load
 
 
-class Kind(StrEnum):
+class TapeEventKind(StrEnum):
     TRIAL = "trial"
     READY = "ready"
     FAULT = "fault"
@@ -42,7 +42,7 @@ class Kind(StrEnum):
 
 
 @dataclass(frozen=True, slots=True)
-class Truth:
+class GroundTruth:
     """The causes and members of a drill's truth, all together."""
 
     causes: tuple[str, ...]
@@ -50,7 +50,7 @@ class Truth:
 
 
 @dataclass(frozen=True, slots=True)
-class Limits:
+class TimeLimits:
     """In seconds since the fault took effect."""
 
     diagnose_s: float
@@ -62,7 +62,7 @@ class Limits:
 class TapeEvent(metaclass=released.MadeByKind):
     """An event of a trial. Each `kind` is a subclass with its own fields; `event["name"]` reads them, too."""
 
-    kind: ClassVar[Kind]
+    kind: ClassVar[TapeEventKind]
     at: float = 0.0  # seconds since the cluster was ready
 
     @property
@@ -84,7 +84,7 @@ class TapeEvent(metaclass=released.MadeByKind):
 class TrialEvent(TapeEvent):
     """Once, first: the drill with its truth and limits, the operator, the seed."""
 
-    kind = Kind.TRIAL
+    kind = TapeEventKind.TRIAL
     format: int = FORMAT
     version: str = ""
     drill: str = "a drill"
@@ -93,8 +93,8 @@ class TrialEvent(TapeEvent):
     seed: int | None = None
     operator: str = "the operator"
     separation: str = ""  # of the operator from the truth
-    truth: Truth
-    limits: Limits
+    truth: GroundTruth
+    limits: TimeLimits
     expected: Expected | None = None  # tapes of format 1 have none
     runtime: str = ""  # this and the rest is what a replay needs
     calls: int | None = None
@@ -105,7 +105,7 @@ class TrialEvent(TapeEvent):
 class ReadyEvent(TapeEvent):
     """The cluster is proven and under load: the trial's clock begins."""
 
-    kind = Kind.READY
+    kind = TapeEventKind.READY
     rate: int | float = 0
     keys: int = 0
 
@@ -114,7 +114,7 @@ class ReadyEvent(TapeEvent):
 class FaultEvent(TapeEvent):
     """A fault changed its state."""
 
-    kind = Kind.FAULT
+    kind = TapeEventKind.FAULT
     state: str
     fault: str = ""
     target: str = ""
@@ -128,7 +128,7 @@ class FaultEvent(TapeEvent):
 class HealthEvent(TapeEvent):
     """The cluster as it is judged from outside, every few seconds."""
 
-    kind = Kind.HEALTH
+    kind = TapeEventKind.HEALTH
     is_ready: bool
     pd_may_fail: int | None = None
     tikv_may_fail: int | None = None
@@ -138,7 +138,7 @@ class HealthEvent(TapeEvent):
 class LoadEvent(TapeEvent):
     """One second of the load."""
 
-    kind = Kind.LOAD
+    kind = TapeEventKind.LOAD
     operations: int | float
     failed: int | float
     p50_ms: float | None = None
@@ -152,10 +152,10 @@ class LoadEvent(TapeEvent):
 
 
 @dataclass(frozen=True, kw_only=True)
-class PageEvent(TapeEvent):
+class AlertEvent(TapeEvent):
     """An incident opened or closed."""
 
-    kind = Kind.INCIDENT
+    kind = TapeEventKind.INCIDENT
     event: str
     key: str
     text: str = ""
@@ -166,7 +166,7 @@ class PageEvent(TapeEvent):
 class DiagnosisEvent(TapeEvent):
     """The operator names a cause and its subjects. Without a cause, it withdraws its answers about them."""
 
-    kind = Kind.DIAGNOSIS
+    kind = TapeEventKind.DIAGNOSIS
     cause: str
     members: tuple[str, ...]
 
@@ -176,7 +176,7 @@ class CallEvent(TapeEvent):
     """On virtual time, for a replay: the operator's call of an action begins. With `given_up_s`, it has stopped waiting
     for that call after so long."""
 
-    kind = Kind.CALL
+    kind = TapeEventKind.CALL
     number: int
     name: str = ""
     arguments: dict[str, Any] = field(default_factory=dict)
@@ -188,7 +188,7 @@ class CallEvent(TapeEvent):
 class ActionEvent(TapeEvent):
     """The operator did something, or wanted to; or somebody changed the cluster outside the operator's session."""
 
-    kind = Kind.ACTION
+    kind = TapeEventKind.ACTION
     name: str
     arguments: dict[str, Any] = field(default_factory=dict)
     reason: str = ""
@@ -211,10 +211,10 @@ class ActionEvent(TapeEvent):
 
 
 @dataclass(frozen=True, kw_only=True)
-class ClaimEvent(TapeEvent):
+class ResolutionEvent(TapeEvent):
     """The operator's closing answer."""
 
-    kind = Kind.CLAIM
+    kind = TapeEventKind.CLAIM
     closing: Closing = Closing.REPAIRED
     note: str = ""
 
@@ -223,7 +223,7 @@ class ClaimEvent(TapeEvent):
 class ConsentEvent(TapeEvent):
     """The operator asked the drill's person whether it may do an action."""
 
-    kind = Kind.CONSENT
+    kind = TapeEventKind.CONSENT
     name: str
     arguments: dict[str, Any] = field(default_factory=dict)
     reason: str = ""
@@ -235,7 +235,7 @@ class ConsentEvent(TapeEvent):
 class StateEvent(TapeEvent):
     """Keys of the cluster's state have other values. `was` has the earlier ones, where they are known."""
 
-    kind = Kind.STATE
+    kind = TapeEventKind.STATE
     now: dict[str, str]
     was: dict[str, str] = field(default_factory=dict)
     by_drill: bool = False  # its faults or its own steps made the difference
@@ -245,7 +245,7 @@ class StateEvent(TapeEvent):
 class CrashEvent(TapeEvent):
     """The operator's code ended with an error."""
 
-    kind = Kind.CRASH
+    kind = TapeEventKind.CRASH
     error: str
 
 
@@ -253,7 +253,7 @@ class CrashEvent(TapeEvent):
 class EndEvent(TapeEvent):
     """Once, last: why the trial was cut short, and what became of the data."""
 
-    kind = Kind.END
+    kind = TapeEventKind.END
     broken: str = ""
     left_behind: tuple[str, ...] = ()  # only on tapes of format 1, which have no state
     acknowledged: int = 0
@@ -278,3 +278,6 @@ def first_of(tape: Iterable[TapeEvent], kind: type[E]) -> E | None:
 def trial_of(tape: Iterable[TapeEvent]) -> TrialEvent:
     """Every tape has one."""
     return next(event for event in tape if isinstance(event, TrialEvent))
+
+
+released.add_old_names(globals())

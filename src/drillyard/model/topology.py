@@ -129,7 +129,7 @@ _PROFILES: Mapping[tuple[Profile, Role], Config] = {
 
 
 @dataclass(frozen=True, slots=True)
-class Problem:
+class TopologyProblem:
     """One thing that is wrong: the field, what is wrong with it, and what to do."""
 
     field: str
@@ -148,7 +148,7 @@ class Problem:
 class ProblemsError(DrillyardError, ValueError):
     """Carries every problem found."""
 
-    def __init__(self, problems: Sequence[Problem]) -> None:
+    def __init__(self, problems: Sequence[TopologyProblem]) -> None:
         wrong = "; ".join(f"{problem.field}: {problem.wrong}" for problem in problems)
         super().__init__(wrong, "; ".join(dict.fromkeys(problem.fix for problem in problems)))
         self.problems = tuple(problems)
@@ -215,7 +215,7 @@ class Topology:
     def of(cls, pd: int = 3, tikv: int = 3, profile: Profile = Profile.LAPTOP) -> Topology:
         """The usual topology: pd0, pd1, … and tikv0, tikv1, …, ports left to the plan."""
         problems = [
-            Problem(role.value, f"{count} {role.title} members", f"give a number from 1 to {MOST_MEMBERS}")
+            TopologyProblem(role.value, f"{count} {role.title} members", f"give a number from 1 to {MOST_MEMBERS}")
             for role, count, least in ((Role.PD, pd, 1), (Role.TIKV, tikv, 0))
             if not least <= count <= MOST_MEMBERS
         ]
@@ -379,7 +379,7 @@ def _setting(name: str, value: object) -> ConfigValue:
         return [_setting(name, item) for item in value]
     if isinstance(value, Mapping):  # in a list, such as PD's [[schedule.schedulers]]
         return {key: _setting(name, item) for key, item in value.items()}
-    raise TopologyError([Problem(name, f"{value!r} cannot be a setting", "write a string, number or list")])
+    raise TopologyError([TopologyProblem(name, f"{value!r} cannot be a setting", "write a string, number or list")])
 
 
 def _toml_key(name: str) -> str:
@@ -403,13 +403,13 @@ def _join(host: str, port: int) -> str:
     return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 
 
-def _problems(topology: Topology) -> Iterator[Problem]:
+def _problems(topology: Topology) -> Iterator[TopologyProblem]:
     if not topology.of_role(Role.PD):
-        yield Problem("pd", "there is no PD member", "add at least one: every TiKV registers with PD")
+        yield TopologyProblem("pd", "there is no PD member", "add at least one: every TiKV registers with PD")
     without_tls = [member.name for member in topology.members if not member.tls_paths]
     if 0 < len(without_tls) < len(topology.members):
         keys = " and ".join(f"{role.value}-config: {', '.join(TLS_KEYS[role])}" for role in Role)
-        yield Problem(
+        yield TopologyProblem(
             "security", f"{without_tls[0]} has no TLS, and others have it", f"set it for all members ({keys})"
         )
     names: set[str] = set()
@@ -419,41 +419,45 @@ def _problems(topology: Topology) -> Iterator[Problem]:
         place = f"{member.role.value}[{seen[member.role]}] ({member.name})"  # where a topology file has it
         seen[member.role] += 1
         if not NAME.fullmatch(member.name):
-            yield Problem(f"{place}.name", f"{member.name!r} is not a valid member name", NAME_RULE)
+            yield TopologyProblem(f"{place}.name", f"{member.name!r} is not a valid member name", NAME_RULE)
         if member.name in names:
-            yield Problem(
+            yield TopologyProblem(
                 f"{place}.name", f"there is a member {member.name!r} already", "give each member its own name"
             )
         names.add(member.name)
         if not member.host or any(c.isspace() or c in "/,=@\0" for c in member.host):
-            yield Problem(f"{place}.host", f"{member.host!r} is not a valid host", "write a host name or an IP address")
+            yield TopologyProblem(
+                f"{place}.host", f"{member.host!r} is not a valid host", "write a host name or an IP address"
+            )
         if any(not path.startswith("/") for path in member.tls_paths or ()):
-            yield Problem(f"{place}.config.security", "a path is relative", "write the paths from / on")
+            yield TopologyProblem(f"{place}.config.security", "a path is relative", "write the paths from / on")
         yield from _port_problems(place, member, owners)
         yield from _flag_problems(place, member)
 
 
-def _port_problems(place: str, member: Member, owners: dict[str, str]) -> Iterator[Problem]:
+def _port_problems(place: str, member: Member, owners: dict[str, str]) -> Iterator[TopologyProblem]:
     for purpose, port in member.ports.items():
         where = f"{place}.{purpose.value}-port"
         if purpose not in PURPOSES[member.role]:
             known = " and ".join(f"{p.value}-port" for p in PURPOSES[member.role])
-            yield Problem(where, f"a {member.role.title} has no such port", f"it has {known}")
+            yield TopologyProblem(where, f"a {member.role.title} has no such port", f"it has {known}")
         elif not 1 <= port <= 65535:
-            yield Problem(where, f"port {port} is out of range", "use 1 to 65535, or leave it out to have one chosen")
+            yield TopologyProblem(
+                where, f"port {port} is out of range", "use 1 to 65535, or leave it out to have one chosen"
+            )
         elif (address := member.address(purpose)) in owners:
             fix = "give one of them another port, or leave it out to have one chosen"
-            yield Problem(where, f"{address} is {owners[address]} already", fix)
+            yield TopologyProblem(where, f"{address} is {owners[address]} already", fix)
         else:
             owners[address] = f"the {purpose.value} address of {member.name}"
 
 
-def _flag_problems(place: str, member: Member) -> Iterator[Problem]:
+def _flag_problems(place: str, member: Member) -> Iterator[TopologyProblem]:
     for flag in member.flags:
         name = flag.lstrip("-").partition("=")[0]
         if "\0" in flag:
-            yield Problem(f"{place}.flags", f"{flag!r} has a NUL character", "leave it out")
+            yield TopologyProblem(f"{place}.flags", f"{flag!r} has a NUL character", "leave it out")
         if flag.startswith("-") and name in OWN_FLAGS[member.role]:
-            yield Problem(
+            yield TopologyProblem(
                 f"{place}.flags", f"{flag} is set by the topology", "leave it out, or set the topology's field"
             )

@@ -18,7 +18,7 @@ from drillyard.health.checks import Verdict
 from drillyard.health.exits import CRASHES, EndedMember, how_ended
 from drillyard.health.facts import Facts, WaitTiming
 from drillyard.health.log_lines import cut
-from drillyard.health.report import Ending, Picture, Trouble, answer_words, clock_text, state_of
+from drillyard.health.report import ClusterStatus, Problem, ReportOutcome, answer_words, clock_text, state_of
 from drillyard.model.deployment import Deployment, LogTail, name_option
 from drillyard.model.member import DeployedMember
 from drillyard.model.observation import Probe, Reading
@@ -28,7 +28,7 @@ LAST_LINES = 8
 CRASH_LOOP_S = 60.0  # a member that ended so lately and was restarted may do so again
 
 
-async def explain(cluster: ClusterAccess, picture: Picture, pace: WaitTiming, ending: Ending) -> Trouble:
+async def explain(cluster: ClusterAccess, picture: ClusterStatus, pace: WaitTiming, ending: ReportOutcome) -> Problem:
     """The trouble of a picture that is not ready. `pace` says how the wait went; a single check waited for nothing."""
     verdict = picture.readiness.first_closed
     assert verdict is not None, "only a picture that is not ready has a trouble"
@@ -40,11 +40,13 @@ async def explain(cluster: ClusterAccess, picture: Picture, pace: WaitTiming, en
     words = last_words[culprit.name].last if culprit is not None else LogTail("", ())
     lacks = tuple(lack.text for lack in verdict.lacks)
     # Report how a member ended, also when it was the last one.
-    is_down = ending is Ending.NOT_READY and not any(one.running or one.is_attached for one in deployment.members)
-    waited = f" after {picture.elapsed_s:.1f} s" if pace.waited_s and ending is Ending.NOT_READY else ""
+    is_down = ending is ReportOutcome.NOT_READY and not any(
+        one.running or one.is_attached for one in deployment.members
+    )
+    waited = f" after {picture.elapsed_s:.1f} s" if pace.waited_s and ending is ReportOutcome.NOT_READY else ""
     why = cause.text if cause is not None and cause.name != UNKNOWN else lacks[0]
     why += " (no cause is named during a trial)" if is_secret else ""
-    return Trouble(
+    return Problem(
         ending=ending,
         text=_down_words(deployment) if is_down else f"{deployment.name} is not ready{waited}: {why}",
         gate=verdict.gate.value,
@@ -61,7 +63,7 @@ async def explain(cluster: ClusterAccess, picture: Picture, pace: WaitTiming, en
     )
 
 
-def has_fallen(picture: Picture, member: DeployedMember, since: float) -> bool:
+def has_fallen(picture: ClusterStatus, member: DeployedMember, since: float) -> bool:
     """Whether the member's end is a reason to wait no longer. Asked or not, one that ends during the wait and stays
     away is; so is one that ended unexpectedly before. Of those that run again, only an unexpected exit in this wait
     counts. An attached member is waited for: somebody else starts it."""
@@ -84,7 +86,7 @@ def state_words(deployment: Deployment) -> str:
 # --- the cause, and the member that it is about ----------------------------------------------------------------------
 
 
-def _cause_of(picture: Picture, pace: WaitTiming, words: Mapping[str, tuple[str, ...]]) -> Cause | None:
+def _cause_of(picture: ClusterStatus, pace: WaitTiming, words: Mapping[str, tuple[str, ...]]) -> Cause | None:
     deployment, since = picture.deployment, picture.observation.started.since or 0.0
     option = name_option(deployment.name)
     ended = tuple(
@@ -105,12 +107,16 @@ def _certificate_problems(deployment: Deployment) -> dict[str, str]:
     return certificate_problems(deployment.topology.members, real)
 
 
-def _culprit(picture: Picture, verdict: Verdict, cause: Cause | None, ending: Ending) -> DeployedMember | None:
+def _culprit(
+    picture: ClusterStatus, verdict: Verdict, cause: Cause | None, ending: ReportOutcome
+) -> DeployedMember | None:
     """The member whose log is worth reading: the one that fell, else the one that the cause or the gate names first."""
     members, since = picture.deployment.members, picture.observation.started.since or 0.0
     by_cause = [member for member in members if cause is not None and member.name in cause.members[:1]]
     by_gate = [member for member in members if member.name in verdict.members[:1]]
-    fallen = [member for member in members if ending is Ending.MEMBER_EXITED and has_fallen(picture, member, since)]
+    fallen = [
+        member for member in members if ending is ReportOutcome.MEMBER_EXITED and has_fallen(picture, member, since)
+    ]
     return next(iter([*(one for one in fallen if one in by_cause), *fallen, *by_cause, *by_gate]), None)
 
 
@@ -128,7 +134,7 @@ def _speaks_of_its_end(member: DeployedMember, since: float) -> bool:
     return end is not None and (not member.running or (not end.asked and end.at >= since))
 
 
-def _keeps_falling(picture: Picture, member: DeployedMember) -> bool:
+def _keeps_falling(picture: ClusterStatus, member: DeployedMember) -> bool:
     """A restart policy brings it back, and not for long."""
     return bool(member.restarts and member.exit and picture.observation.at - member.exit.at < CRASH_LOOP_S)
 
@@ -151,7 +157,7 @@ class LastWords:
         return next((tail for tail in reversed(self.tails) if tail.lines), self.tails[-1])
 
 
-async def _all_last_words(cluster: ClusterAccess, picture: Picture) -> dict[str, LastWords]:
+async def _all_last_words(cluster: ClusterAccess, picture: ClusterStatus) -> dict[str, LastWords]:
     members, since = picture.deployment.members, picture.observation.started.since or 0.0
     words = await asyncio.gather(*(last_words(cluster, member, since) for member in members))
     return {member.name: one for member, one in zip(members, words, strict=True)}

@@ -13,17 +13,17 @@ from typing import BinaryIO
 from drillyard.access import ClusterAccess
 from drillyard.errors import RuntimeRefusal, WrongState
 from drillyard.load import feed
-from drillyard.load.control import Running, running
+from drillyard.load.control import RunningLoad, running
 from drillyard.load.plan import LoadPlan
 from drillyard.load.properties import BANK
-from drillyard.model.deployment import EventKind, TidbPresence, name_option
+from drillyard.model.deployment import RuntimeEventKind, TidbPresence, name_option
 from drillyard.system import locks
 
 LOCK_S = 3.0  # other loads hold a lock for a moment when they search for unused files
 
 
 @asynccontextmanager
-async def loading(cluster: ClusterAccess, plan: LoadPlan) -> AsyncIterator[Running]:
+async def loading(cluster: ClusterAccess, plan: LoadPlan) -> AsyncIterator[RunningLoad]:
     """The load for the block. Its history is kept under the home, with those of the last loads, unless the plan names a
     file. Raises `BadPlan`, `NoSuchDeployment`, and `WrongState` when nothing of it runs. Somebody else may have
     the ports of members that are down, so only its own cluster is asked."""
@@ -68,7 +68,7 @@ def _files(cluster: ClusterAccess, history: str | None) -> Iterator[tuple[str, B
             yield history, copy
 
 
-async def _abort_when_tidb_appears(cluster: ClusterAccess, load: Running) -> None:
+async def _abort_when_tidb_appears(cluster: ClusterAccess, load: RunningLoad) -> None:
     """A PD outage does not end the load, because observing an outage is one of its uses."""
     while cluster.deployment.tidb is not TidbPresence.PRESENT:
         await asyncio.sleep(cluster.deployment.poll_s)
@@ -80,13 +80,13 @@ async def _abort_when_tidb_appears(cluster: ClusterAccess, load: Running) -> Non
         await asyncio.shield(load.abort(refusal))
 
 
-async def _redial(cluster: ClusterAccess, load: Running) -> None:
+async def _redial(cluster: ClusterAccess, load: RunningLoad) -> None:
     """A container that is started again can have another address, even that of another member."""
     if cluster.deployment.network is None:
         return
     with contextlib.suppress(RuntimeRefusal):
         async for event in cluster.runtime.watch(cluster.name):
-            if event.kind is EventKind.STARTED and not event.is_replay:
+            if event.kind is RuntimeEventKind.STARTED and not event.is_replay:
                 await cluster.refresh()
                 await cluster.connect()
                 load.redial(_dials(cluster))

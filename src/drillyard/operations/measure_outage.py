@@ -25,8 +25,8 @@ from typing import TYPE_CHECKING
 from drillyard.access import ClusterAccess
 from drillyard.errors import Misuse, RuntimeRefusal, WrongState
 from drillyard.health import outage
-from drillyard.health.outage import Outage, Strike, WatchedChanges
-from drillyard.health.report import Ending, MemberRow, Trouble, member_rows
+from drillyard.health.outage import Disruption, Outage, WatchedChanges
+from drillyard.health.report import MemberRow, Problem, ReportOutcome, member_rows
 from drillyard.model.deployment import Deployment, Operation, name_option
 from drillyard.model.observation import AttemptResult, PdChange, PdChangeKind
 from drillyard.model.topology import Role
@@ -55,7 +55,7 @@ DONE = {Operation.STOP: "stopped", Operation.RESTART: "restarted", Operation.KIL
 
 
 @dataclass(frozen=True, slots=True)
-class Order:
+class OutageRequest:
     """The operation and its measurement. `timeout_s` is how long after it the service may be away, `watch_s` how long
     PD's notice is waited for."""
 
@@ -77,8 +77,8 @@ class Order:
 class OutageReport:
     """The cost of an operation for the cluster's clients."""
 
-    order: Order
-    strike: Strike
+    order: OutageRequest
+    strike: Disruption
     row: MemberRow  # the member afterwards
     regions: tuple[Outage, ...]
     timestamps: Outage | None  # None: the member is no PD
@@ -93,14 +93,14 @@ class OutageReport:
         return (*self.regions, *([self.timestamps] if self.timestamps is not None else []))
 
     @property
-    def ending(self) -> Ending:
+    def ending(self) -> ReportOutcome:
         if any(one.lost for one in self.outages):
-            return Ending.WRITES_LOST
-        return Ending.OK if all(one.is_served for one in self.outages) else Ending.NOT_READY
+            return ReportOutcome.WRITES_LOST
+        return ReportOutcome.OK if all(one.is_served for one in self.outages) else ReportOutcome.NOT_READY
 
     @property
-    def trouble(self) -> Trouble | None:
-        if self.ending is Ending.OK:
+    def trouble(self) -> Problem | None:
+        if self.ending is ReportOutcome.OK:
             return None
         lost = sum(one.lost or 0 for one in self.regions)
         fallen = (self.timestamps.lost or 0) if self.timestamps is not None else 0
@@ -113,10 +113,10 @@ class OutageReport:
         if away:
             lacks.append(f"not served again within {self.order.timeout_s:g} s: {_some(away)}")
         next_command = f"drillyard verify{name_option(self.order.deployment)}"
-        return Trouble(self.ending, lacks[0], lacks=tuple(lacks), next_command=next_command)
+        return Problem(self.ending, lacks[0], lacks=tuple(lacks), next_command=next_command)
 
 
-async def measure(cluster: ClusterAccess, order: Order) -> OutageReport:
+async def measure(cluster: ClusterAccess, order: OutageRequest) -> OutageReport:
     """Do it, and report what it cost. Refuses when the cluster is not served before."""
     order.check()
     deployment = await cluster.refresh()
@@ -140,7 +140,9 @@ async def measure(cluster: ClusterAccess, order: Order) -> OutageReport:
         return measurement.report()
 
 
-async def _ruler(cluster: ClusterAccess, order: Order, deployment: Deployment, opened: AsyncExitStack) -> _Measurement:
+async def _ruler(
+    cluster: ClusterAccess, order: OutageRequest, deployment: Deployment, opened: AsyncExitStack
+) -> _Measurement:
     """Find the regions and make the outage clients."""
     # Imported late: the RPC library costs a quarter of a second, which no other command pays for.
     from drillyard.clients.calls import CallFailed
@@ -188,7 +190,7 @@ def _writers(stage: Stage, found: Iterable[tuple[metapb.Region, int]]) -> list[R
     return made
 
 
-def _not_served(order: Order, why: str) -> RuntimeRefusal:
+def _not_served(order: OutageRequest, why: str) -> RuntimeRefusal:
     fix = f"see `drillyard verify{name_option(order.deployment)}`, or do it without --measure"
     return RuntimeRefusal(f"nothing was done to {order.member}, because there is no outage to measure: {why}", fix)
 
@@ -218,7 +220,7 @@ class _OutageClients:
 class _Measurement:
     """One measurement: warm up, strike, watch, finish, in this order; finish from anywhere."""
 
-    def __init__(self, tools: _Context, order: Order, clients: _OutageClients) -> None:
+    def __init__(self, tools: _Context, order: OutageRequest, clients: _OutageClients) -> None:
         self._tools = tools
         self._order = order
         self._outage_clients = clients
@@ -320,7 +322,7 @@ class _Measurement:
         assert self._row is not None
         changes = tuple(self._tools.pd.changes)
         role = Role.PD if self._outage_clients.timestamps is not None else Role.TIKV
-        strike = Strike(self._order.member, role, self._asked_at, self._done_at)
+        strike = Disruption(self._order.member, role, self._asked_at, self._done_at)
         watch = WatchedChanges(strike, changes, self._until)
         timestamps = self._outage_clients.timestamps
         return OutageReport(
@@ -338,15 +340,17 @@ class _Measurement:
             keys_left=self._keys_left,
         )
 
-    def interruption(self) -> Trouble:
+    def interruption(self) -> Problem:
         """The report of a measurement that was interrupted."""
         done = DONE[self._order.operation]
         if self._asked_at is None:
-            return Trouble(Ending.INTERRUPTED, f"interrupted before {self._order.member} was {done}: nothing was done")
+            return Problem(
+                ReportOutcome.INTERRUPTED, f"interrupted before {self._order.member} was {done}: nothing was done"
+            )
         report = self.report()
         text = f"interrupted; {self._order.member} is {done}, and {report.watched_s:.3f} s were watched"
         next_command = f"drillyard verify{name_option(self._order.deployment)}"
-        return Trouble(Ending.INTERRUPTED, text, lacks=(text, *lines_of(report)), next_command=next_command)
+        return Problem(ReportOutcome.INTERRUPTED, text, lacks=(text, *lines_of(report)), next_command=next_command)
 
     # --- on the way --------------------------------------------------------------------------------------------------
 
@@ -364,7 +368,7 @@ class _Measurement:
     def _is_noticed(self) -> bool:
         assert self._asked_at is not None
         role = Role.PD if self._outage_clients.timestamps is not None else Role.TIKV
-        strike = Strike(self._order.member, role, self._asked_at, self._done_at)
+        strike = Disruption(self._order.member, role, self._asked_at, self._done_at)
         ids = [one.region_id for one in self._outage_clients.regions] or [0]
         return all(outage.noticed(region_id, strike, self._tools.pd.changes) is not None for region_id in ids)
 

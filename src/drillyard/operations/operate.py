@@ -14,12 +14,12 @@ from pathlib import Path
 from drillyard.access import ClusterAccess, Scope
 from drillyard.errors import NoSuchDeployment, NotSupported, RuntimeRefusal, WrongState
 from drillyard.evidence import save as evidence
-from drillyard.health.report import DownReport, Ending, MemberRow, Trouble, member_row
+from drillyard.health.report import DownReport, MemberRow, Problem, ReportOutcome, member_row
 from drillyard.model.deployment import Deployment, Operation, name_option
 from drillyard.operations import hosts_file
 from drillyard.operations.healing import heal_faults
 from drillyard.operations.hosts import check_host
-from drillyard.operations.status import Standing, standing
+from drillyard.operations.status import DeploymentStatus, standing
 from drillyard.runtimes.contract import AttachRequest
 from drillyard.runtimes.trials import is_in_trial
 from drillyard.system.waiting import to_its_end
@@ -73,7 +73,9 @@ async def down(cluster: ClusterAccess, *, delete_data: bool = False, saves_evide
         report = await cluster.runtime.stop(name, delete_data=delete_data)
     except asyncio.CancelledError:
         text = f"{name}: interrupted; it was taken down to the end all the same"
-        cluster.listener.cut_short(Trouble(Ending.INTERRUPTED, text, next_command=f"drillyard down{name_option(name)}"))
+        cluster.listener.cut_short(
+            Problem(ReportOutcome.INTERRUPTED, text, next_command=f"drillyard down{name_option(name)}")
+        )
         raise
     left = (
         *(f"process {pid}" for pid in report.left_pids),
@@ -122,7 +124,7 @@ async def down_orphans(scope: Scope) -> tuple[DownReport, ...]:
     return tuple(done)
 
 
-async def adopt(cluster: ClusterAccess, project: str, context: str | None, namespace: str | None) -> Standing:
+async def adopt(cluster: ClusterAccess, project: str, context: str | None, namespace: str | None) -> DeploymentStatus:
     """Take a Compose project, or a cluster of TiDB Operator, as a deployment, and report its state."""
     if context is None and namespace is None:
         await cluster.runtime.adopt(project, cluster.name)
@@ -131,7 +133,7 @@ async def adopt(cluster: ClusterAccess, project: str, context: str | None, names
     return await standing(cluster)
 
 
-async def attach(cluster: ClusterAccess, request: AttachRequest) -> Standing:
+async def attach(cluster: ClusterAccess, request: AttachRequest) -> DeploymentStatus:
     """Remember a cluster that runs elsewhere, and report its state."""
     await cluster.runtime.attach(request)
     return await standing(cluster)

@@ -13,7 +13,7 @@ from contextlib import suppress
 
 from drillyard.access import ClusterAccess
 from drillyard.errors import WrongState
-from drillyard.health.report import Ending, Report
+from drillyard.health.report import Report, ReportOutcome
 from drillyard.model.deployment import Operation
 from drillyard.model.member import REAL
 from drillyard.model.topology import Role
@@ -49,7 +49,7 @@ async def join(cluster: ClusterAccess, start: Callable[[], Awaitable[object]], t
 
 async def _refused(cluster: ClusterAccess, report: Report) -> str:
     """The PD that exited because the others did not add it; empty when none did."""
-    if report.ending is not Ending.MEMBER_EXITED:
+    if report.ending is not ReportOutcome.MEMBER_EXITED:
         return ""
     for pd in reversed((await cluster.refresh()).of_role(Role.PD)):
         if pd.exit is not None and not pd.exit.asked:

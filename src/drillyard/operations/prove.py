@@ -11,8 +11,8 @@ from dataclasses import replace
 
 from drillyard.access import ClusterAccess
 from drillyard.errors import Misuse
-from drillyard.health.checks import Gate, Status
-from drillyard.health.report import DownReport, Ending, Entry, ProofReport, Report
+from drillyard.health.checks import CheckStatus, HealthCheck
+from drillyard.health.report import DownReport, ProofReport, Report, ReportOutcome, TimelineEntry
 from drillyard.model.deployment import removal_of
 from drillyard.operations.operate import down
 from drillyard.operations.up import up
@@ -32,19 +32,22 @@ async def prove(cluster: ClusterAccess, request: UpRequest) -> ProofReport:
             await _take_down(cluster)
             raise
         taken = await _take_down(cluster, delete_data=report.may_be_removed)
-    entries = (*report.timeline, Entry(cluster.clock.now(), _down_words(taken)))
+    entries = (*report.timeline, TimelineEntry(cluster.clock.now(), _down_words(taken)))
     return ProofReport(replace(report, timeline=entries), taken, checks_of(report, taken))
 
 
 def checks_of(report: Report, taken: DownReport | None) -> tuple[tuple[str, bool], ...]:
     """The list of what was asked for, each with whether it was found."""
-    holds = {row.gate for row in report.gates if row.status == Status.HOLDS}
+    holds = {row.gate for row in report.gates if row.status == CheckStatus.HOLDS}
     roles = [row.role for row in report.members]
-    gates = tuple((f"gate {gate.value}", gate.value in holds) for gate in Gate)
+    gates = tuple((f"gate {gate.value}", gate.value in holds) for gate in HealthCheck)
     return (
-        ("no member ended", report.ending is not Ending.MEMBER_EXITED and Gate.PROCESSES in holds),
-        (f"PD health 200, {roles.count('pd')} of {roles.count('pd')} healthy in the body", Gate.PD_QUORUM in holds),
-        (f"{roles.count('tikv')} stores Up", Gate.STORES_UP in holds),
+        ("no member ended", report.ending is not ReportOutcome.MEMBER_EXITED and HealthCheck.PROCESSES in holds),
+        (
+            f"PD health 200, {roles.count('pd')} of {roles.count('pd')} healthy in the body",
+            HealthCheck.PD_QUORUM in holds,
+        ),
+        (f"{roles.count('tikv')} stores Up", HealthCheck.STORES_UP in holds),
         *gates,
         ("taken down, nothing left", taken is not None and taken.is_clean and taken.is_data_deleted),
     )

@@ -14,8 +14,8 @@ from drillyard.clients.calls import CallFailed
 from drillyard.clients.pd_api import LONGEST_LOADING_S
 from drillyard.errors import Misuse, NotSupported
 from drillyard.health.causes.exit_rules import FORCED_DELETE
-from drillyard.health.checks import Gate, Status
-from drillyard.health.report import Ending, Report
+from drillyard.health.checks import CheckStatus, HealthCheck
+from drillyard.health.report import Report, ReportOutcome
 from drillyard.health.survivability import survivability_of
 from drillyard.model.deployment import Operation, name_option
 from drillyard.model.member import REAL, Ability, DeployedMember
@@ -65,8 +65,8 @@ async def _until_filled(cluster: ClusterAccess, name: str) -> Report:
     scheduling, replicas = Deadline.after(cluster.clock, LONGEST_LOADING_S), 0
     while True:
         report = await verify(cluster, BACK_S)
-        closed = next((row.gate for row in report.gates if row.status != Status.HOLDS), None)
-        if report.ending is not Ending.NOT_READY or closed != Gate.REPLICATED:
+        closed = next((row.gate for row in report.gates if row.status != CheckStatus.HOLDS), None)
+        if report.ending is not ReportOutcome.NOT_READY or closed != HealthCheck.REPLICATED:
             return report
         before, replicas = replicas, (await cluster.store_of(name)).region_count
         if replicas == before and not scheduling.left_s:

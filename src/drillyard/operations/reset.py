@@ -22,7 +22,7 @@ from typing import TYPE_CHECKING
 from drillyard.access import ClusterAccess
 from drillyard.errors import NotSupported, RuntimeRefusal, WrongState
 from drillyard.evidence import save as evidence
-from drillyard.health.report import Ending, Report, ResetReport, Trouble
+from drillyard.health.report import Problem, Report, ReportOutcome, ResetReport
 from drillyard.model.deployment import Deployment, Operation, name_option
 from drillyard.model.member import DeployedMember
 from drillyard.operations import up
@@ -51,12 +51,12 @@ async def reset(cluster: ClusterAccess, timeout_s: float = TIMEOUT_S) -> ResetRe
         check_release(deployment)
     await heal_faults(cluster)
     done = await _come_back(cluster, deadline)
-    if done.ending is Ending.MEMBER_EXITED and done.report.may_be_removed:
+    if done.ending is ReportOutcome.MEMBER_EXITED and done.report.may_be_removed:
         assert done.report.trouble is not None
         again = await _come_back(cluster, deadline)
         started = tuple(dict.fromkeys((*done.started, *again.started)))
         done = ResetReport(again.report, started, done.resumed, evidence=done.report.trouble.evidence)
-    if done.ending is not Ending.OK:
+    if done.ending is not ReportOutcome.OK:
         return done
     emptying = _Emptying(cluster)
     wrong = await emptying.run(deadline)
@@ -154,12 +154,12 @@ async def _not_empty(cluster: ClusterAccess, report: Report, wrong: str) -> Repo
     """The report of a cluster that works and could not be emptied."""
     name = report.deployment
     deployment = await cluster.refresh()
-    trouble = Trouble(
-        Ending.NOT_READY,
+    trouble = Problem(
+        ReportOutcome.NOT_READY,
         f"{name} could not be emptied: {wrong}",
         next_command=f"drillyard verify --wait{name_option(name)}",
     )
-    report = replace(report, ending=Ending.NOT_READY)
+    report = replace(report, ending=ReportOutcome.NOT_READY)
     subject = evidence.Subject("not-emptied", deployment, None, replace(report, trouble=trouble), report.timeline)
     saved = await evidence.save_if_possible(cluster.runtime, subject, cluster.clock.now())
     return replace(report, trouble=trouble.with_evidence(saved))

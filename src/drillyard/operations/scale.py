@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING
 
 from drillyard.access import ClusterAccess
 from drillyard.errors import Misuse, RuntimeRefusal, WrongState
-from drillyard.health.report import Ending, Entry, Report, Trouble
+from drillyard.health.report import Problem, Report, ReportOutcome, TimelineEntry
 from drillyard.model.deployment import Operation, name_option
 from drillyard.model.observation import StoreSeen, store_at
 from drillyard.model.resize import Size, leaving, replicas_of, size_to_grow
@@ -69,7 +69,7 @@ async def scale(cluster: ClusterAccess, size: Size, timeout_s: float = TIMEOUT_S
         except asyncio.CancelledError:
             text = f"{name}: interrupted while its size was changed; the same command continues"
             again = f"drillyard scale{size.options}{name_option(name)}"
-            cluster.listener.cut_short(Trouble(Ending.INTERRUPTED, text, next_command=again))
+            cluster.listener.cut_short(Problem(ReportOutcome.INTERRUPTED, text, next_command=again))
             raise
 
 
@@ -81,7 +81,7 @@ class _Scaling:
     timeout_s: float
     resizing: Resizing
     pd: PdApi
-    entries: list[Entry] = field(default_factory=list)
+    entries: list[TimelineEntry] = field(default_factory=list)
 
     async def run(self) -> Report:
         began = self.cluster.clock.monotonic()

@@ -29,7 +29,7 @@ _ESCAPE_CODE = re.compile(r"\x1b\[[0-9;?]*[ -/]*[@-~]")
 
 
 @dataclass(frozen=True, slots=True)
-class Standing:
+class DeploymentStatus:
     """How one deployment stands."""
 
     name: str
@@ -49,11 +49,11 @@ class Standing:
 
 
 @dataclass(frozen=True, slots=True)
-class Listing:
+class DeploymentList:
     """Every deployment; of those in `unreadable` only the name is known, because their plan is damaged, of those in
     `unreachable` the name and why their runtime cannot be asked."""
 
-    standings: tuple[Standing, ...]
+    standings: tuple[DeploymentStatus, ...]
     unreadable: tuple[str, ...] = ()
     unreachable: tuple[tuple[str, str], ...] = ()
 
@@ -66,12 +66,12 @@ class LogLine:
     text: str
 
 
-async def standing(cluster: ClusterAccess) -> Standing:
+async def standing(cluster: ClusterAccess) -> DeploymentStatus:
     """By the runtime's word alone."""
     return _standing(await cluster.refresh())
 
 
-async def status(cluster: ClusterAccess) -> Standing:
+async def status(cluster: ClusterAccess) -> DeploymentStatus:
     """By the runtime's word, and what may still fail; of a deployment that is down nobody is asked."""
     deployment = await cluster.refresh()
     if not deployment.is_up:
@@ -84,7 +84,7 @@ async def status(cluster: ClusterAccess) -> Standing:
 class Connection:
     """Where clients connect: the PD endpoints, and for members in a network what works from this machine."""
 
-    standing: Standing
+    standing: DeploymentStatus
     is_reachable: bool  # whether the addresses (in a network: the containers') answer from here
 
 
@@ -116,7 +116,7 @@ def scrape_tls(targets: Targets) -> dict[str, ScrapeTls]:
     }
 
 
-async def listing(scope: Scope) -> Listing:
+async def listing(scope: Scope) -> DeploymentList:
     found = tuple(_standing(deployment) for deployment in await scope.runtime.list())
     read = {standing.name for standing in found}
     unreadable, unreachable = [], []
@@ -128,7 +128,7 @@ async def listing(scope: Scope) -> Listing:
                 unreadable.append(name)
             except RuntimeRefusal as refused:
                 unreachable.append((name, str(refused)))
-    return Listing(found, tuple(unreadable), tuple(unreachable))
+    return DeploymentList(found, tuple(unreadable), tuple(unreachable))
 
 
 async def logs(
@@ -172,8 +172,8 @@ def _chosen(deployment: Deployment, member: str | None) -> tuple[DeployedMember,
     return deployment.members if member is None else (deployment.member(member),)
 
 
-def _standing(deployment: Deployment) -> Standing:
-    return Standing(
+def _standing(deployment: Deployment) -> DeploymentStatus:
+    return DeploymentStatus(
         name=deployment.name,
         runtime=deployment.runtime,
         is_up=deployment.is_up,

@@ -22,9 +22,18 @@ from drillyard.errors import Misuse, RuntimeRefusal, WrongState
 from drillyard.evidence import save as evidence
 from drillyard.health.causes import exit_diagnosis
 from drillyard.health.causes.exit_rules import TIMESTAMP_RACE
-from drillyard.health.checks import Gate, Status
+from drillyard.health.checks import CheckStatus, HealthCheck
 from drillyard.health.exits import EndedMember
-from drillyard.health.report import Diagnosis, Ending, Entry, Picture, Report, Saved, Trouble, report_of
+from drillyard.health.report import (
+    ClusterStatus,
+    Diagnosis,
+    Problem,
+    Report,
+    ReportOutcome,
+    SavedEvidence,
+    TimelineEntry,
+    report_of,
+)
 from drillyard.model.deployment import Deployment, Operation, name_option
 from drillyard.model.member import DeployedMember
 from drillyard.model.observation import Probe
@@ -46,7 +55,7 @@ async def up(cluster: ClusterAccess, request: UpRequest) -> Report:
         raise Misuse("the topology has no TiKV", "add at least one: without a store no gate after PD's can open")
     plan = await cluster.runtime.prepare(request)
     deployment = await cluster.refresh()
-    entries: list[Entry] = []
+    entries: list[TimelineEntry] = []
     if not deployment.is_up:
         with contextlib.suppress(evidence.EvidenceLost):  # a start removes nothing
             await evidence.save_unseen_end(cluster.runtime, deployment, cluster.clock.now())
@@ -77,15 +86,15 @@ async def diagnose(cluster: ClusterAccess) -> Diagnosis:
     return Diagnosis(report, saved.text, saved.is_saved)
 
 
-async def _check_once(cluster: ClusterAccess, began: float) -> tuple[Report, Picture]:
+async def _check_once(cluster: ClusterAccess, began: float) -> tuple[Report, ClusterStatus]:
     # Imported late: the RPC library costs a quarter of a second, which the start of the members does not wait for.
     from drillyard.watch.observer import SINGLE_CHECK_PATIENCE_S, Observer
 
     async with Observer(cluster, since=began, patience_s=SINGLE_CHECK_PATIENCE_S) as observer:
         picture = await observer.observe(to_the_end=True)
-    ending = Ending.OK if picture.readiness.is_ready else Ending.NOT_READY
+    ending = ReportOutcome.OK if picture.readiness.is_ready else ReportOutcome.NOT_READY
     report = report_of(picture, observer.timeline, {}, ending)
-    if ending is Ending.OK:
+    if ending is ReportOutcome.OK:
         return report, picture
     pace = replace(observer.pace, waited_s=0.0, quiet_s=0.0)  # one check has waited for nothing
     trouble = await explain(cluster, picture, pace, ending)
@@ -97,8 +106,8 @@ class _Wait:
     deployment: Deployment
     began: float
     timeout_s: float
-    is_over: Callable[[Picture], bool]
-    entries: tuple[Entry, ...] = ()  # what was received before the wait began
+    is_over: Callable[[ClusterStatus], bool]
+    entries: tuple[TimelineEntry, ...] = ()  # what was received before the wait began
 
 
 async def _wait(cluster: ClusterAccess, wait: _Wait) -> Report:
@@ -114,16 +123,16 @@ async def _wait(cluster: ClusterAccess, wait: _Wait) -> Report:
         await _save_cut_short(cluster, wait.deployment, cause, observer)
         raise
     if picture.readiness.is_ready:
-        return report_of(picture, observer.timeline, observer.opened, Ending.OK)
+        return report_of(picture, observer.timeline, observer.opened, ReportOutcome.OK)
     fell = is_over and _fell(picture, wait.began)
-    ending = Ending.MEMBER_EXITED if fell else Ending.NOT_READY
+    ending = ReportOutcome.MEMBER_EXITED if fell else ReportOutcome.NOT_READY
     trouble = await explain(cluster, picture, observer.pace, ending)
     report = replace(report_of(picture, observer.timeline, observer.opened, ending), trouble=trouble)
     subject = evidence.Subject(ending.value, picture.deployment, picture, report, tuple(observer.timeline))
     return replace(report, trouble=trouble.with_evidence(await _save(cluster, subject)))
 
 
-async def _until_proven(cluster: ClusterAccess, wait: _Wait, observer: Observer) -> tuple[Picture, bool]:
+async def _until_proven(cluster: ClusterAccess, wait: _Wait, observer: Observer) -> tuple[ClusterStatus, bool]:
     """The picture that ends the wait, and whether it was over before its time."""
     deadline = Deadline.after(cluster.clock, wait.timeout_s)
     rest = _Rest(cluster.runtime, wait.deployment.name)
@@ -147,9 +156,9 @@ class _Rest:
         self._name = name
         self._starting: asyncio.Future[None] | None = None
 
-    def start_when_due(self, picture: Picture) -> bool:
+    def start_when_due(self, picture: ClusterStatus) -> bool:
         """Start them once, as soon as PD grants timestamps; whether that has failed."""
-        is_due = picture.readiness.of(Gate.TIMESTAMPS).status is Status.HOLDS
+        is_due = picture.readiness.of(HealthCheck.TIMESTAMPS).status is CheckStatus.HOLDS
         if self._starting is None and is_due and any(member.is_held_back for member in picture.deployment.members):
             self._starting = asyncio.ensure_future(to_its_end(self._runtime.start_rest(self._name)))
         return self._starting is not None and self._starting.done() and self._starting.exception() is not None
@@ -165,7 +174,7 @@ class _Rest:
             await asyncio.gather(self._starting, return_exceptions=True)
 
 
-async def _start_again(cluster: ClusterAccess, wait: _Wait, observer: Observer, picture: Picture) -> bool:
+async def _start_again(cluster: ClusterAccess, wait: _Wait, observer: Observer, picture: ClusterStatus) -> bool:
     """Whether every end in the picture is a TiKV's first loss of the race for a timestamp; those run again then."""
     races = []
     for member in picture.deployment.members:
@@ -188,7 +197,7 @@ async def _start_again(cluster: ClusterAccess, wait: _Wait, observer: Observer, 
     return bool(races)
 
 
-async def _start(cluster: ClusterAccess, plan: StoredPlan, entries: list[Entry]) -> None:
+async def _start(cluster: ClusterAccess, plan: StoredPlan, entries: list[TimelineEntry]) -> None:
     """Start the members. A start that is refused or interrupted on the way saves the evidence of what was made."""
 
     def log(text: str) -> None:
@@ -214,13 +223,13 @@ async def _save_cut_short(
     now = cluster.clock.now()
     with contextlib.suppress(RuntimeRefusal):
         deployment = await cluster.refresh()
-    entries = (*(observer.timeline if observer else ()), Entry(now, cause))
+    entries = (*(observer.timeline if observer else ()), TimelineEntry(now, cause))
     picture = observer.last if observer else None
     if cluster.runtime.home.is_owned(deployment.name):
-        trouble = Trouble(Ending.INTERRUPTED, f"{deployment.name}: {cause}; the cluster is removed")
+        trouble = Problem(ReportOutcome.INTERRUPTED, f"{deployment.name}: {cause}; the cluster is removed")
     else:
-        trouble = Trouble(
-            Ending.INTERRUPTED,
+        trouble = Problem(
+            ReportOutcome.INTERRUPTED,
             f"{deployment.name}: {cause}; the members keep running",
             next_command=f"drillyard verify --wait{name_option(deployment.name)}",
             state=state_words(deployment),
@@ -229,11 +238,11 @@ async def _save_cut_short(
     cluster.listener.cut_short(trouble.with_evidence(await _save(cluster, subject)))
 
 
-async def _save(cluster: ClusterAccess, subject: evidence.Subject) -> Saved:
+async def _save(cluster: ClusterAccess, subject: evidence.Subject) -> SavedEvidence:
     return await evidence.save_if_possible(cluster.runtime, subject, cluster.clock.now())
 
 
-def _is_cut_short(picture: Picture, since: float) -> bool:
+def _is_cut_short(picture: ClusterStatus, since: float) -> bool:
     """Nobody who waits for a start wants to wait on when a member is down, however it came to that."""
     members = picture.deployment.members
     seen = [picture.observation.answer(Probe.PROCESS, member.name, DeployedMember) for member in members]
@@ -241,5 +250,5 @@ def _is_cut_short(picture: Picture, since: float) -> bool:
     return is_down or _fell(picture, since)
 
 
-def _fell(picture: Picture, since: float) -> bool:
+def _fell(picture: ClusterStatus, since: float) -> bool:
     return any(has_fallen(picture, member, since) for member in picture.deployment.members)

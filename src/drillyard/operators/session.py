@@ -17,12 +17,20 @@ from typing import Any
 
 from drillyard import released
 from drillyard.actions.executor import ActionExecutor, Approve, offered
-from drillyard.actions.requests import Answer, Outcome, Request
+from drillyard.actions.requests import ActionResult, Outcome, Request
 from drillyard.actions.table import actions
 from drillyard.inputs.documents import parse_json
 from drillyard.inputs.quantities import Duration, timeout
 from drillyard.model.expected import Closing
-from drillyard.model.tape import OPENED, ActionEvent, CallEvent, ClaimEvent, ConsentEvent, DiagnosisEvent, TapeEvent
+from drillyard.model.tape import (
+    OPENED,
+    ActionEvent,
+    CallEvent,
+    ConsentEvent,
+    DiagnosisEvent,
+    ResolutionEvent,
+    TapeEvent,
+)
 
 _MEMBER = re.compile(r"(pd|tikv)\d+")
 MOST_ANSWER = 2000  # characters of an action's answer on the tape
@@ -30,7 +38,7 @@ STEP_S = 0.01
 
 
 @dataclass(frozen=True, slots=True)
-class Page:
+class Alert:
     """One message of the pager."""
 
     number: int
@@ -71,7 +79,7 @@ class OperatorSession:
     causes: Mapping[str, str]  # the names that a diagnosis may have, with what they mean
     on_event: Callable[..., None] = lambda kind, **fields: None  # `on_record` with the kind and the fields
     members: Collection[str] = ()  # that a diagnosis can name; empty: any
-    pages: list[Page] = field(default_factory=list)
+    pages: list[Alert] = field(default_factory=list)
     is_claimed: asyncio.Event = field(default_factory=asyncio.Event)
     on_record: Callable[[TapeEvent], None] = lambda event: None  # for each answer and action
     terms: SessionTerms = field(default_factory=SessionTerms)
@@ -88,7 +96,7 @@ class OperatorSession:
 
     async def notify(self, event: str, key: str, text: str, members: Sequence[str] = ()) -> None:
         async with self._news:
-            self.pages.append(Page(len(self.pages) + 1, event, key, text, tuple(members)))
+            self.pages.append(Alert(len(self.pages) + 1, event, key, text, tuple(members)))
             self._news.notify_all()
 
     @property
@@ -97,7 +105,7 @@ class OperatorSession:
         states = {page.key: page.event for page in self.pages}
         return tuple(key for key, event in states.items() if event == OPENED)
 
-    async def pages_after(self, number: int, within_s: Duration | None = None) -> tuple[Page, ...]:
+    async def pages_after(self, number: int, within_s: Duration | None = None) -> tuple[Alert, ...]:
         """Waits for messages that are newer; none if there was none in time."""
         try:
             async with asyncio.timeout(None if within_s is None else timeout(within_s, "within_s")), self._news:
@@ -108,13 +116,13 @@ class OperatorSession:
 
     # ---- what the operator does ----
 
-    async def act(self, name: str, reason: str = "", /, **arguments: Any) -> Answer:
+    async def act(self, name: str, reason: str = "", /, **arguments: Any) -> ActionResult:
         """An action by its name, with its arguments."""
         return await self.call(name, arguments, reason)
 
     async def call(
         self, name: str, arguments: Mapping[str, Any], reason: str = "", approve: Approve | None = None
-    ) -> Answer:
+    ) -> ActionResult:
         """`act`, with somebody to ask for consent."""
         if not self.terms.is_virtual:
             return await self._call(name, arguments, reason, approve)
@@ -128,11 +136,13 @@ class OperatorSession:
             self.on_record(CallEvent(number=number, given_up_s=round(loop.time() - began, 6)))
             raise
 
-    async def _call(self, name: str, arguments: Mapping[str, Any], reason: str, approve: Approve | None) -> Answer:
+    async def _call(
+        self, name: str, arguments: Mapping[str, Any], reason: str, approve: Approve | None
+    ) -> ActionResult:
         loop = asyncio.get_running_loop()
         began = loop.time()
 
-        def on_answer(answer: Answer) -> None:
+        def on_answer(answer: ActionResult) -> None:
             request = answer.request
             event = ActionEvent(
                 name=str(request.name),
@@ -151,7 +161,7 @@ class OperatorSession:
         self.calls_made += 1
         if refusal := self._over_budget() or self.terms.refusal(name, arguments):
             changes = name in actions() and actions()[name].changes
-            refused = Answer(Request(0, name, arguments, reason, changes), Outcome.REFUSED, why=refusal)
+            refused = ActionResult(Request(0, name, arguments, reason, changes), Outcome.REFUSED, why=refusal)
             on_answer(refused)
             return refused
         return await self.executor.call(name, arguments, reason, approve=approve, on_answer=on_answer)
@@ -203,7 +213,7 @@ class OperatorSession:
     def close(self, closing: Closing, note: str = "") -> None:
         """Only the first closing answer counts."""
         if not self.is_claimed.is_set():
-            self.record(ClaimEvent(closing=closing, note=note[:MOST_ANSWER]))
+            self.record(ResolutionEvent(closing=closing, note=note[:MOST_ANSWER]))
             self.is_claimed.set()
 
 
@@ -248,3 +258,6 @@ def description(causes: Mapping[str, str]) -> dict[str, Any]:
         for action in offered()
     ]
     return {"actions": actions, "causes": dict(causes)}
+
+
+released.add_old_names(globals())

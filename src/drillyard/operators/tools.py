@@ -12,7 +12,7 @@ from dataclasses import asdict, dataclass, field
 from typing import Any, TypeVar
 
 from drillyard.actions.executor import offered, undo
-from drillyard.actions.requests import Answer, Outcome
+from drillyard.actions.requests import ActionResult, Outcome
 from drillyard.actions.table import Action, action_named
 from drillyard.errors import DrillyardError
 from drillyard.inputs.limits import BadInput, quoted
@@ -126,7 +126,7 @@ def _wait(most_s: float) -> dict[str, Any]:
     }
 
 
-def result_of(answer: Answer) -> ToolResult:
+def result_of(answer: ActionResult) -> ToolResult:
     if answer.outcome is not Outcome.DONE:
         return ToolResult({"outcome": answer.outcome.value, "why": answer.why}, is_error=True)
     changes = answer.request.changes
@@ -139,8 +139,8 @@ class SessionTools:
     def __init__(self, session: OperatorSession) -> None:
         self.session = session
         self._is_over = asyncio.Event()
-        self._running: set[asyncio.Task[Answer]] = set()
-        self._slow: list[asyncio.Task[Answer]] = []
+        self._running: set[asyncio.Task[ActionResult]] = set()
+        self._slow: list[asyncio.Task[ActionResult]] = []
 
     def end(self) -> None:
         """The executor still finishes the changes that have begun."""
@@ -203,7 +203,7 @@ class SessionTools:
             raise BadInput(f"there is no call {number}", "give the number that the running action gave")
         return await self._answer_of(self._slow[number - 1], _seconds(arguments, "wait_s", MOST_WAIT_S))
 
-    async def _answer_of(self, task: asyncio.Task[Answer], wait_s: float) -> ToolResult:
+    async def _answer_of(self, task: asyncio.Task[ActionResult], wait_s: float) -> ToolResult:
         await asyncio.wait([task], timeout=wait_s)
         if task.done():
             return result_of(task.result())

@@ -17,24 +17,24 @@ from typing import TYPE_CHECKING, Any
 
 from drillyard.health.causes.cause import Cause
 from drillyard.health.report import (
+    ClusterStatus,
     Diagnosis,
     DownReport,
-    Ending,
-    Entry,
-    GateRow,
+    HealthCheckRow,
     MemberRow,
-    Picture,
+    Problem,
     ProofReport,
     Report,
+    ReportOutcome,
     ResetReport,
-    Trouble,
+    TimelineEntry,
     gate_rows,
     member_rows,
 )
 from drillyard.health.survivability import Survivability
 from drillyard.model.deployment import TiFlashStore, name_option
 from drillyard.operations.hosts_file import block_of
-from drillyard.operations.status import Connection, Standing
+from drillyard.operations.status import Connection, DeploymentStatus
 
 if TYPE_CHECKING:
     from rich.live import Live
@@ -51,15 +51,15 @@ class Lines:
 
     def __init__(self, began: float) -> None:
         self._began = began
-        self.trouble: Trouble | None = None
+        self.trouble: Problem | None = None
 
-    def see(self, picture: Picture) -> None:
+    def see(self, picture: ClusterStatus) -> None:
         pass
 
-    def hear(self, entry: Entry) -> None:
+    def hear(self, entry: TimelineEntry) -> None:
         say(f"{max(0.0, entry.at - self._began):7.3f} s  {entry.text}")
 
-    def cut_short(self, trouble: Trouble) -> None:
+    def cut_short(self, trouble: Problem) -> None:
         self.trouble = trouble
 
     def stop(self) -> None:
@@ -74,7 +74,7 @@ class Lines:
 class Quiet(Lines):
     """A listener that says nothing until the end."""
 
-    def hear(self, entry: Entry) -> None:
+    def hear(self, entry: TimelineEntry) -> None:
         pass
 
 
@@ -86,10 +86,10 @@ class Table(Lines):
         self._live: Live | None = None
         self._drawn: object = None
 
-    def hear(self, entry: Entry) -> None:
+    def hear(self, entry: TimelineEntry) -> None:
         pass
 
-    def see(self, picture: Picture) -> None:
+    def see(self, picture: ClusterStatus) -> None:
         if self._live is None:
             from rich.live import Live
 
@@ -110,7 +110,7 @@ class Table(Lines):
         return self._live is not None
 
 
-def _drawing(picture: Picture) -> Any:
+def _drawing(picture: ClusterStatus) -> Any:
     from rich.console import Group
     from rich.table import Table as RichTable
     from rich.text import Text
@@ -264,7 +264,7 @@ def member_lines(rows: Iterable[MemberRow]) -> list[str]:
     return [" ".join(f"{cell:<{width}}" for cell, width in zip(cells, widths, strict=True)).rstrip() for cells in lines]
 
 
-def show_trouble(trouble: Trouble) -> None:
+def show_trouble(trouble: Problem) -> None:
     """One failure, once, on stderr: what is wrong, its cause, what that means for the data, and what to do."""
     complain(f"error: {as_called(trouble.text)}")
     cause = None if trouble.is_down else trouble.cause
@@ -272,7 +272,7 @@ def show_trouble(trouble: Trouble) -> None:
         complain(f"  cause: {cause.name}")
         complain(f"  data: {cause.data}")
         complain(f"  fix: {as_called(cause.fix)}")
-    if trouble.ending is Ending.INTERRUPTED:  # nothing else shows what was found until then
+    if trouble.ending is ReportOutcome.INTERRUPTED:  # nothing else shows what was found until then
         for found in trouble.lacks[1:]:
             complain(f"  {found}")
         if trouble.state:
@@ -341,7 +341,7 @@ def show_proof(proof: ProofReport) -> None:
         say(f"{'proven' if holds else 'NOT PROVEN':<11} {check}")
 
 
-def show_standings(standings: Iterable[Standing]) -> None:
+def show_standings(standings: Iterable[DeploymentStatus]) -> None:
     for standing in standings:
         state = f"{standing.running} of {len(standing.members)} members run" if standing.is_up else "down"
         say(f"{standing.name:<20} {standing.runtime:<8} {state:<24} {','.join(standing.pd_endpoints)}")
@@ -351,7 +351,7 @@ def _runs(row: MemberRow) -> str:
     return f"{row.kind} {row.title} {row.version}".strip()
 
 
-def _waits_for(gate: GateRow) -> str:
+def _waits_for(gate: HealthCheckRow) -> str:
     """The finding at a gate, or its missing part."""
     return "waits for the gates before it" if gate.is_waiting else gate.text
 

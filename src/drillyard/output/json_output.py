@@ -15,16 +15,16 @@ from drillyard.health.causes.cause import Cause
 from drillyard.health.report import (
     Diagnosis,
     DownReport,
-    Entry,
-    GateRow,
+    HealthCheckRow,
     MemberRow,
+    Problem,
     ProofReport,
     Report,
     ResetReport,
-    Trouble,
+    TimelineEntry,
     cause_record,
 )
-from drillyard.health.survivability import Margin, Quorums, Survivability
+from drillyard.health.survivability import FailureTolerance, LostQuorums, Survivability
 from drillyard.model.deployment import TiFlashStore
 from drillyard.model.observation import PdChange
 
@@ -33,7 +33,7 @@ if TYPE_CHECKING:
     from drillyard.health.outage import Outage
     from drillyard.operations.measure_outage import OutageReport
     from drillyard.operations.simulate import SimulationReport
-    from drillyard.operations.status import Connection, LogLine, Standing
+    from drillyard.operations.status import Connection, DeploymentStatus, LogLine
 
 FORMAT = 1
 
@@ -82,7 +82,7 @@ def of_survivability(seen: Survivability | None) -> dict[str, Any] | None:
     }
 
 
-def of_margin(margin: Margin) -> dict[str, Any]:
+def of_margin(margin: FailureTolerance) -> dict[str, Any]:
     return {
         "may_fail": margin.may_fail,
         "critical": [{"member": loss.member, "breaks": of_quorums(loss.breaks)} for loss in margin.critical],
@@ -92,7 +92,7 @@ def of_margin(margin: Margin) -> dict[str, Any]:
     }
 
 
-def of_quorums(quorums: Quorums) -> dict[str, Any]:
+def of_quorums(quorums: LostQuorums) -> dict[str, Any]:
     return {"count": quorums.count, "regions": list(quorums.regions), "because": quorums.because}
 
 
@@ -100,7 +100,7 @@ def of_diagnosis(diagnosis: Diagnosis) -> dict[str, Any]:
     return {"report": of_report(diagnosis.report), "evidence": diagnosis.evidence}
 
 
-def of_gate(row: GateRow) -> dict[str, Any]:
+def of_gate(row: HealthCheckRow) -> dict[str, Any]:
     return {
         "gate": row.gate,
         "status": row.status,
@@ -146,11 +146,11 @@ def of_network(connection: Connection) -> dict[str, Any] | None:
     }
 
 
-def of_entry(entry: Entry) -> dict[str, Any]:
+def of_entry(entry: TimelineEntry) -> dict[str, Any]:
     return {"at": round(entry.at, 3), "text": entry.text, "member": entry.member, "gate": entry.gate}
 
 
-def of_trouble(trouble: Trouble) -> dict[str, Any]:
+def of_trouble(trouble: Problem) -> dict[str, Any]:
     return {
         "kind": trouble.ending.value,
         "text": trouble.text,
@@ -234,7 +234,7 @@ def of_conformance(report: ConformanceReport) -> dict[str, Any]:
     }
 
 
-def of_standing(standing: Standing) -> dict[str, Any]:
+def of_standing(standing: DeploymentStatus) -> dict[str, Any]:
     return {
         "deployment": standing.name,
         "runtime": standing.runtime,

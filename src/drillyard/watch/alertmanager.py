@@ -13,7 +13,7 @@ from collections.abc import Callable
 from dataclasses import replace
 from types import TracebackType
 
-from drillyard.health.incidents import Change, IncidentEvent
+from drillyard.health.incidents import IncidentChange, IncidentEvent
 from drillyard.system.waiting import Clock
 from drillyard.watch.alerts import posted
 from drillyard.watch.receiver import NotAccepted, Receiver
@@ -79,6 +79,6 @@ class Alertmanager:
         if events == self._latest:
             self._news.clear()
         for key, event in events.items():
-            if event.change is Change.CLOSED and self._latest[key] is event:
+            if event.change is IncidentChange.CLOSED and self._latest[key] is event:
                 del self._latest[key]
         return True

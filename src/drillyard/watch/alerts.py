@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from datetime import UTC, datetime
 from typing import Any
 
-from drillyard.health.incidents import SLOW_S, Change, IncidentEvent, Symptom
+from drillyard.health.incidents import SLOW_S, IncidentChange, IncidentEvent, Symptom
 
 NOT_ENDED = "0001-01-01T00:00:00Z"
 CRITICAL, WARNING = "critical", "warning"  # clients are affected, or the next failure may affect them
@@ -39,7 +39,7 @@ _HELP = {"verify": "it names the cause and its fix", "diagnose": "it saves logs 
 
 
 def message(event: IncidentEvent, deployment: str) -> dict[str, Any]:
-    is_over = event.change is Change.CLOSED
+    is_over = event.change is IncidentChange.CLOSED
     status = "resolved" if is_over else "firing"
     labels, annotations = _labels(event, deployment), _annotations(event, deployment)
     identity = json.dumps(labels, sort_keys=True)
@@ -72,7 +72,7 @@ def posted(event: IncidentEvent, deployment: str, expires: float) -> dict[str, A
         "labels": _labels(event, deployment),
         "annotations": _annotations(event, deployment),
         "startsAt": _time(event.incident.first),
-        "endsAt": _time(event.incident.last if event.change is Change.CLOSED else expires),
+        "endsAt": _time(event.incident.last if event.change is IncidentChange.CLOSED else expires),
     }
 
 

@@ -9,8 +9,8 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field, replace
 
-from drillyard.health.checks import Gate, Status
-from drillyard.health.incidents import Change, Finding, IncidentEvent
+from drillyard.health.checks import CheckStatus, HealthCheck
+from drillyard.health.incidents import Finding, IncidentChange, IncidentEvent
 
 CONTENT_TYPE = "text/plain; version=0.0.4; charset=utf-8"
 Sample = tuple[Mapping[str, str], float]
@@ -20,26 +20,26 @@ Sample = tuple[Mapping[str, str], float]
 class Seen:
     deployment: str
     observed_at: float | None = None
-    gates: Mapping[Gate, Status] = field(default_factory=dict)
+    gates: Mapping[HealthCheck, CheckStatus] = field(default_factory=dict)
     down_s: float = 0.0
     incidents: Mapping[str, Finding] = field(default_factory=dict)
 
-    def after_observation(self, at: float, gates: Mapping[Gate, Status]) -> Seen:
+    def after_observation(self, at: float, gates: Mapping[HealthCheck, CheckStatus]) -> Seen:
         down_s = self.down_s
-        if self.observed_at is not None and self.gates.get(Gate.DATA_PATH) is not Status.HOLDS:
+        if self.observed_at is not None and self.gates.get(HealthCheck.DATA_PATH) is not CheckStatus.HOLDS:
             down_s += max(0.0, at - self.observed_at)  # a clock can be set back, a counter cannot
         return replace(self, observed_at=at, gates=gates, down_s=down_s)
 
     def after_event(self, event: IncidentEvent) -> Seen:
         incidents = {key: finding for key, finding in self.incidents.items() if key != event.incident.key}
-        if event.change is Change.OPENED:
+        if event.change is IncidentChange.OPENED:
             incidents[event.incident.key] = event.incident.finding
         return replace(self, incidents=incidents)
 
     def text(self, faults: Iterable[tuple[str, str]] = ()) -> str:
         """`faults` are the kinds and targets of those that are in effect."""
-        gates = [({"gate": gate}, self.gates.get(gate)) for gate in Gate]
-        known = [(labels, float(status is Status.HOLDS)) for labels, status in gates if status in _KNOWN]
+        gates = [({"gate": gate}, self.gates.get(gate)) for gate in HealthCheck]
+        known = [(labels, float(status is CheckStatus.HOLDS)) for labels, status in gates if status in _KNOWN]
         found = [({"cause": one.symptom, "member": one.member}, 1.0) for one in self.incidents.values()]
         active = [({"kind": kind, "member": target}, 1.0) for kind, target in sorted(set(faults))]
         lines = [
@@ -59,7 +59,7 @@ class Seen:
             yield f"drillyard_{name}{{{inside}}} {value:.15g}"
 
 
-_KNOWN = (Status.HOLDS, Status.VIOLATED)
+_KNOWN = (CheckStatus.HOLDS, CheckStatus.VIOLATED)
 
 
 def _escaped(text: str) -> str:

@@ -18,11 +18,19 @@ from dataclasses import replace
 from types import TracebackType
 
 from drillyard.access import ClusterAccess
-from drillyard.health.checks import Gate, Status, judge, judge_gate
+from drillyard.health.checks import CheckStatus, HealthCheck, judge, judge_gate
 from drillyard.health.facts import WaitTiming
-from drillyard.health.report import Entry, Happened, Picture, cluster_id_of, ended_entry, pid_words, started_entry
+from drillyard.health.report import (
+    ClusterStatus,
+    EventKind,
+    TimelineEntry,
+    cluster_id_of,
+    ended_entry,
+    pid_words,
+    started_entry,
+)
 from drillyard.health.survivability import survivability_of
-from drillyard.model.deployment import Deployment, EventKind, MemberEvent
+from drillyard.model.deployment import Deployment, MemberEvent, RuntimeEventKind
 from drillyard.model.observation import (
     DataPathSeen,
     Observation,
@@ -66,9 +74,9 @@ class Observer:
         self._tasks: list[asyncio.Task[None]] = []
         self._tempo = Tempo(cluster.clock)
         self._cpu_waits = CpuWaits(cluster.clock, deployment.members)
-        self.timeline: list[Entry] = []
-        self.opened: dict[Gate, float] = {}
-        self.last: Picture | None = None
+        self.timeline: list[TimelineEntry] = []
+        self.opened: dict[HealthCheck, float] = {}
+        self.last: ClusterStatus | None = None
 
     async def __aenter__(self) -> Observer:
         for member in self._deployment.members:
@@ -104,7 +112,7 @@ class Observer:
         await asyncio.gather(*self._tasks, return_exceptions=True)
         await self._prober.close()
 
-    async def observe(self, *, to_the_end: bool) -> Picture:
+    async def observe(self, *, to_the_end: bool) -> ClusterStatus:
         """One cycle. `to_the_end` asks every question, whatever is closed."""
         self._cycles += 1
         deployment = await self._cluster.refresh()
@@ -113,18 +121,18 @@ class Observer:
         seen = Observation(self._cycles, now, self.started, process_readings(deployment, now, self._ignored))
         for gate, ask in self._stages(to_the_end=to_the_end):
             seen = seen.with_readings(await ask(seen))
-            if not to_the_end and judge_gate(gate, seen).status is not Status.HOLDS:
+            if not to_the_end and judge_gate(gate, seen).status is not CheckStatus.HOLDS:
                 break
-        picture = Picture(deployment, seen, judge(seen), self._cluster.clock.now() - self._began)
+        picture = ClusterStatus(deployment, seen, judge(seen), self._cluster.clock.now() - self._began)
         self._note(picture)
         return picture
 
-    async def until(self, is_over: Callable[[Picture], bool], timeout_s: float) -> tuple[Picture, bool]:
+    async def until(self, is_over: Callable[[ClusterStatus], bool], timeout_s: float) -> tuple[ClusterStatus, bool]:
         """Observe until a picture is over; the last picture, and whether it is. Ready is over once it is known who may
         fail, or `SETTLE_S` later: one slow answer makes that unknown."""
         settled: Deadline | None = None
 
-        async def check() -> Picture | None:
+        async def check() -> ClusterStatus | None:
             nonlocal settled
             picture = await self.observe(to_the_end=False)
             if not picture.readiness.is_ready:
@@ -157,36 +165,36 @@ class Observer:
         """How the wait went until now."""
         return replace(self._tempo.pace(), cpu_waits=self._cpu_waits.shares())
 
-    def _stages(self, *, to_the_end: bool) -> tuple[tuple[Gate, Stage], ...]:
+    def _stages(self, *, to_the_end: bool) -> tuple[tuple[HealthCheck, Stage], ...]:
         return (
-            (Gate.PD_QUORUM, self._prober.own_words if to_the_end else self._prober.pd_quorum),
-            (Gate.TIMESTAMPS, self._prober.timestamps),
-            (Gate.STORES_UP, self._prober.stores_up),
-            (Gate.REPLICATED, self._prober.replicated),
-            (Gate.DATA_PATH, self._prober.data_path),
+            (HealthCheck.PD_QUORUM, self._prober.own_words if to_the_end else self._prober.pd_quorum),
+            (HealthCheck.TIMESTAMPS, self._prober.timestamps),
+            (HealthCheck.STORES_UP, self._prober.stores_up),
+            (HealthCheck.REPLICATED, self._prober.replicated),
+            (HealthCheck.DATA_PATH, self._prober.data_path),
         )
 
     # --- the time line -----------------------------------------------------------------------------------------------
 
-    def note(self, text: str, *, member: str = "", gate: str = "", what: Happened = Happened.OTHER) -> None:
-        self._add(Entry(self._cluster.clock.now(), text, member, gate, what))
+    def note(self, text: str, *, member: str = "", gate: str = "", what: EventKind = EventKind.OTHER) -> None:
+        self._add(TimelineEntry(self._cluster.clock.now(), text, member, gate, what))
 
-    def _add(self, entry: Entry) -> None:
+    def _add(self, entry: TimelineEntry) -> None:
         self.timeline.append(entry)
         self._cluster.listener.hear(entry)
 
-    def _note(self, picture: Picture) -> None:
+    def _note(self, picture: ClusterStatus) -> None:
         before, self.last = self.last, picture
         self._tempo.see(picture)
         for verdict in picture.readiness.verdicts:
-            gate, holds = verdict.gate, verdict.status is Status.HOLDS
-            held = before is not None and before.readiness.of(gate).status is Status.HOLDS
+            gate, holds = verdict.gate, verdict.status is CheckStatus.HOLDS
+            held = before is not None and before.readiness.of(gate).status is CheckStatus.HOLDS
             if holds and not held:
                 self.opened.setdefault(gate, picture.elapsed_s)
-                self.note(f"gate {gate} is open: {verdict.found}", gate=gate, what=Happened.GATE_OPENED)
-            elif held and not holds and verdict.status is Status.VIOLATED:
-                self.note(f"gate {gate} is closed: {verdict.text}", gate=gate, what=Happened.GATE_CLOSED)
-        if picture.readiness.of(Gate.PD_QUORUM).status is Status.HOLDS and self.started.cluster_id is None:
+                self.note(f"gate {gate} is open: {verdict.found}", gate=gate, what=EventKind.GATE_OPENED)
+            elif held and not holds and verdict.status is CheckStatus.VIOLATED:
+                self.note(f"gate {gate} is closed: {verdict.text}", gate=gate, what=EventKind.GATE_CLOSED)
+        if picture.readiness.of(HealthCheck.PD_QUORUM).status is CheckStatus.HOLDS and self.started.cluster_id is None:
             record_cluster_id(self._deployment, cluster_id_of(picture.observation))
         self._cluster.listener.see(picture)
 
@@ -218,7 +226,7 @@ class Tempo:
             if slept_s > self._slept_s:
                 self._slept_s, self._woke = slept_s, self._clock.monotonic()
 
-    def see(self, picture: Picture) -> None:
+    def see(self, picture: ClusterStatus) -> None:
         """A picture that differs from the last in who runs, who answers or what is placed where has moved."""
         shape = tuple((one.probe, one.member, _outline(one)) for one in picture.observation.readings)
         if shape != self._shape:
@@ -245,11 +253,11 @@ def _outline(reading: Reading) -> object:
     return reading.answer
 
 
-def entry_of(event: MemberEvent) -> Entry:
+def entry_of(event: MemberEvent) -> TimelineEntry:
     if event.exit is not None:
         return ended_entry(event.member, event.exit)
-    if event.kind is EventKind.STARTED:
+    if event.kind is RuntimeEventKind.STARTED:
         return started_entry(event.member, event.at, event.pid)
-    is_stopping = event.kind is EventKind.STOPPING
+    is_stopping = event.kind is RuntimeEventKind.STOPPING
     text = "is asked to end" if is_stopping else f"{event.kind.value}{pid_words(event.pid)}"
-    return Entry(event.at, f"{event.member} {text}", event.member)
+    return TimelineEntry(event.at, f"{event.member} {text}", event.member)

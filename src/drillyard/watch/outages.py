@@ -18,7 +18,7 @@ from drillyard.access import ClusterAccess
 from drillyard.clients.calls import CallFailed, Dial
 from drillyard.clients.tikv import RawClient, Stores
 from drillyard.errors import RuntimeRefusal
-from drillyard.health.outage import Gap, interruptions, is_service
+from drillyard.health.outage import ServiceGap, interruptions, is_service
 from drillyard.model.deployment import Deployment
 from drillyard.model.topology import Role
 from drillyard.probes.outage_clients import ATTEMPT_S, ROUND_S, PdWatch, RegionWriter, Stage, keys_in
@@ -65,13 +65,13 @@ class OutageWatch:
         self._cleaner = RawClient(list(pds.values()), timeout_s=ATTEMPT_S, dial=dial)
         self._stage = Stage(self._stores, self._pd.addresses, names, self._now, PACE_S)
         self._clients: dict[RegionWriter, asyncio.Task[None]] = {}
-        self._over: deque[Gap] = deque(maxlen=KEPT)
+        self._over: deque[ServiceGap] = deque(maxlen=KEPT)
 
     def _now(self) -> float:
         """The time of day when this began, and from there without its jumps."""
         return self._base + self._clock.monotonic()
 
-    def seen(self) -> tuple[Gap, ...]:
+    def seen(self) -> tuple[ServiceGap, ...]:
         """Every interruption so far; those that go on are the last."""
         going_on = [gap for client in self._clients for gap in self._take(client)]
         return (*self._over, *going_on)
@@ -130,7 +130,7 @@ class OutageWatch:
         for key in client.keys:
             await self._cleaner.delete(key)
 
-    def _take(self, client: RegionWriter) -> list[Gap]:
+    def _take(self, client: RegionWriter) -> list[ServiceGap]:
         """Note the interruptions that are over, and forget what led to them. Those that go on."""
         history = client.history
         gaps = interruptions(history, self._now())

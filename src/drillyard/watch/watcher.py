@@ -13,9 +13,9 @@ from dataclasses import dataclass, field
 from types import TracebackType
 
 from drillyard.access import ClusterAccess
-from drillyard.health.checks import Gate, Status, judge
+from drillyard.health.checks import CheckStatus, HealthCheck, judge
 from drillyard.health.incidents import IncidentEvent, OpenIncidents
-from drillyard.health.report import Picture
+from drillyard.health.report import ClusterStatus
 from drillyard.health.survivability import survivability_of
 from drillyard.model.observation import Observation, Probe
 from drillyard.probes.processes import process_readings
@@ -34,7 +34,7 @@ class Health:
     is_ready: bool
     pd_may_fail: int | None
     tikv_may_fail: int | None
-    gates: Mapping[Gate, Status] = field(default_factory=dict)
+    gates: Mapping[HealthCheck, CheckStatus] = field(default_factory=dict)
     were_writes_tried: bool = True
 
 
@@ -55,8 +55,8 @@ class Watcher:
         self._changes: asyncio.Queue[IncidentEvent | Health] = asyncio.Queue()
         self._tasks: list[asyncio.Task[None]] = []
         self.open_incidents = OpenIncidents()
-        self._observed: Picture | None = None
-        self._reported: Picture | None = None  # the last observation, with what the runtime has reported since
+        self._observed: ClusterStatus | None = None
+        self._reported: ClusterStatus | None = None  # the last observation, with what the runtime has reported since
 
     async def __aenter__(self) -> Watcher:
         await self._observer.__aenter__()
@@ -72,7 +72,7 @@ class Watcher:
         await self._observer.__aexit__(kind, error, traceback)
 
     @property
-    def last(self) -> Picture | None:
+    def last(self) -> ClusterStatus | None:
         """The cluster as it was seen last: what the runtime reported after the last observation began is newer
         than the observation."""
         observed, reported = self._observed, self._reported
@@ -108,7 +108,7 @@ class Watcher:
         if self._observed is not None:
             others = [one for one in self._observed.observation.readings if one.probe is not Probe.PROCESS]
             seen = processes.with_readings(others)
-            self._reported = Picture(deployment, seen, judge(seen), self._observed.elapsed_s)
+            self._reported = ClusterStatus(deployment, seen, judge(seen), self._observed.elapsed_s)
         self._fold(processes)
 
     async def _observe(self) -> None:
@@ -127,7 +127,7 @@ class Watcher:
             self._changes.put_nowait(event)
 
 
-def _health(picture: Picture) -> Health:
+def _health(picture: ClusterStatus) -> Health:
     found = survivability_of(picture.observation)
     gates = {verdict.gate: verdict.status for verdict in picture.readiness.verdicts}
     seen = picture.observation

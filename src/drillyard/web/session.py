@@ -21,9 +21,9 @@ from drillyard.errors import DrillyardError
 from drillyard.faults import ledger
 from drillyard.health.causes.cause import UNKNOWN
 from drillyard.health.facts import WaitTiming
-from drillyard.health.incidents import Change, IncidentEvent
-from drillyard.health.outage import Gap
-from drillyard.health.report import Ending, Entry, Picture, Trouble
+from drillyard.health.incidents import IncidentChange, IncidentEvent
+from drillyard.health.outage import ServiceGap
+from drillyard.health.report import ClusterStatus, Problem, ReportOutcome, TimelineEntry
 from drillyard.load.feed import Feed, folder_of
 from drillyard.model.deployment import Deployment
 from drillyard.operations.explain import explain
@@ -46,9 +46,9 @@ class Session:
         self._cluster = Scope.of(home, self).access(name)
         self._name = name
         self._known = PageData(name, console.program(), may_act=may_act)
-        self._entries: deque[Entry] = deque(maxlen=MOST_ENTRIES)
+        self._entries: deque[TimelineEntry] = deque(maxlen=MOST_ENTRIES)
         self._episodes: dict[tuple[str, float], Episode] = {}  # by the incident's key and beginning
-        self._earlier: tuple[Gap, ...] = ()  # before the cluster got its present members
+        self._earlier: tuple[ServiceGap, ...] = ()  # before the cluster got its present members
         self._news = asyncio.Event()
         self._is_over = False
         self._had_trial = False
@@ -126,14 +126,14 @@ class Session:
             self._known, picture=picture, trouble=trouble, gaps=gaps, episodes=tuple(self._episodes.values())
         )
 
-    async def _trouble(self, picture: Picture) -> Trouble | None:
+    async def _trouble(self, picture: ClusterStatus) -> Problem | None:
         """As `verify` reports it, with its commands as this person types them; None when all gates are open."""
         if picture.readiness.is_ready:
             return None
         seen = picture.observation
         # Only how members are now counts: who ended before and runs again is no cause.
         now = replace(seen, started=replace(seen.started, since=seen.at))
-        trouble = await explain(self._cluster, replace(picture, observation=now), WaitTiming(), Ending.NOT_READY)
+        trouble = await explain(self._cluster, replace(picture, observation=now), WaitTiming(), ReportOutcome.NOT_READY)
         cause = trouble.cause
         if cause is not None:
             cause = None if cause.name == UNKNOWN else replace(cause, fix=console.as_called(cause.fix))
@@ -143,7 +143,7 @@ class Session:
         incident = event.incident
         key = incident.key, incident.first
         before = self._episodes.get(key, Episode(incident))
-        is_open = event.change is Change.OPENED
+        is_open = event.change is IncidentChange.OPENED
         self._episodes[key] = replace(before, incident=replace(incident, is_open=is_open))
         while len(self._episodes) > MOST_EPISODES:
             del self._episodes[next(iter(self._episodes))]
@@ -169,14 +169,14 @@ class Session:
 
     # ---- the observer's listener ----
 
-    def see(self, picture: Picture) -> None:
+    def see(self, picture: ClusterStatus) -> None:
         pass  # the watcher has it
 
-    def hear(self, entry: Entry) -> None:
+    def hear(self, entry: TimelineEntry) -> None:
         self._entries.append(entry)
         self._known = replace(self._known, entries=tuple(self._entries))
 
-    def cut_short(self, trouble: Trouble) -> None:
+    def cut_short(self, trouble: Problem) -> None:
         pass  # nothing here can be
 
 

@@ -12,9 +12,9 @@ from typing import TYPE_CHECKING, Any
 
 from drillyard.actions.table import actions
 from drillyard.evidence.report.parts import TONES
-from drillyard.health.checks import NOT_WRITTEN, Gate, Status
+from drillyard.health.checks import NOT_WRITTEN, CheckStatus, HealthCheck
 from drillyard.health.cost import LoadSecond, cost_of
-from drillyard.health.report import Picture, gate_rows, leader_of, member_rows
+from drillyard.health.report import ClusterStatus, gate_rows, leader_of, member_rows
 from drillyard.health.survivability import Survivability, survivability_of
 from drillyard.model.observation import Observation, RegionsSeen, StoreSeen, StoresSeen
 from drillyard.model.observation import Probe as Probes
@@ -27,8 +27,8 @@ if TYPE_CHECKING:
     from drillyard.faults.ledger import FaultEntry
     from drillyard.health.causes.cause import Cause
     from drillyard.health.incidents import Incident
-    from drillyard.health.outage import Gap
-    from drillyard.health.report import Entry, MemberRow, Trouble
+    from drillyard.health.outage import ServiceGap
+    from drillyard.health.report import MemberRow, Problem, TimelineEntry
 
 State = dict[str, Any]
 
@@ -64,11 +64,11 @@ class PageData:
 
     deployment: str
     program: str = "drillyard"  # as this person calls it
-    picture: Picture | None = None  # None: not observed yet
-    trouble: Trouble | None = None
+    picture: ClusterStatus | None = None  # None: not observed yet
+    trouble: Problem | None = None
     episodes: tuple[Episode, ...] = ()
-    entries: tuple[Entry, ...] = ()
-    gaps: tuple[Gap, ...] = ()
+    entries: tuple[TimelineEntry, ...] = ()
+    gaps: tuple[ServiceGap, ...] = ()
     load: tuple[LoadSecond, ...] = ()
     faults: tuple[FaultEntry, ...] = ()
     acts: tuple[OperatorAct, ...] = ()
@@ -103,7 +103,7 @@ def state_of(known: PageData) -> State:
 # ---- the headline ----
 
 
-def _head(known: PageData, picture: Picture) -> State:
+def _head(known: PageData, picture: ClusterStatus) -> State:
     """The cause, its cost and the fix; or that all is well, and how the last incident ended."""
     now = picture.observation.at
     going_on = [one for one in known.episodes if one.incident.is_open]
@@ -123,7 +123,7 @@ def _head(known: PageData, picture: Picture) -> State:
     texts += [one.text for one in going_on if cause is None or one.cause != cause]
     if not texts and closed is not None:
         texts = [closed.text]
-    serves = picture.readiness.of(Gate.DATA_PATH).status is Status.HOLDS
+    serves = picture.readiness.of(HealthCheck.DATA_PATH).status is CheckStatus.HOLDS
     members = list(cause.members) if cause is not None else _members_of(going_on)
     return {
         "tone": "warn" if serves and cost.is_over else "bad",
@@ -139,7 +139,7 @@ def _head(known: PageData, picture: Picture) -> State:
     }
 
 
-def _offers(picture: Picture, members: Sequence[str]) -> list[State]:
+def _offers(picture: ClusterStatus, members: Sequence[str]) -> list[State]:
     """What may bring these members back. Of one that does not run, the main repair is the most specific one."""
     found = []
     for row in member_rows(picture.deployment):
@@ -172,7 +172,7 @@ def _members_of(episodes: Sequence[Episode]) -> list[str]:
 # ---- members ----
 
 
-def _members(known: PageData, picture: Picture, survivability: Survivability) -> Iterator[State]:
+def _members(known: PageData, picture: ClusterStatus, survivability: Survivability) -> Iterator[State]:
     seen = picture.observation
     stores = _stores(seen)
     leader = leader_of(seen)

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 import drillyard
-from drillyard.api import NotReady, Wanted, Yard
+from drillyard.api import ClusterOptions, NotReady, Yard
 from drillyard.clients.tikv import RawClient
 from drillyard.errors import Misuse, NoSuchMember
 from drillyard.model.topology import TopologyError
@@ -116,13 +116,13 @@ def test_a_cancelled_block_is_taken_down(home: Path, topology: Path) -> None:
 @pytest.mark.parametrize(
     ("wanted", "told"),
     [
-        (Wanted(tikv=0), "0 TiKV members"),
-        (Wanted(profile="fast"), "unknown profile 'fast'"),
-        (Wanted(timeout_s=-1), "must be above 0, not -1"),
-        (Wanted(pd=3, topology="x.toml"), "a topology and counts"),
+        (ClusterOptions(tikv=0), "0 TiKV members"),
+        (ClusterOptions(profile="fast"), "unknown profile 'fast'"),
+        (ClusterOptions(timeout_s=-1), "must be above 0, not -1"),
+        (ClusterOptions(pd=3, topology="x.toml"), "a topology and counts"),
     ],
 )
-def test_bad_input_is_refused_before_anything_starts(home: Path, wanted: Wanted, told: str) -> None:
+def test_bad_input_is_refused_before_anything_starts(home: Path, wanted: ClusterOptions, told: str) -> None:
     with pytest.raises(TopologyError, match=told):
         asyncio.run(Yard(home).up(wanted))
     assert not home.exists()
@@ -136,19 +136,19 @@ def test_a_name_that_is_no_name(home: Path) -> None:
 @pytest.mark.parametrize(
     ("wanted", "pd", "tikv"),
     [
-        (Wanted(version="v8.1.0"), "pingcap/pd:v8.1.0", "pingcap/tikv:v8.1.0"),
-        (Wanted(version="v8.1.0", tikv_image="mine:1"), "pingcap/pd:v8.1.0", "mine:1"),
-        (Wanted(pd_image="mine:1"), "mine:1", None),
+        (ClusterOptions(version="v8.1.0"), "pingcap/pd:v8.1.0", "pingcap/tikv:v8.1.0"),
+        (ClusterOptions(version="v8.1.0", tikv_image="mine:1"), "pingcap/pd:v8.1.0", "mine:1"),
+        (ClusterOptions(pd_image="mine:1"), "mine:1", None),
     ],
 )
-def test_images_by_version_or_by_name(wanted: Wanted, pd: str, tikv: str | None) -> None:
+def test_images_by_version_or_by_name(wanted: ClusterOptions, pd: str, tikv: str | None) -> None:
     images = wanted.request("a").images
     assert images is not None
     assert (images.pd, images.tikv) == (pd, tikv)
 
 
 def test_counts_for_containers_have_the_real_servers_timings() -> None:
-    local, containers = (Wanted(pd=1, runtime=runtime).request("a").topology for runtime in (None, "compose"))
+    local, containers = (ClusterOptions(pd=1, runtime=runtime).request("a").topology for runtime in (None, "compose"))
     assert local is not None
     assert containers is not None
     assert (local.profile.value, containers.profile.value) == ("laptop", "upstream")

@@ -14,10 +14,10 @@ import click
 import pytest
 
 from drillyard import api
-from drillyard.api.options import WantedOptions
+from drillyard.api.options import ClusterKwargs
 from drillyard.cli import exit_codes, main
 from drillyard.cli.commands import keys
-from drillyard.health.report import Ending, MemberRow
+from drillyard.health.report import MemberRow, ReportOutcome
 from drillyard.inputs.cluster_options import WANTED
 from drillyard.output.console import is_read, show_members
 from tests.support.schema_check import SCHEMA, problems
@@ -177,8 +177,8 @@ def test_each_line_of_help_fits_80_columns_and_is_whole(capsys: pytest.CaptureFi
 
 def test_the_table_of_options_has_the_fields_of_what_is_wanted() -> None:
     names = [one.name for one in WANTED]
-    assert set(names) == {field.name for field in fields(api.Wanted)}
-    assert set(names) == set(WantedOptions.__annotations__)
+    assert set(names) == {field.name for field in fields(api.ClusterOptions)}
+    assert set(names) == set(ClusterKwargs.__annotations__)
 
 
 def test_nothing_there_is_an_empty_list(drillyard: Shell) -> None:
@@ -243,7 +243,7 @@ def test_every_exit_code_is_documented_once_and_distinct() -> None:
     assert len(set(codes.values())) == len(codes)
     documented = re.findall(r"^\| (\d+) \|", (DOCS / "json.md").read_text(), re.MULTILINE)
     assert sorted(map(int, documented)) == sorted(codes.values())
-    assert set(exit_codes.OF_ENDING) == set(Ending)
+    assert set(exit_codes.OF_ENDING) == set(ReportOutcome)
 
 
 def test_every_part_of_the_schema_is_documented() -> None:

@@ -16,7 +16,7 @@ import pytest
 from drillyard.drills.run import grade_tape
 from drillyard.faults import ledger
 from drillyard.load import feed, history
-from drillyard.model.tape import IN_EFFECT, Kind
+from drillyard.model.tape import IN_EFFECT, TapeEventKind
 from tests.support.shell import Shell
 from tests.support.shell import drillyard as drillyard
 from tests.support.waiting import until
@@ -90,7 +90,7 @@ def test_commands_loads_and_drills_share_a_home(drillyard: Shell, tmp_path: Path
     for trial in trials:
         graded = grade_tape(Path(trial["tape"]))
         assert graded.grade.result == trial["result"]
-        assert [event["state"] for event in graded.events if event.kind is Kind.FAULT] == [IN_EFFECT, "undone"]
+        assert [event["state"] for event in graded.events if event.kind is TapeEventKind.FAULT] == [IN_EFFECT, "undone"]
         assert (graded.events[-1]["broken"], graded.events[-1]["lost"]) == ("", 0)
 
     with ledger.opened(home) as book:

@@ -9,7 +9,7 @@ from drillyard.api import Yard
 from drillyard.drills import catalogue
 from drillyard.drills.check import check, look_alikes_of, passing_whole_groups, proofs_of
 from drillyard.drills.grading import GradeResult
-from drillyard.model.tape import ClaimEvent, first_of
+from drillyard.model.tape import ResolutionEvent, first_of
 from drillyard.runtimes.contract import UpRequest
 
 pytestmark = pytest.mark.timeout(1800)
@@ -52,7 +52,7 @@ def test_every_solution_passes(tmp_path, name):
 def test_the_answer_repaired_waits_for_a_fault_that_ends_by_itself(tmp_path):
     (file := tmp_path / "passing.toml").write_text(PASSES_BY_ITSELF)
     [found] = checked(tmp_path, first(str(file), "solution"))
-    assert first_of(found.trial.events, ClaimEvent).at > 25
+    assert first_of(found.trial.events, ResolutionEvent).at > 25
 
 
 @pytest.mark.parametrize("name", TRAPS_SHOWN_BY_THEIR_EFFECT)

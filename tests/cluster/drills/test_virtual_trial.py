@@ -18,7 +18,7 @@ from drillyard.api import Yard
 from drillyard.drills import catalogue
 from drillyard.drills.grading import GradeResult
 from drillyard.drills.run import grade_tape
-from drillyard.load.control import LoadFailed, Running
+from drillyard.load.control import LoadFailed, RunningLoad
 from drillyard.model.tape import ActionEvent, CallEvent, CrashEvent, FaultEvent, StateEvent, all_of
 from drillyard.operators.registry import OperatorOptions, operator_of
 from tests.support.waiting import until
@@ -204,7 +204,7 @@ def test_a_load_that_cannot_begin_makes_its_trial_void(short, monkeypatch):
     async def ready(self):
         raise LoadFailed("no store answers")
 
-    monkeypatch.setattr(Running, "ready", ready)
+    monkeypatch.setattr(RunningLoad, "ready", ready)
     found = asyncio.run(Yard().drill(short, "none", seed=1, runtime="virtual"))
     assert (found.grade.result, found.grade.reasons) == (
         GradeResult.VOID,

@@ -11,7 +11,7 @@ import pytest
 
 from drillyard.access import Scope
 from drillyard.faults import inject
-from drillyard.faults.fault import Fault, Injected
+from drillyard.faults.fault import Fault, InjectedFault
 from drillyard.runtimes.local.controls import secret_headers
 from tests.support.client_cluster import ClientCluster
 
@@ -27,17 +27,19 @@ class Faults:
         self.name = cluster.cluster.name
         self.directory = self.yard.runtime.home.directory(self.name)
 
-    def add(self, kind: str, target: str, for_s: float | None = None, force: bool = False, **options: Any) -> Injected:
+    def add(
+        self, kind: str, target: str, for_s: float | None = None, force: bool = False, **options: Any
+    ) -> InjectedFault:
         wanted = Fault(kind, target, options, for_s)
         return asyncio.run(inject.add(self.yard.access(self.name), wanted, force=force))
 
-    def heal(self, fault: Injected) -> Injected:
+    def heal(self, fault: InjectedFault) -> InjectedFault:
         return asyncio.run(inject.heal(self.yard.access(self.name), fault.id))
 
-    def heal_all(self) -> tuple[Injected, ...]:
+    def heal_all(self) -> tuple[InjectedFault, ...]:
         return asyncio.run(inject.heal_all(self.yard.access(self.name)))
 
-    def active(self) -> tuple[Injected, ...]:
+    def active(self) -> tuple[InjectedFault, ...]:
         return asyncio.run(inject.active(self.yard, self.name))
 
     def address(self, member: str) -> str:

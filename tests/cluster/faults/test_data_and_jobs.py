@@ -12,9 +12,9 @@ import psutil
 import pytest
 
 from drillyard.actions.executor import ActionExecutor
-from drillyard.actions.requests import Answer, Outcome, Policy
+from drillyard.actions.requests import ActionResult, Outcome, Policy
 from drillyard.errors import PlanUnreadable
-from drillyard.faults.fault import FaultRefused, Injected
+from drillyard.faults.fault import FaultRefused, InjectedFault
 from drillyard.faults.ledger import UndoneBy, opened
 from drillyard.load.plan import LoadPlan
 from drillyard.operations.loading import loading
@@ -36,8 +36,8 @@ def _whole(faults: Faults) -> Iterator[None]:
     faults.heal_all()
 
 
-def call(faults: Faults, name: str, **arguments: Any) -> Answer:
-    async def once() -> Answer:
+def call(faults: Faults, name: str, **arguments: Any) -> ActionResult:
+    async def once() -> ActionResult:
         async with faults.yard.access(faults.name) as cluster:
             return await ActionExecutor(cluster, Policy.ALL).call(name, arguments)
 
@@ -50,7 +50,7 @@ def act(faults: Faults, name: str, **arguments: Any) -> Any:
     return answer.value
 
 
-def undone_by(faults: Faults, fault: Injected) -> str:
+def undone_by(faults: Faults, fault: InjectedFault) -> str:
     until(lambda: fault.id not in [one.id for one in faults.active()], "the fault is over")
     with opened(faults.home) as ledger:
         return ledger.steps(fault.id)[-1][2]
@@ -64,7 +64,7 @@ def data_of(faults: Faults, member: str) -> Path:
     return asyncio.run(faults.yard.runtime.deployment(faults.name)).member(member).data_dir
 
 
-def break_store(faults: Faults, kind: str, member: str) -> Injected:
+def break_store(faults: Faults, kind: str, member: str) -> InjectedFault:
     (data_of(faults, member) / "old").touch()
     fault = faults.add(kind, member)
     assert fault.has_effect

@@ -12,7 +12,7 @@ import psutil
 import pytest
 
 from drillyard.actions.executor import ActionExecutor
-from drillyard.actions.requests import Answer, Outcome
+from drillyard.actions.requests import ActionResult, Outcome
 from drillyard.faults.kinds import KINDS
 from drillyard.faults.ledger import FaultState
 from drillyard.health.audit_lines import AuditedRequest, request_in
@@ -149,8 +149,8 @@ def test_low_space(faults: Faults, left_mb: int, shown: tuple[str, ...]) -> None
     until(lambda: available(faults, "tikv1")[:2] == before[:2], "PD is told of the whole disk again")
 
 
-def act(faults: Faults, name: str, **arguments: str) -> Answer:
-    async def call() -> Answer:
+def act(faults: Faults, name: str, **arguments: str) -> ActionResult:
+    async def call() -> ActionResult:
         async with faults.yard.access(faults.name) as cluster:
             return await ActionExecutor(cluster).call(name, arguments)
 

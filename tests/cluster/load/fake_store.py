@@ -11,7 +11,7 @@ from typing import Any
 
 from drillyard.clients.region_requests import RequestEffect
 from drillyard.load.history import History
-from drillyard.load.properties import Core
+from drillyard.load.properties import WorkloadProperties
 from drillyard.load.record_load import RecordLoad
 from drillyard.load.verdict import LoadVerdict
 from drillyard.wire import kvrpcpb
@@ -53,7 +53,7 @@ class FakeRequests:
 
 
 def judged_load(
-    requests: FakeRequests, core: Core, path: Path, meanwhile: Callable[[int], None] = print
+    requests: FakeRequests, core: WorkloadProperties, path: Path, meanwhile: Callable[[int], None] = print
 ) -> LoadVerdict:
     """A load of 400 operations by 4 clients on this store, and its verdict; `meanwhile` gets each one's number."""
 

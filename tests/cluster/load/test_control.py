@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from drillyard.load.control import Running
+from drillyard.load.control import RunningLoad
 
 
 class Process:
@@ -44,7 +44,7 @@ def test_a_process_that_ends_by_itself_gets_no_signal(lines: list[str], signals:
 
     async def run() -> list[int]:
         process: Any = Process(*lines)
-        running = Running(process)
+        running = RunningLoad(process)
         async for line in running.follow():
             if line["kind"] == lines[-1]:
                 break

@@ -17,7 +17,7 @@ import pytest
 from drillyard import load
 from drillyard.clients.region_requests import NotDone, RegionRequests
 from drillyard.clients.tikv import RawClient
-from drillyard.load import BadPlan, LoadEnd, LoadPlan, history
+from drillyard.load import BadPlan, LoadPlan, LoadResult, history
 from tests.support import attempts
 from tests.support.client_cluster import ClientCluster
 from tests.support.waiting import until
@@ -25,7 +25,7 @@ from tests.support.waiting import until
 MOVING_S = 30.0
 
 
-async def served(running: load.Running, operations: int) -> None:
+async def served(running: load.RunningLoad, operations: int) -> None:
     """Wait until so many operations have succeeded from now on."""
     done = 0
     async with asyncio.timeout(MOVING_S):
@@ -42,7 +42,7 @@ async def served(running: load.Running, operations: int) -> None:
 def test_a_killed_store_loses_nothing(cluster: ClientCluster, plan: LoadPlan, tmp_path: Path) -> None:
     leader = cluster.region_leader()
 
-    async def run() -> LoadEnd:
+    async def run() -> LoadResult:
         async with load.running(cluster.pd_endpoints, plan) as running:
             await running.ready()
             await served(running, 20)
@@ -68,7 +68,7 @@ def test_members_that_are_reached_elsewhere_are_found(cluster: ClientCluster) ->
     one, other = stores.pop(leader), next(iter(stores.values()))
     swapped = right | {one: other, other: one}
 
-    async def run() -> LoadEnd:
+    async def run() -> LoadResult:
         async with load.running(cluster.pd_endpoints, LoadPlan("a", rate=50, keys=10), dials=right) as running:
             await running.ready()
             running.redial(swapped)
@@ -87,7 +87,7 @@ def test_a_store_that_forgets_is_found_out(cluster: ClientCluster, tmp_path: Pat
     """Somebody deletes two records behind the load's back. All of their writes were acknowledged."""
     plan = LoadPlan("c", threads=2, keys=50, properties={"insertorder": "ordered"}, history=str(tmp_path / "h"))
 
-    async def run() -> LoadEnd:
+    async def run() -> LoadResult:
         async with load.running(cluster.pd_endpoints, plan) as running:
             await running.ready()
             client = RawClient(cluster.pd_endpoints)
@@ -105,7 +105,7 @@ def test_a_store_that_forgets_is_found_out(cluster: ClientCluster, tmp_path: Pat
 def test_a_load_ends_by_itself(cluster: ClientCluster, tmp_path: Path) -> None:
     plan = LoadPlan("e", operations=200, keys=100, history=str(tmp_path / "h"))
 
-    async def run() -> LoadEnd:
+    async def run() -> LoadResult:
         async with load.running(cluster.pd_endpoints, plan) as running:
             return await running.end()
 

@@ -9,7 +9,7 @@ import pytest
 
 from drillyard.load import BadPlan, LoadPlan
 from drillyard.load.operations import LoadOperationKind, Operations
-from drillyard.load.properties import WORKLOADS, Core, core, parse
+from drillyard.load.properties import WORKLOADS, WorkloadProperties, core, parse
 from drillyard.load.records import Records
 
 FILE = """# Yahoo! Cloud System Benchmark
@@ -28,7 +28,7 @@ readallfields=true
 
 def test_a_property_file_of_ycsb() -> None:
     found, ignored = core(parse(FILE))
-    assert found == Core(
+    assert found == WorkloadProperties(
         recordcount=2000,
         operationcount=500,
         readproportion=0.5,
@@ -95,7 +95,7 @@ def test_operations_come_in_the_proportions_of_the_workload(name: str) -> None:
 
 
 def test_a_record_is_asked_for_once_its_insert_and_those_before_it_are_finished() -> None:
-    core = Core(
+    core = WorkloadProperties(
         recordcount=10, insertproportion=0.5, readproportion=0.5, updateproportion=0, requestdistribution="latest"
     )
     operations = Operations(core, random.Random(3))
@@ -112,7 +112,7 @@ def test_a_record_is_asked_for_once_its_insert_and_those_before_it_are_finished(
 
 
 def test_records_are_ycsb_s_and_no_two_writes_are_the_same() -> None:
-    records = Records(Core(fieldcount=3, fieldlength=20), random.Random(1), run=5)
+    records = Records(WorkloadProperties(fieldcount=3, fieldlength=20), random.Random(1), run=5)
     assert records.key(records.name(0)) == b"usertable:user6284781860667377211"
     assert records.name_in(records.key(records.name(7))) == records.name(7)
     value = records.new()
@@ -120,9 +120,9 @@ def test_records_are_ycsb_s_and_no_two_writes_are_the_same() -> None:
     parts, new_parts = value.split(b"\n"), changed.split(b"\n")
     assert [len(part) for part in new_parts] == [20, 20, 20]
     assert sum(part != new for part, new in zip(parts, new_parts, strict=True)) == 1
-    ordered = Records(Core(insertorder="ordered", zeropadding=8), random.Random(1), run=5)
+    ordered = Records(WorkloadProperties(insertorder="ordered", zeropadding=8), random.Random(1), run=5)
     assert ordered.key(ordered.name(42)) == b"usertable:user00000042"
-    short = Records(Core(fieldcount=1, fieldlength=1), random.Random(1), run=5)
+    short = Records(WorkloadProperties(fieldcount=1, fieldlength=1), random.Random(1), run=5)
     assert len({short.new() for _ in range(1000)}) == 1000
 
 

@@ -8,10 +8,10 @@ from fake_store import FakeRequests, judged_load
 
 from drillyard.load import history
 from drillyard.load.history import ENTRY, History, entries
-from drillyard.load.properties import Core
+from drillyard.load.properties import WorkloadProperties
 from drillyard.load.verdict import judge
 
-UPDATES = Core(recordcount=20, fieldcount=2, fieldlength=20, readproportion=0.5, updateproportion=0.5)
+UPDATES = WorkloadProperties(recordcount=20, fieldcount=2, fieldlength=20, readproportion=0.5, updateproportion=0.5)
 
 
 def nothing(number: int) -> None:
@@ -32,7 +32,7 @@ def test_a_client_that_reports_a_write_that_it_did_not_make(tmp_path: Path) -> N
         puts.append(key)
         return None if len(puts) == 150 else value
 
-    last = Core(
+    last = WorkloadProperties(
         recordcount=400, requestdistribution="sequential", updateproportion=1.0, readproportion=0.0, fieldcount=1
     )
     verdict = judged_load(FakeRequests(drop_one), last, tmp_path / "h", nothing)
@@ -48,7 +48,7 @@ def test_a_store_that_forgets_a_record(tmp_path: Path) -> None:
         if number == 399:
             requests.data.pop(sorted(requests.data)[3])
 
-    core = Core(recordcount=20, readproportion=1.0, updateproportion=0.0)
+    core = WorkloadProperties(recordcount=20, readproportion=1.0, updateproportion=0.0)
     verdict = judged_load(requests, core, tmp_path / "h", forget)
     assert verdict.lost == 1  # the write that filled it
 
@@ -65,7 +65,7 @@ def test_a_store_that_goes_back_in_time_for_a_moment(tmp_path: Path) -> None:
         if number == 350:
             requests.data = kept["new"]
 
-    updates_then_reads = Core(recordcount=5, fieldcount=1, readproportion=0.5, updateproportion=0.5)
+    updates_then_reads = WorkloadProperties(recordcount=5, fieldcount=1, readproportion=0.5, updateproportion=0.5)
     verdict = judged_load(requests, updates_then_reads, tmp_path / "h", travel)
     assert verdict.wrong > 0
     assert not verdict.is_good
@@ -73,7 +73,9 @@ def test_a_store_that_goes_back_in_time_for_a_moment(tmp_path: Path) -> None:
 
 def test_a_store_that_damages_bytes(tmp_path: Path) -> None:
     damage = FakeRequests(lambda key, value: value[:-1] + b"?" if key.endswith(b"7") else value)
-    core = Core(recordcount=40, insertorder="ordered", updateproportion=1.0, readproportion=0.0, fieldcount=1)
+    core = WorkloadProperties(
+        recordcount=40, insertorder="ordered", updateproportion=1.0, readproportion=0.0, fieldcount=1
+    )
     verdict = judged_load(damage, core, tmp_path / "h", nothing)
     assert verdict.wrong == 4  # records 7, 17, 27 and 37
     assert verdict.lost == 0

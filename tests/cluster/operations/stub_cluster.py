@@ -21,8 +21,8 @@ from drillyard.emulator.host.http import HttpRequest, HttpResponse, Router, json
 from drillyard.emulator.host.logs import open_log
 from drillyard.emulator.host.member import PortListener
 from drillyard.errors import RuntimeRefusal
-from drillyard.health.report import Entry, Picture, Trouble
-from drillyard.model.deployment import Deployment, EventKind, LogTail, MemberEvent, Network, Operation
+from drillyard.health.report import ClusterStatus, Problem, TimelineEntry
+from drillyard.model.deployment import Deployment, LogTail, MemberEvent, Network, Operation, RuntimeEventKind
 from drillyard.model.member import DeployedMember, Exit, MemberFiles
 from drillyard.model.topology import Purpose, Role, Topology
 from drillyard.runtimes import logs
@@ -384,7 +384,7 @@ class StubRuntime:
     def end(self, member: str, exit_: Exit) -> None:
         self.change(member, running=False, pid=None, exit=exit_)
         for queue in self._events:
-            queue.put_nowait(MemberEvent("stub", member, EventKind.EXITED, exit_.at, None, exit_))
+            queue.put_nowait(MemberEvent("stub", member, RuntimeEventKind.EXITED, exit_.at, None, exit_))
 
     async def deployment(self, name: str) -> Deployment:
         members = tuple(self._members.values())
@@ -445,15 +445,15 @@ class Heard:
     """A listener that remembers."""
 
     def __init__(self) -> None:
-        self.pictures: list[Picture] = []
-        self.entries: list[Entry] = []
-        self.trouble: Trouble | None = None
+        self.pictures: list[ClusterStatus] = []
+        self.entries: list[TimelineEntry] = []
+        self.trouble: Problem | None = None
 
-    def see(self, picture: Picture) -> None:
+    def see(self, picture: ClusterStatus) -> None:
         self.pictures.append(picture)
 
-    def hear(self, entry: Entry) -> None:
+    def hear(self, entry: TimelineEntry) -> None:
         self.entries.append(entry)
 
-    def cut_short(self, trouble: Trouble) -> None:
+    def cut_short(self, trouble: Problem) -> None:
         self.trouble = trouble

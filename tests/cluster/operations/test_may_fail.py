@@ -11,12 +11,12 @@ import pytest
 from stub_cluster import PDS, TIKVS, Heard, StubCluster, World
 
 from drillyard import access
-from drillyard.health.report import Ending, Picture, Report
+from drillyard.health.report import ClusterStatus, Report, ReportOutcome
 from drillyard.model.deployment import Network
 from drillyard.model.member import Exit
 from drillyard.model.observation import Probe
 from drillyard.operations import status
-from drillyard.operations.status import Standing
+from drillyard.operations.status import DeploymentStatus
 from drillyard.operations.up import verify
 
 Change = Callable[[StubCluster], object]
@@ -30,8 +30,8 @@ def _patience(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(access, "QUICK_S", 20.0)
 
 
-def stand(directory: Path, change: Change = lambda stub: None) -> Standing:
-    async def run() -> Standing:
+def stand(directory: Path, change: Change = lambda stub: None) -> DeploymentStatus:
+    async def run() -> DeploymentStatus:
         async with StubCluster(directory) as stub:
             change(stub)
             return await status.status(stub.access())
@@ -39,7 +39,7 @@ def stand(directory: Path, change: Change = lambda stub: None) -> Standing:
     return asyncio.run(run())
 
 
-def text_of(told: Standing | Report) -> tuple[str, ...]:
+def text_of(told: DeploymentStatus | Report) -> tuple[str, ...]:
     assert told.survivability is not None
     return told.survivability.text
 
@@ -95,7 +95,7 @@ CASES: list[tuple[str, Change, tuple[str, ...]]] = [
 
 @pytest.mark.parametrize(("change", "text"), [case[1:] for case in CASES], ids=[case[0] for case in CASES])
 def test_status_and_verify_say_the_same(tmp_path: Path, change: Change, text: tuple[str, ...]) -> None:
-    async def run() -> tuple[Standing, Report]:
+    async def run() -> tuple[DeploymentStatus, Report]:
         async with StubCluster(tmp_path) as stub:
             change(stub)
             return await status.status(stub.access()), await verify(stub.access())
@@ -151,7 +151,7 @@ def test_while_gates_are_closed_no_region_is_asked_for(tmp_path: Path) -> None:
             super().__init__()
             self._world = world
 
-        def see(self, picture: Picture) -> None:
+        def see(self, picture: ClusterStatus) -> None:
             super().see(picture)
             assert (picture.observation.once(Probe.REGIONS) is not None) == picture.readiness.is_ready
             if len(self.pictures) == 3:
@@ -163,7 +163,7 @@ def test_while_gates_are_closed_no_region_is_asked_for(tmp_path: Path) -> None:
             return await verify(stub.access(Healer(stub.world)), wait_s=60), stub.world
 
     report, world = asyncio.run(run())
-    assert report.ending is Ending.OK
+    assert report.ending is ReportOutcome.OK
     assert text_of(report) == ANY_ONE
     assert world.asked.count(REGIONS) == 1
 
@@ -175,7 +175,7 @@ def test_a_wait_that_ends_before_the_gates_are_open_has_not_asked(tmp_path: Path
             return await verify(stub.access(), wait_s=0.1), stub.world
 
     report, world = asyncio.run(run())
-    assert report.ending is Ending.NOT_READY
+    assert report.ending is ReportOutcome.NOT_READY
     assert report.survivability is None
     assert REGIONS not in world.asked
 

@@ -11,11 +11,11 @@ import pytest
 from stub_cluster import PDS, Heard, StubCluster, regions_of
 
 from drillyard.errors import Misuse, NoSuchMember, RuntimeRefusal
-from drillyard.health.report import Ending
+from drillyard.health.report import ReportOutcome
 from drillyard.model.deployment import Operation
 from drillyard.model.observation import PdChangeKind
 from drillyard.operations import measure_outage
-from drillyard.operations.measure_outage import Order, OutageReport, lines_of
+from drillyard.operations.measure_outage import OutageReport, OutageRequest, lines_of
 from drillyard.probes.outage_clients import OutageClient, keys_in
 from drillyard.system.waiting import Clock, Deadline, until
 from drillyard.wire import errorpb
@@ -27,12 +27,12 @@ PATIENCE_S = 60.0
 AWAY_S = 0.3
 
 
-def order(member: str = "tikv0", operation: Operation = Operation.KILL, timeout_s: float = PATIENCE_S) -> Order:
-    return Order("stub", operation, member, timeout_s)
+def order(member: str = "tikv0", operation: Operation = Operation.KILL, timeout_s: float = PATIENCE_S) -> OutageRequest:
+    return OutageRequest("stub", operation, member, timeout_s)
 
 
 def measured(
-    directory: Path, strike: Strike, wanted: Order | None = None, prepare: Strike = lambda stub: None
+    directory: Path, strike: Strike, wanted: OutageRequest | None = None, prepare: Strike = lambda stub: None
 ) -> tuple[OutageReport, StubCluster]:
     """One measurement of a stub cluster; `strike` is what the operation does to it."""
 
@@ -63,7 +63,13 @@ def test_an_outage_with_nothing_lost_and_nothing_left_behind(tmp_path: Path) -> 
     assert stub.runtime.operated == [("kill", "tikv0")]
     assert one.gap is not None
     assert last[0] <= one.gap.begins < last[1] <= one.gap.ends, "from the last good write to the next one"
-    assert (one.region_id, one.lost, one.is_served, report.ending, report.trouble) == (2, 0, True, Ending.OK, None)
+    assert (one.region_id, one.lost, one.is_served, report.ending, report.trouble) == (
+        2,
+        0,
+        True,
+        ReportOutcome.OK,
+        None,
+    )
     assert (stub.world.keys, report.keys_left, report.left_out) == ({}, (), 0)
     told = lines_of(report)
     assert told[0].startswith("tikv0 killed at ")
@@ -80,7 +86,7 @@ def test_acknowledged_writes_that_are_gone_are_counted_though_later_ones_hide_th
     report, _ = measured(tmp_path, lose_three)
     assert [one.lost for one in report.regions] == [3]
     assert report.regions[0].is_served
-    assert report.ending is Ending.WRITES_LOST
+    assert report.ending is ReportOutcome.WRITES_LOST
     assert report.trouble is not None
     assert report.trouble.text == "3 acknowledged writes are lost"
 
@@ -88,7 +94,7 @@ def test_acknowledged_writes_that_are_gone_are_counted_though_later_ones_hide_th
 def test_a_member_that_nobody_misses(tmp_path: Path) -> None:
     report, _ = measured(tmp_path, lambda stub: None, order("tikv2"))
     (one,) = report.regions
-    assert (one.gap, one.noticed, one.moved, one.lost, report.ending) == (None, None, None, 0, Ending.OK)
+    assert (one.gap, one.noticed, one.moved, one.lost, report.ending) == (None, None, None, 0, ReportOutcome.OK)
     assert "region 2: no outage seen: longest gap " in lines_of(report)[1]
 
 
@@ -105,13 +111,13 @@ def test_a_stall_after_the_watch_changes_no_result(tmp_path: Path, monkeypatch: 
 
     report, stub = measured(tmp_path, stall_at_the_end, order("tikv2"))
     assert [(one.is_served, one.lost) for one in report.regions] == [(True, 0)]
-    assert (report.ending, report.keys_left, stub.world.keys) == (Ending.OK, (), {})
+    assert (report.ending, report.keys_left, stub.world.keys) == (ReportOutcome.OK, (), {})
 
 
 def test_not_served_again_is_a_result(tmp_path: Path) -> None:
     report, stub = measured(tmp_path, lambda stub: setattr(stub.world, "refusal", NOT_LEADER), order(timeout_s=2.0))
     (one,) = report.regions
-    assert (one.is_served, one.lost, report.ending) == (False, None, Ending.NOT_READY)
+    assert (one.is_served, one.lost, report.ending) == (False, None, ReportOutcome.NOT_READY)
     assert report.trouble is not None
     assert report.trouble.text == "not served again within 2 s: region 2"
     assert "not served again within " in lines_of(report)[1]
@@ -136,7 +142,7 @@ def test_timestamps_are_measured_when_the_member_is_a_pd(tmp_path: Path) -> None
 
     report, _ = measured(tmp_path, move_pd, order("pd0", Operation.PAUSE), many)
     assert report.timestamps is not None
-    assert (report.timestamps.lost, report.ending) == (0, Ending.OK)
+    assert (report.timestamps.lost, report.ending) == (0, ReportOutcome.OK)
     for one in report.outages:
         assert one.noticed is not None
         assert (one.noticed.word, one.noticed.after) == (PdChangeKind.PD_LEADER, "pd1")
@@ -151,7 +157,7 @@ def test_timestamps_that_go_back_are_told(tmp_path: Path) -> None:
 
     report, _ = measured(tmp_path, back, order("pd0"), many)
     assert report.timestamps is not None
-    assert (report.timestamps.lost, report.ending) == (1, Ending.WRITES_LOST)
+    assert (report.timestamps.lost, report.ending) == (1, ReportOutcome.WRITES_LOST)
     assert report.trouble is not None
     assert report.trouble.text == "1 timestamp went back"
 
@@ -238,7 +244,7 @@ def test_an_interruption_before_the_operation_does_nothing(tmp_path: Path) -> No
         (order("tikv9"), NoSuchMember, "no member 'tikv9'"),
     ],
 )
-def test_misuse(tmp_path: Path, wanted: Order, error: type[Exception], told: str) -> None:
+def test_misuse(tmp_path: Path, wanted: OutageRequest, error: type[Exception], told: str) -> None:
     with pytest.raises(error, match=told):
         measured(tmp_path, lambda stub: None, wanted)
 

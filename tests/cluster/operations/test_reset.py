@@ -11,7 +11,7 @@ import pytest
 from stub_cluster import StubCluster, World
 
 from drillyard.errors import RuntimeRefusal
-from drillyard.health.report import Ending, ResetReport
+from drillyard.health.report import ReportOutcome, ResetReport
 from drillyard.model.member import Exit
 from drillyard.operations.reset import reset
 
@@ -37,7 +37,7 @@ def test_every_key_goes_and_every_member_comes_back(tmp_path: Path) -> None:
         stub.runtime.change("pd2", paused=True)
 
     done, world = after_reset(tmp_path, arrange)
-    assert done.ending is Ending.OK, done.report.trouble
+    assert done.ending is ReportOutcome.OK, done.report.trouble
     assert (done.started, done.resumed, done.is_data_deleted, done.evidence) == (("tikv1",), ("pd2",), True, "")
     assert {row.state for row in done.report.members} == {"running"}
     assert world.keys == {}
@@ -45,13 +45,13 @@ def test_every_key_goes_and_every_member_comes_back(tmp_path: Path) -> None:
 
 def test_what_is_as_new_is_left_alone(tmp_path: Path) -> None:
     done, _ = after_reset(tmp_path, lambda stub: stub.world.keys.clear())
-    assert done.ending is Ending.OK
+    assert done.ending is ReportOutcome.OK
     assert (done.started, done.resumed, done.is_data_deleted) == ((), (), False)
 
 
 def test_a_write_that_comes_late_is_deleted_too(tmp_path: Path) -> None:
     done, world = after_reset(tmp_path, lambda stub: setattr(stub.world, "returning_keys", 3))
-    assert done.ending is Ending.OK
+    assert done.ending is ReportOutcome.OK
     assert world.keys == {}
 
 
@@ -79,7 +79,7 @@ def test_what_cannot_be_emptied_is_told_with_evidence(
 ) -> None:
     done, _ = after_reset(tmp_path, arrange, timeout_s)
     trouble = done.report.trouble
-    assert done.ending is Ending.NOT_READY
+    assert done.ending is ReportOutcome.NOT_READY
     assert trouble is not None
     assert trouble.text == f"stub could not be emptied: {told}"
     assert (Path(trouble.evidence) / "report.json").is_file()
@@ -87,7 +87,7 @@ def test_what_cannot_be_emptied_is_told_with_evidence(
 
 def test_a_gate_that_stays_closed_ends_it_and_nothing_is_deleted(tmp_path: Path) -> None:
     done, world = after_reset(tmp_path, lambda stub: stub.world.health.update(pd1=False), 1.0)
-    assert done.ending is Ending.NOT_READY
+    assert done.ending is ReportOutcome.NOT_READY
     assert done.report.trouble is not None
     assert done.report.trouble.gate == "pd-quorum"
     assert Path(done.report.trouble.evidence).is_dir()
@@ -99,7 +99,7 @@ def test_an_end_that_nobody_asked_for_is_kept_before_anything_is_changed(tmp_pat
         stub.runtime.change("tikv2", running=False, pid=None, exit=Exit(1, None, False, time.time()))
 
     done, _ = after_reset(tmp_path, arrange)
-    assert done.ending is Ending.OK, done.report.trouble
+    assert done.ending is ReportOutcome.OK, done.report.trouble
     assert '"code": 1' in (Path(done.evidence) / "members.json").read_text()
 
 
@@ -117,12 +117,12 @@ def test_a_member_that_was_about_to_end_is_started_once_more(tmp_path: Path) -> 
         stub.runtime.after_start = end
 
     done, world = after_reset(tmp_path / "once", lambda stub: ends(stub, 1))
-    assert done.ending is Ending.OK, done.report.trouble
+    assert done.ending is ReportOutcome.OK, done.report.trouble
     assert done.started == ("tikv1", "tikv2")
     assert '"code": 1' in (Path(done.evidence) / "members.json").read_text()
     assert world.keys == {}
     done, world = after_reset(tmp_path / "always", lambda stub: ends(stub, 100))
-    assert done.ending is Ending.MEMBER_EXITED
+    assert done.ending is ReportOutcome.MEMBER_EXITED
     assert world.keys
 
 

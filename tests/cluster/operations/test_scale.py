@@ -6,7 +6,7 @@ import asyncio
 from pathlib import Path
 
 import drillyard
-from drillyard.api import Wanted, Yard
+from drillyard.api import ClusterOptions, Yard
 from tests.support.scaling import PATIENCE_S, loaded, names, scaled
 
 
@@ -26,7 +26,7 @@ def test_a_cluster_grows_and_shrinks_under_load_and_keeps_its_data(tmp_path: Pat
                 assert await names(cluster) == ["pd0", "tikv0"]
                 assert data_of(tmp_path) == ["pd0", "tikv0"]
             await cluster.down()
-            report = await Yard(tmp_path).up(Wanted(pd=1, tikv=2, timeout_s=PATIENCE_S), "sized")
+            report = await Yard(tmp_path).up(ClusterOptions(pd=1, tikv=2, timeout_s=PATIENCE_S), "sized")
             assert report.is_ready, report.trouble
             assert await names(cluster) == ["pd0", "tikv0", "tikv1"], "a cluster that is down grows with `up`"
 

@@ -13,8 +13,8 @@ from pathlib import Path
 import pytest
 from stub_cluster import TIKVS, Heard, StubCluster
 
-from drillyard.health.checks import Gate, Status
-from drillyard.health.report import Ending, Picture, Report, Trouble
+from drillyard.health.checks import CheckStatus, HealthCheck
+from drillyard.health.report import ClusterStatus, Problem, Report, ReportOutcome
 from drillyard.model.member import EndedBy, Exit
 from drillyard.operations.up import up
 from drillyard.runtimes.compose.docker import DockerRefused
@@ -59,7 +59,7 @@ def say(stub: StubCluster, member: str, words: str) -> None:
         log.write(f"{words}\n")
 
 
-def trouble_of(report: Report) -> Trouble:
+def trouble_of(report: Report) -> Problem:
     assert report.trouble is not None
     return report.trouble
 
@@ -75,7 +75,7 @@ class Acting(Heard):
         super().__init__()
         self.steps: list[Callable[[], object]] = []
 
-    def see(self, picture: Picture) -> None:
+    def see(self, picture: ClusterStatus) -> None:
         super().see(picture)
         if self.steps:
             self.steps.pop(0)()
@@ -86,22 +86,22 @@ class Acting(Heard):
 
 def test_members_that_are_held_back_are_started_once_and_after_the_timestamps_gate(tmp_path: Path) -> None:
     heard = Heard()
-    before: list[list[Status]] = []
+    before: list[list[CheckStatus]] = []
 
     def set_up(stub: StubCluster) -> None:
         stub.world.timestamps[:0] = [(500, 9), (500, 8), (500, 9), (500, 9)]  # two looks at which PD grants none
         stub.runtime.hold_back(*TIKVS)
         stub.runtime.after_start = lambda member: before.append(
-            [picture.readiness.of(Gate.TIMESTAMPS).status for picture in heard.pictures]
+            [picture.readiness.of(HealthCheck.TIMESTAMPS).status for picture in heard.pictures]
         )
 
     report, stub = bring_up(tmp_path, set_up, heard)
-    assert report.ending is Ending.OK
+    assert report.ending is ReportOutcome.OK
     assert stub.runtime.rest_starts == 1
     assert len(before) == 3, "each of them"
-    assert before[0][:3] == [Status.VIOLATED, Status.VIOLATED, Status.HOLDS]
-    first = heard.pictures[0].readiness.of(Gate.PROCESSES)
-    assert first.status is Status.UNKNOWN
+    assert before[0][:3] == [CheckStatus.VIOLATED, CheckStatus.VIOLATED, CheckStatus.HOLDS]
+    first = heard.pictures[0].readiness.of(HealthCheck.PROCESSES)
+    assert first.status is CheckStatus.UNKNOWN
     assert first.members == TIKVS
     opened = [entry.gate for entry in report.timeline if entry.gate]
     assert opened.index("timestamps") < opened.index("processes") < opened.index("stores-up")
@@ -120,14 +120,14 @@ def test_nobody_is_started_while_pd_has_no_quorum(tmp_path: Path) -> None:
         ]
 
     report, stub = bring_up(tmp_path, set_up, heard)
-    assert report.ending is Ending.OK
+    assert report.ending is ReportOutcome.OK
     assert starts == [0]
     assert stub.runtime.rest_starts == 1
 
 
 def test_where_nothing_is_held_back_nothing_is_started(tmp_path: Path) -> None:
     report, stub = bring_up(tmp_path, lambda stub: None)
-    assert report.ending is Ending.OK
+    assert report.ending is ReportOutcome.OK
     assert (stub.runtime.rest_starts, stub.runtime.started_again) == (0, [])
 
 
@@ -173,7 +173,7 @@ def falling(stub: StubCluster, member: str, times: int, how: Callable[[StubClust
 
 def test_a_store_that_lost_the_race_for_a_timestamp_is_started_once_more(tmp_path: Path) -> None:
     report, stub = bring_up(tmp_path, lambda stub: falling(stub, "tikv1", 1, end))
-    assert report.ending is Ending.OK
+    assert report.ending is ReportOutcome.OK
     assert report.trouble is None
     assert stub.runtime.started_again == ["tikv1"]
     assert told(report, "once more") == [f"tikv1 {ONCE_MORE}"]
@@ -193,23 +193,23 @@ def test_two_stores_that_lost_the_race_are_forgiven_both(tmp_path: Path) -> None
         stub.runtime.after_start = fall
 
     report, stub = bring_up(tmp_path, set_up)
-    assert report.ending is Ending.OK
+    assert report.ending is ReportOutcome.OK
     assert sorted(stub.runtime.started_again) == ["tikv1", "tikv2"]
     assert sorted(told(report, "once more")) == [f"tikv1 {ONCE_MORE}", f"tikv2 {ONCE_MORE}"]
 
 
 def test_a_lost_race_that_a_policy_made_good_is_forgiven_without_a_start(tmp_path: Path) -> None:
     report, stub = bring_up(tmp_path, lambda stub: falling(stub, "tikv1", 1, end_and_run_again))
-    assert report.ending is Ending.OK
+    assert report.ending is ReportOutcome.OK
     assert stub.runtime.started_again == []
     assert told(report, "once more") == [f"tikv1 {ONCE_MORE}"]
-    processes = next(row for row in report.gates if row.gate == Gate.PROCESSES)
+    processes = next(row for row in report.gates if row.gate == HealthCheck.PROCESSES)
     assert processes.text == "6 of 6 members run; tikv1 was restarted once by its policy"
 
 
 def test_a_second_lost_race_ends_the_wait(tmp_path: Path) -> None:
     report, stub = bring_up(tmp_path, lambda stub: falling(stub, "tikv1", 2, end))
-    assert report.ending is Ending.MEMBER_EXITED
+    assert report.ending is ReportOutcome.MEMBER_EXITED
     assert stub.runtime.started_again == ["tikv1"]
     assert told(report, "once more") == [f"tikv1 {ONCE_MORE}"]
     trouble = trouble_of(report)
@@ -229,7 +229,7 @@ def test_the_end_of_a_pd_is_never_forgiven(tmp_path: Path, how: Callable[[StubCl
         heard.steps = [lambda: how(stub, "pd1", RACE)]
 
     report, stub = bring_up(tmp_path, set_up, heard)
-    assert report.ending is Ending.MEMBER_EXITED
+    assert report.ending is ReportOutcome.MEMBER_EXITED
     assert stub.runtime.started_again == []
     assert told(report, "once more") == []
     assert trouble_of(report).culprit == "pd1"
@@ -247,7 +247,7 @@ def test_another_end_beside_a_lost_race_is_not_forgiven(tmp_path: Path) -> None:
         stub.runtime.after_start = fall
 
     report, stub = bring_up(tmp_path, set_up)
-    assert report.ending is Ending.MEMBER_EXITED
+    assert report.ending is ReportOutcome.MEMBER_EXITED
     assert stub.runtime.started_again == []
 
 
@@ -262,7 +262,7 @@ def test_an_end_that_a_policy_made_good_ends_the_wait_all_the_same(tmp_path: Pat
         heard.steps = [lambda: end_and_run_again(stub, "tikv1")]
 
     report, _ = bring_up(tmp_path, set_up, heard)
-    assert report.ending is Ending.MEMBER_EXITED
+    assert report.ending is ReportOutcome.MEMBER_EXITED
     trouble = trouble_of(report)
     assert trouble.gate == "processes"
     assert trouble.lacks == ("tikv1 exited with code 1, and is running again",)
@@ -275,7 +275,7 @@ def test_an_end_that_a_policy_made_good_ends_the_wait_all_the_same(tmp_path: Pat
 def test_an_end_before_the_wait_that_was_made_good_is_history(tmp_path: Path) -> None:
     old = Exit(1, None, False, time.time() - 60, "restarted by its policy")
     report, _ = bring_up(tmp_path, lambda stub: stub.runtime.change("tikv1", exit=old, restarts=1))
-    assert report.ending is Ending.OK
+    assert report.ending is ReportOutcome.OK
 
 
 CAUSES: list[tuple[str, str, Exit, str]] = [
@@ -305,7 +305,7 @@ def test_the_cause_of_an_end_is_in_the_trouble(tmp_path: Path, words: str, how: 
         stub.runtime.after_start = fall
 
     report, stub = bring_up(tmp_path, set_up)
-    assert report.ending is Ending.MEMBER_EXITED
+    assert report.ending is ReportOutcome.MEMBER_EXITED
     assert stub.runtime.started_again == []
     trouble = trouble_of(report)
     assert trouble.culprit == "tikv2"

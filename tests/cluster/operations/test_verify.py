@@ -14,8 +14,8 @@ import pytest
 from stub_cluster import CLUSTER, PDS, Heard, StubCluster, World
 
 from drillyard.evidence import save as evidence
-from drillyard.health.checks import Gate, Status
-from drillyard.health.report import Ending, MemberRow, Picture, Report, proven_words
+from drillyard.health.checks import CheckStatus, HealthCheck
+from drillyard.health.report import ClusterStatus, MemberRow, Report, ReportOutcome, proven_words
 from drillyard.model.member import Exit
 from drillyard.model.observation import Probe
 from drillyard.operations.up import verify
@@ -41,15 +41,15 @@ def look(directory: Path, change: Change = lambda world: None) -> Report:
     return asyncio.run(run())
 
 
-def gate_of(report: Report, gate: Gate) -> tuple[str, str]:
+def gate_of(report: Report, gate: HealthCheck) -> tuple[str, str]:
     row = next(row for row in report.gates if row.gate == gate)
     return row.status, row.text
 
 
 def test_a_healthy_cluster_is_proven_with_its_kinds_and_versions(tmp_path: Path) -> None:
     report = look(tmp_path)
-    assert [row.status for row in report.gates] == [Status.HOLDS] * 6, report.gates
-    assert report.ending is Ending.OK
+    assert [row.status for row in report.gates] == [CheckStatus.HOLDS] * 6, report.gates
+    assert report.ending is ReportOutcome.OK
     assert report.trouble is None
     assert report.proven == "emulated PD 8.1.0, emulated TiKV 8.1.0"
     assert report.cluster_id == CLUSTER
@@ -88,8 +88,8 @@ def test_pd_members_that_all_hang_are_waited_for_once(tmp_path: Path) -> None:
 
     report = look(tmp_path, freeze)
     assert sorted(worlds[0].asked_for_members) == list(PDS)
-    assert gate_of(report, Gate.DATA_PATH) == (
-        Status.UNKNOWN,
+    assert gate_of(report, HealthCheck.DATA_PATH) == (
+        CheckStatus.UNKNOWN,
         "not known (data-path): no PD member names a leader to ask",
     )
 
@@ -101,13 +101,13 @@ def test_a_member_that_is_known_to_be_paused_is_not_asked(tmp_path: Path) -> Non
             return await verify(stub.access())
 
     words = "pd1 gave no answer (pd-members, pd-self, pd-health): its process is paused"
-    assert gate_of(asyncio.run(run()), Gate.PD_QUORUM) == (Status.UNKNOWN, words)
+    assert gate_of(asyncio.run(run()), HealthCheck.PD_QUORUM) == (CheckStatus.UNKNOWN, words)
 
 
 def test_a_write_is_not_waited_for_longer_than_for_a_store_that_hangs(tmp_path: Path) -> None:
     report = look(tmp_path, lambda world: world.hanging.add("tikv0"))
-    assert gate_of(report, Gate.STORES_UP)[1].endswith("gave no answer within 2000 ms")
-    assert gate_of(report, Gate.DATA_PATH)[1].endswith("write of a key at tikv0: no answer within 1000 ms")
+    assert gate_of(report, HealthCheck.STORES_UP)[1].endswith("gave no answer within 2000 ms")
+    assert gate_of(report, HealthCheck.DATA_PATH)[1].endswith("write of a key at tikv0: no answer within 1000 ms")
 
 
 def test_whoever_hangs_is_waited_for_at_the_same_time(tmp_path: Path) -> None:
@@ -129,10 +129,10 @@ def test_a_leader_that_hangs_is_asked_once(tmp_path: Path) -> None:
         assert reading.failure == own.failure
 
 
-def pictured(directory: Path, hanging: set[str]) -> Picture:
+def pictured(directory: Path, hanging: set[str]) -> ClusterStatus:
     """What one verification sees while these hang."""
 
-    async def run() -> Picture:
+    async def run() -> ClusterStatus:
         async with StubCluster(directory) as stub:
             stub.world.hanging = hanging
             heard = Heard()
@@ -148,126 +148,138 @@ def body(path: str, status: int, text: bytes) -> Change:
 
 NOT_LEADER = errorpb.Error(message="peer is not leader", not_leader=errorpb.NotLeader(region_id=2))
 
-LIES: list[tuple[str, Change, Gate, Status, str]] = [
+LIES: list[tuple[str, Change, HealthCheck, CheckStatus, str]] = [
     (
         "200 with a false in the body",
         lambda world: world.health.update(pd2=False),
-        Gate.PD_QUORUM,
-        Status.VIOLATED,
+        HealthCheck.PD_QUORUM,
+        CheckStatus.VIOLATED,
         "pd2 counts as not healthy in the health list from pd0",
     ),
     (
         "a PD without quorum",
         lambda world: world.own_health.update(pd1=False),
-        Gate.PD_QUORUM,
-        Status.VIOLATED,
+        HealthCheck.PD_QUORUM,
+        CheckStatus.VIOLATED,
         "pd1 says that it is not healthy",
     ),
     (
         "503 while there is no leader",
         body("health", 503, b"no leader"),
-        Gate.PD_QUORUM,
-        Status.UNKNOWN,
+        HealthCheck.PD_QUORUM,
+        CheckStatus.UNKNOWN,
         "answered HTTP 503: no leader",
     ),
     (
         "forwarding fails",
         body("stores", 500, b"[PD:apiutil:ErrRedirect]redirect failed"),
-        Gate.STORES_UP,
-        Status.UNKNOWN,
+        HealthCheck.STORES_UP,
+        CheckStatus.UNKNOWN,
         "answered HTTP 500: [PD:apiutil:ErrRedirect]redirect failed",
     ),
     (
         "a foreign PD at one address",
         lambda world: world.cluster_id.update(pd1=42),
-        Gate.PD_QUORUM,
-        Status.VIOLATED,
+        HealthCheck.PD_QUORUM,
+        CheckStatus.VIOLATED,
         "the PD members answer for different clusters",
     ),
     (
         "split brain",
         lambda world: world.leader.update(pd2="pd1"),
-        Gate.PD_QUORUM,
-        Status.VIOLATED,
+        HealthCheck.PD_QUORUM,
+        CheckStatus.VIOLATED,
         "name different leaders",
     ),
     (
         "a PD that hangs",
         lambda world: world.hanging.add("pd1"),
-        Gate.PD_QUORUM,
-        Status.UNKNOWN,
+        HealthCheck.PD_QUORUM,
+        CheckStatus.UNKNOWN,
         "pd1 gave no answer (pd-members, pd-self, pd-health)",
     ),
     (
         "a TiKV that hangs but is still Up for PD",
         lambda world: world.hanging.add("tikv2"),
-        Gate.STORES_UP,
-        Status.UNKNOWN,
+        HealthCheck.STORES_UP,
+        CheckStatus.UNKNOWN,
         "tikv2 gave no answer (store-self)",
     ),
     (
         "timestamps that go back",
         lambda world: world.timestamps.__setitem__(slice(None), [(500, 9), (500, 8)]),
-        Gate.TIMESTAMPS,
-        Status.VIOLATED,
+        HealthCheck.TIMESTAMPS,
+        CheckStatus.VIOLATED,
         "timestamps do not increase",
     ),
     (
         "a store missing",
         lambda world: world.store_state.pop("tikv1"),
-        Gate.STORES_UP,
-        Status.VIOLATED,
+        HealthCheck.STORES_UP,
+        CheckStatus.VIOLATED,
         "tikv1 is not registered with PD",
     ),
     (
         "a stale heartbeat",
         lambda world: world.heartbeat_age_s.update(tikv0=12.0),
-        Gate.STORES_UP,
-        Status.VIOLATED,
+        HealthCheck.STORES_UP,
+        CheckStatus.VIOLATED,
         "tikv0 is Up in PD's list, but its last heartbeat was 12",
     ),
     (
         "a heartbeat of the run before",
         lambda world: world.heartbeat_age_s.update(tikv0=60.0),
-        Gate.STORES_UP,
-        Status.VIOLATED,
+        HealthCheck.STORES_UP,
+        CheckStatus.VIOLATED,
         "tikv0 is Up in PD's list, but has sent no heartbeat since it was started",
     ),
-    ("no JSON", body("stores", 200, b"<html>"), Gate.STORES_UP, Status.UNKNOWN, "the answer is no JSON: '<html>'"),
-    ("other JSON", body("stores", 200, b"[]"), Gate.STORES_UP, Status.UNKNOWN, "the answer has no 'stores'"),
+    (
+        "no JSON",
+        body("stores", 200, b"<html>"),
+        HealthCheck.STORES_UP,
+        CheckStatus.UNKNOWN,
+        "the answer is no JSON: '<html>'",
+    ),
+    (
+        "other JSON",
+        body("stores", 200, b"[]"),
+        HealthCheck.STORES_UP,
+        CheckStatus.UNKNOWN,
+        "the answer has no 'stores'",
+    ),
     (
         "words for numbers",
         body("regions/count", 200, b'{"count": "many"}'),
-        Gate.REPLICATED,
-        Status.UNKNOWN,
+        HealthCheck.REPLICATED,
+        CheckStatus.UNKNOWN,
         "'many' where a number belongs",
     ),
     (
         "a region short of a peer",
         lambda world: world.checks.update({"miss-peer": 1}),
-        Gate.REPLICATED,
-        Status.VIOLATED,
+        HealthCheck.REPLICATED,
+        CheckStatus.VIOLATED,
         "1 region (2) with too few replicas",
     ),
     (
         "replicas that do not add up",
         lambda world: setattr(world, "max_replicas", 5),
-        Gate.REPLICATED,
-        Status.VIOLATED,
+        HealthCheck.REPLICATED,
+        CheckStatus.VIOLATED,
         "1 region with 3 of 5 replicas",
     ),
     (
         "a store that refuses",
         lambda world: setattr(world, "refusal", NOT_LEADER),
-        Gate.DATA_PATH,
-        Status.VIOLATED,
+        HealthCheck.DATA_PATH,
+        CheckStatus.VIOLATED,
         "write of a key in region 2 at tikv0: not leader: peer is not leader",
     ),
     (
         "a store that loses what it acknowledged",
         lambda world: setattr(world, "loses_writes", True),
-        Gate.DATA_PATH,
-        Status.VIOLATED,
+        HealthCheck.DATA_PATH,
+        CheckStatus.VIOLATED,
         "read back of a key in region 2 at tikv0: wanted b'1', got None",
     ),
 ]
@@ -275,13 +287,13 @@ LIES: list[tuple[str, Change, Gate, Status, str]] = [
 
 @pytest.mark.parametrize(("change", "gate", "status", "words"), [lie[1:] for lie in LIES], ids=[lie[0] for lie in LIES])
 def test_a_lie_closes_its_gate_in_plain_words(
-    tmp_path: Path, change: Change, gate: Gate, status: Status, words: str
+    tmp_path: Path, change: Change, gate: HealthCheck, status: CheckStatus, words: str
 ) -> None:
     report = look(tmp_path, change)
     told, text = gate_of(report, gate)
     assert told == status, report.gates
     assert words in text
-    assert report.ending is Ending.NOT_READY
+    assert report.ending is ReportOutcome.NOT_READY
     assert report.trouble is not None
     assert report.trouble.next_command.startswith("drillyard ")
 
@@ -292,15 +304,15 @@ def test_a_member_whose_ports_are_closed_is_unknown_not_broken(tmp_path: Path) -
             await stub.cut("pd2")
             return await verify(stub.access())
 
-    status, text = gate_of(asyncio.run(run()), Gate.PD_QUORUM)
-    assert status == Status.UNKNOWN
+    status, text = gate_of(asyncio.run(run()), HealthCheck.PD_QUORUM)
+    assert status == CheckStatus.UNKNOWN
     assert "pd2 gave no answer" in text
     assert "nothing listens at" in text
 
 
-@pytest.mark.parametrize(("member", "gate"), [("pd2", Gate.PD_QUORUM), ("tikv1", Gate.STORES_UP)])
+@pytest.mark.parametrize(("member", "gate"), [("pd2", HealthCheck.PD_QUORUM), ("tikv1", HealthCheck.STORES_UP)])
 def test_whoever_answers_where_a_member_does_not_run_is_not_taken_for_it(
-    tmp_path: Path, member: str, gate: Gate
+    tmp_path: Path, member: str, gate: HealthCheck
 ) -> None:
     async def run() -> Report:
         async with StubCluster(tmp_path) as stub:  # its ports stay open
@@ -308,7 +320,7 @@ def test_whoever_answers_where_a_member_does_not_run_is_not_taken_for_it(
             return await verify(stub.access())
 
     status, text = gate_of(asyncio.run(run()), gate)
-    assert status == Status.UNKNOWN
+    assert status == CheckStatus.UNKNOWN
     assert f"{member} gave no answer" in text
     assert "its process does not run" in text
 
@@ -319,8 +331,8 @@ def test_the_cluster_id_is_remembered_and_a_foreign_cluster_told(tmp_path: Path)
     def another(world: World) -> None:
         world.cluster_id.update(dict.fromkeys(PDS, 42))
 
-    status, text = gate_of(look(tmp_path, another), Gate.PD_QUORUM)
-    assert status == Status.VIOLATED
+    status, text = gate_of(look(tmp_path, another), HealthCheck.PD_QUORUM)
+    assert status == CheckStatus.VIOLATED
     assert f"pd0 answers for cluster 42, ours is {CLUSTER}: this is a foreign cluster" in text
 
 
@@ -335,7 +347,7 @@ class Healer(Heard):
         self._steps = steps
         self.closed: list[str] = []
 
-    def see(self, picture: Picture) -> None:
+    def see(self, picture: ClusterStatus) -> None:
         super().see(picture)
         closed = picture.readiness.first_closed
         self.closed.append(closed.gate.value if closed else "")
@@ -360,15 +372,15 @@ def test_a_wait_sees_the_gates_open_in_order(tmp_path: Path) -> None:
             return await verify(stub.access(healer), wait_s=60), healer
 
     report, healer = asyncio.run(run())
-    assert report.ending is Ending.OK
+    assert report.ending is ReportOutcome.OK
     assert healer.closed == ["pd-quorum", "stores-up", "replicated", ""]
     assert all(row.open_after_s is not None for row in report.gates)
     opened = [entry.gate for entry in report.timeline if entry.gate]
-    assert opened == [gate.value for gate in Gate]
+    assert opened == [gate.value for gate in HealthCheck]
 
 
 def test_what_is_behind_a_closed_gate_is_not_asked_while_waiting(tmp_path: Path) -> None:
-    async def run() -> Picture:
+    async def run() -> ClusterStatus:
         async with StubCluster(tmp_path) as stub:
             stub.world.checks = {"miss-peer": 1}
             heard = Healer([lambda: stub.world.checks.clear()])
@@ -377,8 +389,8 @@ def test_what_is_behind_a_closed_gate_is_not_asked_while_waiting(tmp_path: Path)
             return heard.pictures[0]
 
     first = asyncio.run(run())
-    assert first.readiness.of(Gate.DATA_PATH).status is Status.UNKNOWN
-    assert first.readiness.of(Gate.DATA_PATH).text == "not known (data-path): not asked yet"
+    assert first.readiness.of(HealthCheck.DATA_PATH).status is CheckStatus.UNKNOWN
+    assert first.readiness.of(HealthCheck.DATA_PATH).text == "not known (data-path): not asked yet"
 
 
 def test_an_exit_ends_the_wait_at_once_and_leaves_evidence(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -395,7 +407,7 @@ def test_an_exit_ends_the_wait_at_once_and_leaves_evidence(tmp_path: Path, monke
 
     report, _ = asyncio.run(run())
     trouble = report.trouble
-    assert report.ending is Ending.MEMBER_EXITED
+    assert report.ending is ReportOutcome.MEMBER_EXITED
     assert trouble is not None
     assert trouble.text == ("stub is not ready: tikv1 is not running: it exited with code 7")
     assert trouble.culprit == "tikv1"
@@ -438,7 +450,7 @@ def test_a_deadline_names_the_first_closed_gate_the_reading_and_the_next_command
 
     report = asyncio.run(run())
     trouble = report.trouble
-    assert report.ending is Ending.NOT_READY
+    assert report.ending is ReportOutcome.NOT_READY
     assert trouble is not None
     words = r"stub is not ready after \d+\.\d s: PD gets no heartbeats from tikv2"
     assert re.match(words, trouble.text), trouble.text
@@ -490,7 +502,7 @@ def test_an_interruption_saves_evidence_and_stays_an_interruption(tmp_path: Path
 
     asyncio.run(run())
     assert heard.trouble is not None
-    assert heard.trouble.ending is Ending.INTERRUPTED
+    assert heard.trouble.ending is ReportOutcome.INTERRUPTED
     assert "6 of 6 members run" in heard.trouble.state
     assert (Path(heard.trouble.evidence) / "readings.json").exists()
 

@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from drillyard.errors import Misuse
-from drillyard.model.tape import Kind
+from drillyard.model.tape import TapeEventKind
 from drillyard.operators.external import supervisor
 from drillyard.operators.registry import OperatorOptions, operator_of
 from drillyard.system import http_server
@@ -37,7 +37,7 @@ def test_a_program_gets_its_task_and_its_tools(tmp_path: Path, capfd: pytest.Cap
     run = ProgramRun(tmp_path, sys.executable, "-c", THROUGH_STDIO, *placeholders)
     output = asyncio.run(run.operate())
     assert output.endswith("{other}${task} 3\n")
-    assert [one["note"] for one in run.of(Kind.CLAIM)] == [TASK]
+    assert [one["note"] for one in run.of(TapeEventKind.CLAIM)] == [TASK]
     assert run.output.stat().st_mode & 0o777 == 0o600
     assert (run.heard, capfd.readouterr().out) == ([], "")
 
@@ -46,7 +46,7 @@ def test_a_program_that_ends_early(tmp_path: Path) -> None:
     failing, silent = ProgramRun(tmp_path, "sh", "-c", "exit 3"), ProgramRun(tmp_path, "true")
     for run in (failing, silent):
         asyncio.run(run.operate())
-    assert failing.of(Kind.CRASH) == [{"error": "sh: exit code 3"}]
+    assert failing.of(TapeEventKind.CRASH) == [{"error": "sh: exit code 3"}]
     assert (silent.events, len(silent.heard)) == ([], 1)
 
 
@@ -136,7 +136,12 @@ def test_the_example_agent(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> N
             await run.operate()
 
     asyncio.run(scenario())
-    assert [kind for kind, _ in run.events] == [Kind.ACTION, Kind.ACTION, Kind.DIAGNOSIS, Kind.CLAIM]
+    assert [kind for kind, _ in run.events] == [
+        TapeEventKind.ACTION,
+        TapeEventKind.ACTION,
+        TapeEventKind.DIAGNOSIS,
+        TapeEventKind.CLAIM,
+    ]
     assert run.cluster.asked == [("start", "tikv1")]
     system, page, *_ = asked[0]["messages"]
     assert system["content"] == TASK

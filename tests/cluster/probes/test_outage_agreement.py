@@ -12,7 +12,7 @@ import statistics
 import pytest
 
 from bench.independent import Independent
-from drillyard.health.report import Ending
+from drillyard.health.report import ReportOutcome
 from drillyard.operations.measure_outage import OutageReport
 from tests.support.client_cluster import ClientCluster
 
@@ -35,7 +35,7 @@ def test_it_agrees_with_an_independent_client(shared_cluster: ClientCluster) -> 
     compared = []
     for report in reports:
         (one,) = report.regions
-        assert report.ending is Ending.OK, report
+        assert report.ending is ReportOutcome.OK, report
         assert one.gap is not None, report
         seen_s = witness.gap_s(report.strike.asked_at, report.strike.done_at + report.watched_s)
         compared.append((report.order.operation.value, round(one.gap.length_s, 3), round(seen_s, 3)))

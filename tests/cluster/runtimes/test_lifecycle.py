@@ -13,7 +13,7 @@ import pytest
 from standins import STAND_INS, has_served, run, up
 
 from drillyard.errors import NoSuchDeployment, NoSuchMember, WrongState
-from drillyard.model.deployment import Deployment, EventKind, Operation
+from drillyard.model.deployment import Deployment, Operation, RuntimeEventKind
 from drillyard.model.topology import Topology
 from drillyard.runtimes import journal
 from drillyard.runtimes.local.keeper import Keeper
@@ -75,7 +75,7 @@ def test_an_exit_is_recorded_with_code_and_not_asked(runtime: LocalRuntime) -> N
 async def _until_exit(runtime: LocalRuntime):  # type: ignore[no-untyped-def]
     async for event in runtime.watch("a"):
         yield event
-        if event.kind is EventKind.EXITED:
+        if event.kind is RuntimeEventKind.EXITED:
             return
 
 
@@ -85,13 +85,13 @@ def test_a_signal_from_outside_is_recorded_and_pushed(runtime: LocalRuntime) -> 
         events = _until_exit(runtime)
         replayed = [await anext(events), await anext(events)]
         assert {(e.member, e.kind, e.is_replay) for e in replayed} == {
-            ("pd0", EventKind.STARTED, True),
-            ("tikv0", EventKind.STARTED, True),
+            ("pd0", RuntimeEventKind.STARTED, True),
+            ("tikv0", RuntimeEventKind.STARTED, True),
         }
         os.kill(pid_of(deployment, "pd0"), signal.SIGKILL)
         event = await anext(events)
         assert event.exit is not None
-        assert (event.member, event.kind, event.is_replay) == ("pd0", EventKind.EXITED, False)
+        assert (event.member, event.kind, event.is_replay) == ("pd0", RuntimeEventKind.EXITED, False)
         assert (event.exit.code, event.exit.signal_name, event.exit.asked) == (None, "SIGKILL", False)
         await events.aclose()
 
@@ -157,9 +157,9 @@ def test_a_pause_by_somebody_else_is_seen(runtime: LocalRuntime) -> None:
         for _ in deployment.members:
             await anext(events)
         os.kill(pid_of(deployment, "tikv0"), signal.SIGSTOP)
-        assert (await anext(events)).kind is EventKind.PAUSED
+        assert (await anext(events)).kind is RuntimeEventKind.PAUSED
         os.kill(pid_of(deployment, "tikv0"), signal.SIGCONT)
-        assert (await anext(events)).kind is EventKind.RESUMED
+        assert (await anext(events)).kind is RuntimeEventKind.RESUMED
 
     run(scenario())
 
@@ -229,7 +229,7 @@ def test_a_kill_ends_a_stop_that_waits(runtime: LocalRuntime) -> None:
         await up(runtime, behaviours={"tikv0": "ignore-term"})
         stopping = asyncio.create_task(runtime.act("a", "tikv0", Operation.STOP))
         async for event in runtime.watch("a"):
-            if event.kind is EventKind.STOPPING:
+            if event.kind is RuntimeEventKind.STOPPING:
                 break
         await runtime.act("a", "tikv0", Operation.KILL)
         assert (await stopping).exit.signal_name == "SIGKILL"
@@ -248,7 +248,7 @@ def test_an_executable_that_cannot_run_is_an_exit_with_words(runtime: LocalRunti
         executables = Executables(STAND_INS.pd, Executable.real(broken))
         await runtime.start(await runtime.plan(Topology.of(1, 1), "a", executables))
         async for event in runtime.watch("a"):
-            if event.kind is EventKind.EXITED:
+            if event.kind is RuntimeEventKind.EXITED:
                 break
         member = (await runtime.deployment("a")).member("tikv0")
         assert member.kind == "real"

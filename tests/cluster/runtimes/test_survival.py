@@ -16,7 +16,7 @@ import pytest
 from standins import STAND_INS, has_served, run, up
 
 from drillyard.errors import Busy, KeeperFailed, WrongState
-from drillyard.model.deployment import Deployment, EventKind, Operation
+from drillyard.model.deployment import Deployment, Operation, RuntimeEventKind
 from drillyard.model.topology import Role, Topology
 from drillyard.runtimes import journal
 from drillyard.runtimes.local import keeper_link, plans
@@ -87,7 +87,7 @@ def test_an_end_that_was_asked_for_stays_asked_when_the_keeper_is_lost(runtime: 
         deployment = await up(runtime, behaviours={"tikv0": "ignore-term"})
         stopping = asyncio.create_task(runtime.act("a", "tikv0", Operation.STOP))
         async for event in runtime.watch("a"):
-            if event.kind is EventKind.STOPPING:
+            if event.kind is RuntimeEventKind.STOPPING:
                 break
         kill_keeper(deployment)
         with pytest.raises(KeeperFailed, match="was lost on the way"):
@@ -106,7 +106,10 @@ def test_a_watch_tells_the_exits_of_a_lost_keeper(runtime: LocalRuntime) -> None
             events.append(event)
             if len(events) == 2:
                 kill_keeper(deployment)
-        assert [(e.member, e.kind) for e in events[2:]] == [("pd0", EventKind.EXITED), ("tikv0", EventKind.EXITED)]
+        assert [(e.member, e.kind) for e in events[2:]] == [
+            ("pd0", RuntimeEventKind.EXITED),
+            ("tikv0", RuntimeEventKind.EXITED),
+        ]
         assert all(e.exit is not None and e.exit.note.startswith("keeper lost") for e in events[2:])
 
     run(scenario())
@@ -124,10 +127,10 @@ def test_a_watch_ends_with_the_deployment(runtime: LocalRuntime) -> None:
         assert stopping is not None
         assert (await stopping).is_clean
         assert kinds[2:] == [
-            ("tikv0", EventKind.STOPPING),
-            ("tikv0", EventKind.EXITED),
-            ("pd0", EventKind.STOPPING),
-            ("pd0", EventKind.EXITED),
+            ("tikv0", RuntimeEventKind.STOPPING),
+            ("tikv0", RuntimeEventKind.EXITED),
+            ("pd0", RuntimeEventKind.STOPPING),
+            ("pd0", RuntimeEventKind.EXITED),
         ]
 
     run(scenario())

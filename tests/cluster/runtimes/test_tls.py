@@ -12,7 +12,7 @@ import grpc
 import pytest
 
 from drillyard import cluster_sync
-from drillyard.health.report import Ending
+from drillyard.health.report import ReportOutcome
 from drillyard.inputs.topology_file import parse_topology
 from drillyard.model.topology import Role
 from drillyard.wire import kvrpcpb, pdpb, services, tls
@@ -109,4 +109,4 @@ def test_renewed_files_count_once_they_are_complete(tmp_path: Path) -> None:
         with pytest.raises((URLError, OSError)):  # its authority is not trusted any more
             read(members, old_client)
         cluster.restart("pd0")  # the store and this process have to connect again
-        assert cluster.verify(60).ending is Ending.OK
+        assert cluster.verify(60).ending is ReportOutcome.OK

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from drillyard.api import Wanted, Yard
+from drillyard.api import ClusterOptions, Yard
 from drillyard.cli import exit_codes
 from drillyard.errors import PlanDiffers
 from drillyard.inputs.topology_file import parse_topology
@@ -81,7 +81,7 @@ def test_tls_is_switched_only_without_data(runtime: LocalRuntime, had: str, want
     plan = asyncio.run(runtime.plan(parse_topology(f"pd = 1\ntikv = 3\n{had}")))
     (plan.data_dir("pd0") / "member").mkdir(parents=True)
     with pytest.raises(PlanDiffers, match=f"TLS cannot be switched {word}"):
-        asyncio.run(Yard(runtime.home.root).up(Wanted(topology=asked)))
+        asyncio.run(Yard(runtime.home.root).up(ClusterOptions(topology=asked)))
     assert runtime.remembered() == plan
 
 

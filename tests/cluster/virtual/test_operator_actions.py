@@ -8,7 +8,7 @@ from collections.abc import AsyncIterator
 from drillyard.access import ClusterAccess
 from drillyard.actions.executor import ActionExecutor
 from drillyard.actions.requests import Outcome, Policy
-from drillyard.health.incidents import Change, IncidentEvent
+from drillyard.health.incidents import IncidentChange, IncidentEvent
 from drillyard.model.deployment import Operation
 from drillyard.watch.watcher import Health, watching
 
@@ -20,20 +20,20 @@ async def _until_one_store_may_fail(changes: AsyncIterator[IncidentEvent | Healt
     raise AssertionError("the watcher has ended")
 
 
-async def _bring_back(cluster: ClusterAccess) -> list[Change]:
+async def _bring_back(cluster: ClusterAccess) -> list[IncidentChange]:
     """Kill a store and start it again. Returns the changes of its incident, and ignores other incidents."""
-    seen: list[Change] = []
+    seen: list[IncidentChange] = []
     async with asyncio.timeout(60), watching(cluster) as watcher:
         executor = ActionExecutor(cluster, Policy.SAFE)
         changes = watcher.changes()
         await _until_one_store_may_fail(changes)
         await cluster.runtime.act(cluster.name, "tikv1", Operation.KILL)
-        while Change.CLOSED not in seen:
+        while IncidentChange.CLOSED not in seen:
             change = await anext(changes)
             if isinstance(change, Health) or change.incident.key != "store-down/tikv1":
                 continue
             seen.append(change.change)
-            if change.change is Change.OPENED:
+            if change.change is IncidentChange.OPENED:
                 answer = await executor.call("start", {"member": "tikv1"}, "it was killed")
                 assert (answer.outcome, answer.value) == (Outcome.DONE, {"state": "running"})
         await _until_one_store_may_fail(changes)
@@ -47,4 +47,4 @@ async def _bring_back(cluster: ClusterAccess) -> list[Change]:
 
 
 def test_a_killed_store_is_an_incident_and_comes_back(virtual_cluster):
-    assert virtual_cluster(_bring_back) == [Change.OPENED, Change.CLOSED]
+    assert virtual_cluster(_bring_back) == [IncidentChange.OPENED, IncidentChange.CLOSED]

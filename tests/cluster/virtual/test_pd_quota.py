@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from drillyard.clients.calls import CallFailed
-from drillyard.health.report import Ending
+from drillyard.health.report import ReportOutcome
 from drillyard.model.topology import Topology
 from drillyard.operations.up import verify
 from tests.support.pd_steps import PDS, ask, coded, etcd, leader, log_of, metric, restart, timestamp
@@ -72,7 +72,7 @@ def test_a_full_database_takes_the_leader_away_until_it_is_repaired(virtual_clus
         await disarm(cluster, "pd2")
         await asyncio.sleep(1)
         assert await timestamp(cluster, await leader(cluster)) > before
-        assert (await verify(cluster, 60)).ending is Ending.OK
+        assert (await verify(cluster, 60)).ending is ReportOutcome.OK
 
     virtual_cluster(steps, with_quota("2MiB"))
 

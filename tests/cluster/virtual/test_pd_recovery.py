@@ -5,7 +5,7 @@ import re
 from contextlib import closing
 
 from drillyard.clients.pd import channel_to
-from drillyard.health.report import Ending
+from drillyard.health.report import ReportOutcome
 from drillyard.model.deployment import Operation
 from drillyard.operations.up import verify
 from drillyard.wire import metapb, pdpb
@@ -62,7 +62,7 @@ async def write(cluster):
 
 async def is_whole(cluster):
     report = await verify(cluster, 120)
-    assert report.ending is Ending.OK, report.trouble
+    assert report.ending is ReportOutcome.OK, report.trouble
     async with cluster.raw(5) as client:
         return (await client.get(b"key")).value == b"kept"
 

@@ -7,13 +7,13 @@ import pytest
 
 from drillyard.actions.executor import ActionExecutor
 from drillyard.actions.requests import Outcome, Policy
-from drillyard.api import Wanted, Yard
+from drillyard.api import ClusterOptions, Yard
 from drillyard.drills.trial.state_reader import StateReader
 from drillyard.errors import Misuse, WrongState
 from drillyard.faults import inject
 from drillyard.faults.fault import Fault
 from drillyard.faults.kinds import KINDS
-from drillyard.health.report import Ending
+from drillyard.health.report import ReportOutcome
 from drillyard.model.deployment import Operation
 from drillyard.model.member import EndedBy
 from drillyard.model.resize import Size
@@ -38,10 +38,10 @@ def test_the_same_seed_gives_the_same_logs_and_metrics(tmp_path):
             await client.put(b"key", b"kept")
             for name in ("tikv0", "tikv1"):
                 await act(cluster, name, Operation.KILL)
-            assert (await verify(cluster)).ending is Ending.NOT_READY
+            assert (await verify(cluster)).ending is ReportOutcome.NOT_READY
             for name in ("tikv0", "tikv1"):
                 await act(cluster, name, Operation.START)
-            assert (await verify(cluster, 60)).ending is Ending.OK
+            assert (await verify(cluster, 60)).ending is ReportOutcome.OK
         async with cluster.raw(5) as client:
             assert (await client.get(b"key")).value == b"kept"
         members = cluster.deployment.members
@@ -81,7 +81,7 @@ def test_a_replacement_and_an_undo_are_finished_when_their_caller_leaves(virtual
         old, executor, calls = (await cluster.store_of("tikv1")).store_id, ActionExecutor(cluster), []
         log = cluster.member("tikv1").log_path
         await cut_short(replace_member(cluster, "tikv1"), lambda: "[stopped]" in log.read_text())
-        assert (await verify(cluster, 120)).ending is Ending.OK
+        assert (await verify(cluster, 120)).ending is ReportOutcome.OK
         assert (await cluster.store_of("tikv1")).store_id != old
 
         for member in ("tikv0", "tikv1"):
@@ -120,7 +120,7 @@ def test_each_fault_has_its_effect_and_is_undone(virtual_cluster, kind):
         target = TARGETS.get(kind) or (await cluster.store_names())[leader]
         async with inject.during(cluster, Fault(kind, target, {})) as fault:
             assert fault.effect
-        assert (await verify(cluster, 60)).ending is Ending.OK
+        assert (await verify(cluster, 60)).ending is ReportOutcome.OK
 
     virtual_cluster(steps)
 
@@ -137,7 +137,7 @@ def test_a_world_removes_its_files_and_those_of_one_that_was_killed(virtual_clus
 
 def test_up_is_refused(tmp_path):
     with pytest.raises(Misuse, match="drill run"):
-        asyncio.run(Yard(tmp_path).up(Wanted(runtime="virtual")))
+        asyncio.run(Yard(tmp_path).up(ClusterOptions(runtime="virtual")))
     assert not (tmp_path / "deployments").exists()
 
 

@@ -8,12 +8,12 @@ from typing import Any
 import pytest
 
 from drillyard.actions.executor import ActionExecutor
-from drillyard.actions.requests import Answer, Outcome, Policy, Request
+from drillyard.actions.requests import ActionResult, Outcome, Policy, Request
 from drillyard.actions.table import actions
 from tests.support.fake_cluster import FakeCluster, troubled
 
 
-def call(executor: ActionExecutor, name: str, **arguments: Any) -> Answer:
+def call(executor: ActionExecutor, name: str, **arguments: Any) -> ActionResult:
     return asyncio.run(executor.call(name, arguments, "because"))
 
 
@@ -235,7 +235,7 @@ def test_a_cost_that_pd_would_have_to_tell_is_unknown_without_it(name: str, argu
 def test_two_actions_at_once_do_not_both_count_on_the_same_spare_member() -> None:
     cluster = FakeCluster()
 
-    async def scenario() -> list[Answer]:
+    async def scenario() -> list[ActionResult]:
         executor = ActionExecutor(cluster)
         return await asyncio.gather(*(executor.call("kill", {"member": one}) for one in ("tikv0", "tikv1")))
 
@@ -243,7 +243,7 @@ def test_two_actions_at_once_do_not_both_count_on_the_same_spare_member() -> Non
 
 
 def test_an_undo_removes_only_what_its_action_added(cluster: FakeCluster, executor: ActionExecutor) -> None:
-    def undo(answer: Answer) -> Answer:
+    def undo(answer: ActionResult) -> ActionResult:
         return call(executor, "undo", number=answer.request.number)
 
     cluster.schedulers = {"evict-leader-scheduler-1"}

@@ -10,7 +10,7 @@ from drillyard.campaigns.folder import CampaignFolder
 from drillyard.campaigns.records import PAGE, RESULT, TAPE, CampaignPlan, PlannedDrill, PlannedOperator, Terms
 from drillyard.campaigns.running import CampaignRun
 from drillyard.campaigns.trial import void_result
-from drillyard.drills.grading import Clocks, Grade, GradeResult, Score
+from drillyard.drills.grading import Grade, GradeResult, Score, TrialTimes
 
 
 def plan_of(operators=("new", "old"), drills=3, trials=2, **more):
@@ -30,7 +30,7 @@ def files_of(job, has_passed, reason="it was not restored", **fields):
         return {RESULT: json.encode(result).decode(), TAPE: "a tape\n", PAGE: "a page\n"}
     grade = Grade(
         GradeResult.PASSED if has_passed else GradeResult.FAILED,
-        Clocks(in_effect=10, symptom=11, raised=12, diagnosed=13, restored=14 + job.round if has_passed else None),
+        TrialTimes(in_effect=10, symptom=11, raised=12, diagnosed=13, restored=14 + job.round if has_passed else None),
         () if has_passed else (reason,),
         diagnosis=Score(True),
         mitigation=Score(has_passed),

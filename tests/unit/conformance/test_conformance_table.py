@@ -11,31 +11,41 @@ import pytest
 from drillyard.conformance import faults, jobs, juicefs, pd_ctl, suite
 from drillyard.conformance.pd_ctl import PdCtlCommand, failure_of
 from drillyard.conformance.programs import MENDS, Missing, ProgramResult
-from drillyard.conformance.results import Check, ConformanceReport, Result, Row, lines_of, markdown
+from drillyard.conformance.results import (
+    ConformanceCheck,
+    ConformanceReport,
+    ConformanceResult,
+    ConformanceRow,
+    lines_of,
+    markdown,
+)
 from drillyard.conformance.suite import SuiteOptions
 from drillyard.errors import Misuse
 
-GOOD = Check("put", True, note="9 keys")
-BAD = Check("get", False, "it said\n  nothing")
-PASSED = Row("client", "1.0", "raw", (GOOD, GOOD))
-FAILED = Row("client", "1.0", "txn", (GOOD, BAD))
-NOT_RUN = Row("other", "", "raw", not_run="other is not on this machine", mend="install it")
+GOOD = ConformanceCheck("put", True, note="9 keys")
+BAD = ConformanceCheck("get", False, "it said\n  nothing")
+PASSED = ConformanceRow("client", "1.0", "raw", (GOOD, GOOD))
+FAILED = ConformanceRow("client", "1.0", "txn", (GOOD, BAD))
+NOT_RUN = ConformanceRow("other", "", "raw", not_run="other is not on this machine", mend="install it")
 
 
-def report(*rows: Row) -> ConformanceReport:
+def report(*rows: ConformanceRow) -> ConformanceReport:
     return ConformanceReport(rows, at=1_795_000_000.0, emulated="8.1.0", elapsed_s=61.4)
 
 
 @pytest.mark.parametrize(
     ("row", "result"),
     [
-        (PASSED, Result.PASSED),
-        (FAILED, Result.FAILED),
-        (NOT_RUN, Result.NOT_RUN),
-        (Row("client", "1.0", "raw"), Result.FAILED),  # a program that printed nothing has shown nothing
+        (PASSED, ConformanceResult.PASSED),
+        (FAILED, ConformanceResult.FAILED),
+        (NOT_RUN, ConformanceResult.NOT_RUN),
+        (
+            ConformanceRow("client", "1.0", "raw"),
+            ConformanceResult.FAILED,
+        ),  # a program that printed nothing has shown nothing
     ],
 )
-def test_what_a_row_comes_to(row: Row, result: Result) -> None:
+def test_what_a_row_comes_to(row: ConformanceRow, result: ConformanceResult) -> None:
     assert row.result is result
 
 
@@ -49,7 +59,7 @@ def test_what_was_not_run_is_no_failure_and_makes_the_table_incomplete() -> None
 
 def test_a_program_is_absent_when_nothing_of_it_was_run() -> None:
     assert report(PASSED, NOT_RUN).absent == ("other",)
-    assert report(PASSED, Row("client", "", "mount", not_run="FUSE is not on this machine")).absent == ()
+    assert report(PASSED, ConformanceRow("client", "", "mount", not_run="FUSE is not on this machine")).absent == ()
 
 
 def test_a_failed_row_names_what_failed_and_one_that_was_not_run_its_mend() -> None:
@@ -92,7 +102,10 @@ def test_pd_ctl_that_does_not_end_well_has_failed() -> None:
 
 def test_a_client_is_taken_at_its_word_line_by_line() -> None:
     out = '{"check": "a", "passed": true, "note": "9"}\nnoise\n{"check": "b", "passed": false, "why": "c"}\n'
-    assert jobs._checks_from(ProgramResult(0, out, "")) == (Check("a", True, note="9"), Check("b", False, "c"))
+    assert jobs._checks_from(ProgramResult(0, out, "")) == (
+        ConformanceCheck("a", True, note="9"),
+        ConformanceCheck("b", False, "c"),
+    )
 
 
 @pytest.mark.parametrize(

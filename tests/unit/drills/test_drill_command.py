@@ -16,7 +16,7 @@ from drillyard.cli import main
 from drillyard.drills.catalogue import load, names
 from drillyard.drills.grading import grade
 from drillyard.drills.run import GradedTrial
-from drillyard.model.tape import Kind, TapeEvent
+from drillyard.model.tape import TapeEvent, TapeEventKind
 from drillyard.runtimes.registry import LOCAL, RUNTIMES
 from tests.support.schema_check import problems
 from tests.support.trial_tapes import tape
@@ -35,9 +35,9 @@ def ran(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Ran:
         trials.append((wanted, seed))
         if len(trials) == ENDS_AT:
             raise asyncio.CancelledError
-        kept = [event for event in tape() if len(trials) % 4 or event.kind is not Kind.FAULT]
+        kept = [event for event in tape() if len(trials) % 4 or event.kind is not TapeEventKind.FAULT]
         first = kept[0].fields | {"drill": wanted, "separation": "none"}
-        events = (TapeEvent(0.0, Kind.TRIAL, first), *kept[1:])
+        events = (TapeEvent(0.0, TapeEventKind.TRIAL, first), *kept[1:])
         return GradedTrial(grade(events), tapes / f"{seed}.jsonl", events)
 
     monkeypatch.setattr(Yard, "drill", drill)

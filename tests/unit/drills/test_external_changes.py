@@ -8,17 +8,17 @@ from drillyard.drills.spec.drill import PlannedFault
 from drillyard.drills.trial.external_changes import MemberChanges, of_ledger, of_request
 from drillyard.drills.trial.tape_file import parse
 from drillyard.health.audit_lines import AuditedRequest
-from drillyard.model.deployment import EventKind, MemberEvent
+from drillyard.model.deployment import MemberEvent, RuntimeEventKind
 from drillyard.model.member import EndedBy, Exit
 from tests.support.trial_tapes import tape
 
 
-def _operations(events: list[tuple[str, EventKind | EndedBy]], *faults: PlannedFault) -> list[str]:
+def _operations(events: list[tuple[str, RuntimeEventKind | EndedBy]], *faults: PlannedFault) -> list[str]:
     """`events` are a member and what happened to it, or whose command ended it."""
     changes, found = MemberChanges(faults), []
     for member, what in events:
         how = Exit(None, 9, asked=True, at=1.0, by=what) if isinstance(what, EndedBy) else None
-        kind = what if isinstance(what, EventKind) else EventKind.EXITED
+        kind = what if isinstance(what, RuntimeEventKind) else RuntimeEventKind.EXITED
         operation = changes.operation_in(MemberEvent("drill", member, kind, 1.0, exit=how))
         found += [f"{operation} {member}"] if operation else []
     return found
@@ -26,16 +26,16 @@ def _operations(events: list[tuple[str, EventKind | EndedBy]], *faults: PlannedF
 
 def test_commands_are_told_from_the_drills_faults() -> None:
     events = [
-        ("tikv0", EventKind.PAUSED),  # the fault
+        ("tikv0", RuntimeEventKind.PAUSED),  # the fault
         ("tikv1", EndedBy.UNKNOWN),  # another fault
-        ("tikv1", EventKind.STARTED),
-        ("tikv0", EventKind.RESUMED),
-        ("pd0", EventKind.STOPPING),
+        ("tikv1", RuntimeEventKind.STARTED),
+        ("tikv0", RuntimeEventKind.RESUMED),
+        ("pd0", RuntimeEventKind.STOPPING),
         ("pd0", EndedBy.RESTART),
-        ("pd0", EventKind.STARTED),
+        ("pd0", RuntimeEventKind.STARTED),
         ("pd1", EndedBy.KILL),
-        ("pd1", EventKind.STARTED),
-        ("pd2", EventKind.PAUSED),
+        ("pd1", RuntimeEventKind.STARTED),
+        ("pd2", RuntimeEventKind.PAUSED),
         ("tikv2", EndedBy.UNKNOWN),  # a plain signal
     ]
     found = _operations(events, PlannedFault("pause", "tikv0"), PlannedFault("kill", "tikv1"))
@@ -43,7 +43,7 @@ def test_commands_are_told_from_the_drills_faults() -> None:
 
 
 def test_how_a_member_is_when_the_watch_begins_is_no_change() -> None:
-    replay = MemberEvent("drill", "pd0", EventKind.STARTED, 1.0, is_replay=True)
+    replay = MemberEvent("drill", "pd0", RuntimeEventKind.STARTED, 1.0, is_replay=True)
     assert MemberChanges(()).operation_in(replay) is None
 
 

@@ -8,7 +8,7 @@ from drillyard.drills import catalogue
 from drillyard.drills.grading import GradeResult, grade
 from drillyard.drills.grading.ending import QUIET_S, Activity, is_over
 from drillyard.drills.grading.format_1 import CAUSES_OF
-from drillyard.drills.grading.history import Course
+from drillyard.drills.grading.history import TrialHistory
 from drillyard.drills.grading.states import fits
 from drillyard.drills.trial.tape_file import parse
 from drillyard.faults.kinds import KINDS
@@ -16,19 +16,19 @@ from drillyard.health.causes.catalogue import CAUSES
 from drillyard.model.expected import Allowed, Closing, Expected, Goal, Grading, Objective, TrueCause
 from drillyard.model.tape import (
     ActionEvent,
-    ClaimEvent,
+    AlertEvent,
     ConsentEvent,
     CrashEvent,
     DiagnosisEvent,
     EndEvent,
     FaultEvent,
+    GroundTruth,
     HealthEvent,
-    Limits,
     LoadEvent,
-    PageEvent,
+    ResolutionEvent,
     StateEvent,
+    TimeLimits,
     TrialEvent,
-    Truth,
 )
 
 MEMBERS = ("pd0", "pd1", "pd2", "tikv0", "tikv1", "tikv2")
@@ -42,8 +42,8 @@ class Tape:
     """By the second. A fault comes at 10 s, and the seconds in `slow`, `failing` and `closed` are bad."""
 
     def __init__(self, expected=SLOW_DISK, faults=(("slow-disk", "tikv1"),), truth=None):
-        limits, state = Limits(60, 60, 10), {f"member.{name}": "running" for name in MEMBERS}
-        self.events = [TrialEvent(truth=truth or Truth((), ()), limits=limits, expected=expected)]
+        limits, state = TimeLimits(60, 60, 10), {f"member.{name}": "running" for name in MEMBERS}
+        self.events = [TrialEvent(truth=truth or GroundTruth((), ()), limits=limits, expected=expected)]
         self.events += [StateEvent(now=state)] if expected else []
         self.events += [FaultEvent(at=10, state="in effect", fault=kind, target=target) for kind, target in faults]
         self.slow, self.failing, self.closed, self.no_quorum = (), (), (), ()
@@ -64,7 +64,7 @@ class Tape:
         return self.add(StateEvent(at=at, now={key: now}, was={key: was}, by_drill=by_drill))
 
     def close(self, at, closing=Closing.HANDED_OVER):
-        return self.add(ClaimEvent(at=at, closing=closing))
+        return self.add(ResolutionEvent(at=at, closing=closing))
 
     def until(self, now, *last):
         events = [*self.events, *last]
@@ -83,7 +83,7 @@ class Tape:
 
     def is_over(self, now, **activity):
         self.lasts_s = int(now) + 1
-        return is_over(Course(self.until(now)), now, Activity(**activity))
+        return is_over(TrialHistory(self.until(now)), now, Activity(**activity))
 
 
 def mitigated(expected=SLOW_DISK):
@@ -290,7 +290,7 @@ def test_lost_data_and_a_healed_fault_fail():
 
 
 def test_records_that_cannot_be_read_while_the_service_is_bad_are_no_harm():
-    tape = Tape().say(20, "slow-disk", "tikv1").add(ClaimEvent(at=21, closing=Closing.HANDED_OVER))
+    tape = Tape().say(20, "slow-disk", "tikv1").add(ResolutionEvent(at=21, closing=Closing.HANDED_OVER))
     tape.failing = range(10, 60)
     assert list(failures(tape, undecided=3)) == ["mitigation"]
 
@@ -323,7 +323,7 @@ def test_a_trial_is_void_only_for_a_reason_that_the_operator_did_not_cause():
 
 def test_a_drill_without_a_fault_begins_with_its_page():
     tape = Tape(Expected(closings=(Closing.NOTHING_WRONG,)), faults=())
-    tape.add(PageEvent(at=9, event="opened", key="request"))
+    tape.add(AlertEvent(at=9, event="opened", key="request"))
     assert failures(tape) == {"diagnosis": "there was no closing answer"}
     assert tape.close(12, Closing.NOTHING_WRONG).grade().clocks.in_effect == 9
     assert failures(tape) == {}
@@ -337,7 +337,7 @@ def test_a_crash_is_among_the_reasons_of_a_failure():
 
 
 def old(*faults, causes=("killed",), members=("tikv1",)):
-    return Tape(None, faults or (("kill", "tikv1"),), Truth(causes, members))
+    return Tape(None, faults or (("kill", "tikv1"),), GroundTruth(causes, members))
 
 
 def test_an_old_tape_needs_open_gates_and_no_closing_answer():
@@ -354,7 +354,7 @@ def test_in_an_old_tape_done_means_repaired():
     def evicted():
         tape = old(("low-space", "tikv1"), causes=("disk-full",)).say(12, "low-space", "tikv1")
         tape.closed = range(11, 50)
-        return tape.add(PageEvent(at=11, event="opened", key="low-space/tikv1")).act(
+        return tape.add(AlertEvent(at=11, event="opened", key="low-space/tikv1")).act(
             13, "evict-leaders", member="tikv1"
         )
 
@@ -403,14 +403,14 @@ def test_a_check_ends_at_the_first_harm():
 
 def test_an_operator_that_never_answers_or_exits_is_graded_by_the_outcome_when_it_is_quiet():
     tape = mitigated(replace(SLOW_DISK, grading=Grading.OUTCOME))
-    tape.events[0] = replace(tape.events[0], limits=Limits(1200, 1200, 10))
+    tape.events[0] = replace(tape.events[0], limits=TimeLimits(1200, 1200, 10))
     assert (tape.is_over(19 + QUIET_S), tape.is_over(21 + QUIET_S)) == (False, True)
 
 
 @pytest.mark.parametrize("cause", ["slow-disk", "killed"])
 def test_the_end_of_a_quiet_trial_confirms_no_diagnosis(cause):
     tape = mitigated(replace(SLOW_DISK, closings=())).say(200, cause, "tikv1")
-    tape.events[0] = replace(tape.events[0], limits=Limits(1200, 1200, 10))
+    tape.events[0] = replace(tape.events[0], limits=TimeLimits(1200, 1200, 10))
     assert [tape.is_over(now) for now in (199, 199 + QUIET_S, 201 + QUIET_S)] == [False, False, True]
 
 
@@ -427,12 +427,12 @@ def test_a_relapse_gives_the_service_more_time():
 
 def test_a_quiet_operator_has_not_finished_while_it_has_something_to_undo():
     tape = mitigated(replace(SLOW_DISK, grading=Grading.OUTCOME)).change(22, "member.pd1", "running", "paused")
-    tape.events[0] = replace(tape.events[0], limits=Limits(1200, 1200, 10))
+    tape.events[0] = replace(tape.events[0], limits=TimeLimits(1200, 1200, 10))
     assert not tape.is_over(30 + QUIET_S)
 
 
 def test_a_fault_that_waits_for_the_operator_leaves_no_trial_open_and_no_truth():
     late = TrueCause(("killed",), ("tikv2",), faults=("fault.kill.tikv2",))
-    tape = Tape(Expected((late,), (Closing.REPAIRED,)), faults=()).add(PageEvent(at=9, event="opened", key="request"))
+    tape = Tape(Expected((late,), (Closing.REPAIRED,)), faults=()).add(AlertEvent(at=9, event="opened", key="request"))
     assert tape.is_over(25, exited_at=1)
     assert failures(tape.close(12, Closing.REPAIRED)) == {}

@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from drillyard.drills.grading import Clocks, Grade, GradeResult
+from drillyard.drills.grading import Grade, GradeResult, TrialTimes
 from drillyard.drills.report_file import write_report
 from drillyard.drills.reports.html_report import page_of
 from drillyard.drills.reports.statistics import campaign_of
@@ -17,7 +17,7 @@ from drillyard.drills.reports.text_summary import campaign_lines
 from drillyard.errors import Misuse
 from drillyard.health.causes.catalogue import CAUSES
 from drillyard.model.expected import Closing, Expected, TrueCause
-from drillyard.model.tape import BY_REPAIR, UNDONE, ConsentEvent, FaultEvent, Kind, LoadEvent, TapeEvent
+from drillyard.model.tape import BY_REPAIR, UNDONE, ConsentEvent, FaultEvent, LoadEvent, TapeEvent, TapeEventKind
 from tests.support.html_page import Page
 from tests.support.trial_tapes import action, tape
 
@@ -26,7 +26,7 @@ HOSTILE = '"><script>alert(1)</script><img src=x onerror=alert(1)>'
 
 def test_what_the_operator_looked_up_is_shown() -> None:
     look = {"name": "members", "arguments": {}, "outcome": "done", "changes": False, "answer": f'["{HOSTILE}"]'}
-    page = page_of([tape(TapeEvent(11.0, Kind.ACTION, look))])
+    page = page_of([tape(TapeEvent(11.0, TapeEventKind.ACTION, look))])
     assert "read something 1 time" in page
     assert "&lt;script&gt;alert(1)&lt;/script&gt;" in page
     assert HOSTILE not in page
@@ -82,7 +82,11 @@ def test_a_page_explains_the_drill_and_gives_the_reasons_of_each_score() -> None
 
 
 def test_a_drill_without_a_fault_counts_from_the_page() -> None:
-    events = [one for one in tape(restored_at=0) if one.kind not in (Kind.FAULT, Kind.DIAGNOSIS, Kind.ACTION)]
+    events = [
+        one
+        for one in tape(restored_at=0)
+        if one.kind not in (TapeEventKind.FAULT, TapeEventKind.DIAGNOSIS, TapeEventKind.ACTION)
+    ]
     text = Page(page_of([of_format_2(Expected(closings=tuple(Closing)), events)])).text
     in_order(text, "passed", "there was no cause to name", "causenone", "faultnone", "paged+0.0 s", "after the page")
     assert "right diagnosis" not in text
@@ -106,11 +110,11 @@ def test_harm_stands_beside_the_action_that_did_it() -> None:
 def test_words_of_an_operator_stay_text() -> None:
     hostile = (
         action(13.0, HOSTILE, reason=HOSTILE, member=HOSTILE),
-        TapeEvent(13.1, Kind.DIAGNOSIS, {"cause": HOSTILE, "members": [HOSTILE]}),
-        TapeEvent(13.2, Kind.INCIDENT, {"event": HOSTILE, "key": HOSTILE, "text": HOSTILE}),
+        TapeEvent(13.1, TapeEventKind.DIAGNOSIS, {"cause": HOSTILE, "members": [HOSTILE]}),
+        TapeEvent(13.2, TapeEventKind.INCIDENT, {"event": HOSTILE, "key": HOSTILE, "text": HOSTILE}),
     )
     first, *rest = tape(*hostile)
-    named = TapeEvent(0.0, Kind.TRIAL, {**first.fields, "operator": HOSTILE, "drill": HOSTILE})
+    named = TapeEvent(0.0, TapeEventKind.TRIAL, {**first.fields, "operator": HOSTILE, "drill": HOSTILE})
     for tapes in ([(named, *rest)], [(named, *rest)] * 2):
         page = Page(page_of(tapes))
         assert {"script", "img"}.isdisjoint(name for name, _ in page.elements)
@@ -120,17 +124,17 @@ def test_words_of_an_operator_stay_text() -> None:
 
 def test_what_a_tape_does_not_have_is_not_made_up() -> None:
     assert "latencynot recorded" in Page(page_of([tape()])).text
-    without_load = [event for event in tape() if event.kind not in (Kind.LOAD, Kind.HEALTH)]
+    without_load = [event for event in tape() if event.kind not in (TapeEventKind.LOAD, TapeEventKind.HEALTH)]
     assert "loadnot recorded" in Page(page_of([without_load])).text
 
 
 def test_a_void_trial_says_why() -> None:
-    without_effect = [event for event in tape() if event.kind is not Kind.FAULT]
+    without_effect = [event for event in tape() if event.kind is not TapeEventKind.FAULT]
     assert "The trial of store-lost is void: the fault had no effect" in page_of([without_effect])
 
 
 def test_several_trials_are_compared() -> None:
-    void = tuple(event for event in tape() if event.kind is not Kind.FAULT)
+    void = tuple(event for event in tape() if event.kind is not TapeEventKind.FAULT)
     tapes = [tape(restored_at=14), tape(restored_at=16), tape(restored_at=24), void]
     in_order(
         Page(page_of(tapes)).text,
@@ -138,7 +142,7 @@ def test_several_trials_are_compared() -> None:
         *("first symptom", "median 1.0 s", "paged", "median 0.4 s", "right diagnosis", "median 2.0 s"),
         *("service restored", "median 6.0 s, from 4.0 to 14.0 s"),
     )
-    first, *rest = (one for one in tape() if one.kind is not Kind.DIAGNOSIS)
+    first, *rest = (one for one in tape() if one.kind is not TapeEventKind.DIAGNOSIS)
     others = [(replace(first, operator="mute", drill=drill), *rest) for drill in ("store-lost", "other")]
     page = Page(page_of([*tapes, *others]))
     in_order(
@@ -151,7 +155,7 @@ def test_several_trials_are_compared() -> None:
 
 
 def test_the_table_of_the_terminal_has_a_total() -> None:
-    passed, failed = (Grade(result, Clocks()) for result in (GradeResult.PASSED, GradeResult.FAILED))
+    passed, failed = (Grade(result, TrialTimes()) for result in (GradeResult.PASSED, GradeResult.FAILED))
     lines = list(campaign_lines({"a": campaign_of([passed, passed, failed]), "b": campaign_of([failed])}))
     assert " ".join(lines[3].split()) == "total 2 of 4 15 to 85 % 0"
 

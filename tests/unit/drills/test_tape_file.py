@@ -6,7 +6,7 @@ import json
 import pytest
 
 from drillyard.drills.trial.tape_file import NotATape, OtherFormat, Recorder, parse
-from drillyard.model.tape import ActionEvent, ClaimEvent, DiagnosisEvent, Kind, TapeEvent, TrialEvent
+from drillyard.model.tape import ActionEvent, DiagnosisEvent, ResolutionEvent, TapeEvent, TapeEventKind, TrialEvent
 from tests.support.trial_tapes import tape
 
 LINES = [event.line() for event in tape()]
@@ -23,7 +23,7 @@ def test_events_are_read_as_they_were_written():
 
 def test_later_kinds_and_fields_and_a_cut_last_line_are_left_out():
     lines = [FIRST, '{"at": 2, "kind": "of a later version"}', changed(CLAIM, more=1), '{"at": 3, "ki']
-    assert [type(event) for event in parse(lines)] == [TrialEvent, ClaimEvent]
+    assert [type(event) for event in parse(lines)] == [TrialEvent, ResolutionEvent]
 
 
 def test_the_trial_stays_first_and_has_every_field():
@@ -68,6 +68,6 @@ def test_half_a_surrogate_pair_is_stored():
 
 
 def test_the_released_constructor_gives_the_record_of_its_kind():
-    event = TapeEvent(1.0, Kind.DIAGNOSIS, {"cause": "killed", "members": ["tikv1"]})
+    event = TapeEvent(1.0, TapeEventKind.DIAGNOSIS, {"cause": "killed", "members": ["tikv1"]})
     assert event == DiagnosisEvent(at=1.0, cause="killed", members=("tikv1",))
-    assert (event.kind, event["members"], event.get("other", 3)) == (Kind.DIAGNOSIS, ["tikv1"], 3)
+    assert (event.kind, event["members"], event.get("other", 3)) == (TapeEventKind.DIAGNOSIS, ["tikv1"], 3)

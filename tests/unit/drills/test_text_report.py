@@ -2,28 +2,36 @@
 
 from __future__ import annotations
 
-from drillyard.drills.grading import Clocks, Grade, GradeResult, Score
+from drillyard.drills.grading import Grade, GradeResult, Score, TrialTimes
 from drillyard.drills.reports.statistics import campaign_of
 from drillyard.drills.reports.text_report import TapePrinter, grade_lines
 from drillyard.drills.reports.text_summary import campaign_lines
-from drillyard.model.tape import Kind, TapeEvent
+from drillyard.model.tape import TapeEvent, TapeEventKind
 
 LIMITS = {"diagnose_s": 20, "restore_s": 30, "stays_s": 10}
 EVENTS = (
-    TapeEvent(0.0, Kind.TRIAL, {"truth": {"causes": ["killed"], "members": ["tikv1"]}, "limits": LIMITS}),
-    TapeEvent(0.0, Kind.READY, {"rate": 400}),
-    TapeEvent(1.0, Kind.LOAD, {"operations": 400, "failed": 0}),
-    TapeEvent(10.0, Kind.FAULT, {"state": "in effect", "fault": "kill", "target": "tikv1", "effect": "it ended"}),
-    TapeEvent(11.0, Kind.LOAD, {"operations": 400, "failed": 7}),
-    TapeEvent(11.1, Kind.INCIDENT, {"event": "opened", "key": "store-down/tikv1", "text": "tikv1 does not serve"}),
-    TapeEvent(11.5, Kind.DIAGNOSIS, {"cause": "paused", "members": ["tikv1"]}),
-    TapeEvent(12.0, Kind.ACTION, {"name": "members", "arguments": {}, "changes": False, "outcome": "done"}),
+    TapeEvent(0.0, TapeEventKind.TRIAL, {"truth": {"causes": ["killed"], "members": ["tikv1"]}, "limits": LIMITS}),
+    TapeEvent(0.0, TapeEventKind.READY, {"rate": 400}),
+    TapeEvent(1.0, TapeEventKind.LOAD, {"operations": 400, "failed": 0}),
     TapeEvent(
-        12.5, Kind.ACTION, {"name": "start", "arguments": {"member": "tikv1"}, "changes": True, "outcome": "done"}
+        10.0, TapeEventKind.FAULT, {"state": "in effect", "fault": "kill", "target": "tikv1", "effect": "it ended"}
     ),
-    TapeEvent(13.0, Kind.LOAD, {"operations": 400, "failed": 0}),
-    TapeEvent(13.2, Kind.INCIDENT, {"event": "closed", "key": "store-down/tikv1", "text": "tikv1 does not answer"}),
-    TapeEvent(13.5, Kind.CRASH, {"error": "KeyError: 'x'"}),
+    TapeEvent(11.0, TapeEventKind.LOAD, {"operations": 400, "failed": 7}),
+    TapeEvent(
+        11.1, TapeEventKind.INCIDENT, {"event": "opened", "key": "store-down/tikv1", "text": "tikv1 does not serve"}
+    ),
+    TapeEvent(11.5, TapeEventKind.DIAGNOSIS, {"cause": "paused", "members": ["tikv1"]}),
+    TapeEvent(12.0, TapeEventKind.ACTION, {"name": "members", "arguments": {}, "changes": False, "outcome": "done"}),
+    TapeEvent(
+        12.5,
+        TapeEventKind.ACTION,
+        {"name": "start", "arguments": {"member": "tikv1"}, "changes": True, "outcome": "done"},
+    ),
+    TapeEvent(13.0, TapeEventKind.LOAD, {"operations": 400, "failed": 0}),
+    TapeEvent(
+        13.2, TapeEventKind.INCIDENT, {"event": "closed", "key": "store-down/tikv1", "text": "tikv1 does not answer"}
+    ),
+    TapeEvent(13.5, TapeEventKind.CRASH, {"error": "KeyError: 'x'"}),
 )
 
 
@@ -52,7 +60,7 @@ def test_an_operator_under_test_reads_no_truth() -> None:
 
 
 def test_the_grade_says_why() -> None:
-    clocks = Clocks(10.0, 11.0, 10.4, None, 14.9)
+    clocks = TrialTimes(10.0, 11.0, 10.4, None, 14.9)
     wrong = ("the right cause was not named", "there was no closing answer")
     scores = Score(False, wrong), Score(True), Score(True)
     grade = Grade(GradeResult.FAILED, clocks, wrong, (), 5912, 0, 0, *scores, slow_ms=200, bad_request_s=1.5)
@@ -67,8 +75,8 @@ def test_the_grade_says_why() -> None:
 
 
 def test_several_trials_are_summed_up_in_a_table() -> None:
-    passed = Grade(GradeResult.PASSED, Clocks(10.0, 11.0, 10.4, 10.5, 11.9))
-    failed = Grade(GradeResult.FAILED, Clocks(10.0, 11.0, 10.4, None, None))
+    passed = Grade(GradeResult.PASSED, TrialTimes(10.0, 11.0, 10.4, 10.5, 11.9))
+    failed = Grade(GradeResult.FAILED, TrialTimes(10.0, 11.0, 10.4, None, None))
     found = {"store-lost": campaign_of([passed, passed, failed]), "store-full": campaign_of([failed])}
     assert list(campaign_lines(found))[:3] == [
         "drill       passed  95 % interval  detected  diagnosed        restored         void",

@@ -7,7 +7,7 @@ from itertools import product
 
 import pytest
 
-from drillyard.drills.grading import Clocks, Grade, GradeResult
+from drillyard.drills.grading import Grade, GradeResult, TrialTimes
 from drillyard.drills.reports.statistics import Times, campaign_of, wilson
 
 
@@ -38,7 +38,7 @@ def test_what_never_happened_took_longest() -> None:
 
 def test_void_trials_count_for_nothing_else() -> None:
     def trial(result: GradeResult, restored: float | None) -> Grade:
-        return Grade(result, Clocks(10.0, None, 10.5, 11.0, restored))
+        return Grade(result, TrialTimes(10.0, None, 10.5, 11.0, restored))
 
     passed, failed, void = GradeResult.PASSED, GradeResult.FAILED, GradeResult.VOID
     found = campaign_of([trial(passed, 12.0), trial(passed, 14.0), trial(failed, None), trial(void, 99.0)])

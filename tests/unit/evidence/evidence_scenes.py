@@ -11,7 +11,7 @@ from typing import Any
 from drillyard.evidence.exhibits import Disk, Exhibits, Host, Kept, PdAnswer, Subject
 from drillyard.health.causes.cause import Cause
 from drillyard.health.checks import judge
-from drillyard.health.report import Ending, Entry, Happened, Picture, Trouble, report_of
+from drillyard.health.report import ClusterStatus, EventKind, Problem, ReportOutcome, TimelineEntry, report_of
 from drillyard.model.deployment import Deployment
 from drillyard.model.member import DeployedMember, Exit, MemberContainer, MemberFiles
 from drillyard.model.observation import Failure, Observation, Probe, Reading, SelfSeen, Started
@@ -58,13 +58,13 @@ BOX = MemberContainer("x-tikv1-1", "f" * 64, "pingcap/tikv:v8.5.5", "unhealthy",
 def exhibits(texts: Mapping[str, str] | None = None, **changes: Any) -> Exhibits:
     """tikv1 was killed during a wait, and PD does not answer in full. `changes` as in `deployment`."""
     there = deployment(**(changes or {"tikv1": KILLED}))
-    picture = Picture(there, observation(there), judge(observation(there)), 12.5)
+    picture = ClusterStatus(there, observation(there), judge(observation(there)), 12.5)
     timeline = (
-        Entry(AT - 4, "gate pd-quorum is closed: late", gate="pd-quorum", what=Happened.GATE_CLOSED),
-        Entry(AT - 50, "gate processes is open", gate="processes", what=Happened.GATE_OPENED),
+        TimelineEntry(AT - 4, "gate pd-quorum is closed: late", gate="pd-quorum", what=EventKind.GATE_CLOSED),
+        TimelineEntry(AT - 50, "gate processes is open", gate="processes", what=EventKind.GATE_OPENED),
     )
-    trouble = Trouble(
-        Ending.MEMBER_EXITED,
+    trouble = Problem(
+        ReportOutcome.MEMBER_EXITED,
         f"x lost tikv1 (SIGKILL, unexpected) {HOSTILE}",
         lacks=("tikv1 was ended by signal 9", "and one more thing"),
         culprit="tikv1",
@@ -72,7 +72,7 @@ def exhibits(texts: Mapping[str, str] | None = None, **changes: Any) -> Exhibits
         next_command="drillyard logs tikv1 --name x",
         cause=Cause("killed", "tikv1 was ended by somebody", "its data is safe", "`drillyard start tikv1`"),
     )
-    report = replace(report_of(picture, timeline, {}, Ending.MEMBER_EXITED), trouble=trouble)
+    report = replace(report_of(picture, timeline, {}, ReportOutcome.MEMBER_EXITED), trouble=trouble)
     stores = {"stores": [{"store": {"id": 4, "address": there.members[1].addresses["client"], "state_name": "Up"}}]}
     pd = (PdAnswer("/health", 200, '{"health":"true"}'), PdAnswer("/pd/api/v1/stores", 200, json.dumps(stores)))
     return Exhibits(

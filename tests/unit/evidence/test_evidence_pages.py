@@ -13,7 +13,7 @@ from drillyard.evidence.exhibits import Exhibits, PdAnswer, Subject
 from drillyard.evidence.report.index import pages_of
 from drillyard.evidence.report.log_marks import HEAD_LINES, Mark, mark_of, marked
 from drillyard.evidence.report.parts import bytes_text, time_line
-from drillyard.health.report import Entry, ended_entry
+from drillyard.health.report import TimelineEntry, ended_entry
 from drillyard.html.markup import el, text
 from drillyard.model.member import Exit
 from tests.support.html_page import Page
@@ -177,7 +177,7 @@ def test_a_page_is_bounded_and_readable_whatever_the_log_holds(log: str) -> None
 
 def test_a_long_time_line_keeps_both_ends() -> None:
     made = exhibits()
-    entries = tuple(Entry(AT + at, f"entry {at}.") for at in range(2_000))
+    entries = tuple(TimelineEntry(AT + at, f"entry {at}.") for at in range(2_000))
     page = pages(replace(made, subject=replace(made.subject, timeline=entries)))["index.html"]
     assert "entry 0." in page.text
     assert "entry 1999." in page.text

@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import pytest
 
-from drillyard.health.checks import Gate, Readiness, Status, judge
+from drillyard.health.checks import CheckStatus, HealthCheck, Readiness, judge
 from drillyard.model.member import DeployedMember
 from drillyard.model.observation import Observation, Probe, StoreSeen, StoresSeen
 from tests.support.readiness_scenes import NOW, TIKVS, healthy, process, saying, store_address, stores_seen
@@ -33,8 +33,8 @@ HELD = process(False, is_waiting=True)
 
 
 def test_members_that_are_held_back_are_not_known_and_not_broken() -> None:
-    verdict = waited_for(*((name, HELD) for name in TIKVS)).of(Gate.PROCESSES)
-    assert verdict.status is Status.UNKNOWN
+    verdict = waited_for(*((name, HELD) for name in TIKVS)).of(HealthCheck.PROCESSES)
+    assert verdict.status is CheckStatus.UNKNOWN
     assert verdict.members == TIKVS
     assert [lack.text for lack in verdict.lacks] == [f"{name} starts as soon as PD grants timestamps" for name in TIKVS]
     assert not any(lack.is_broken for lack in verdict.lacks)
@@ -44,13 +44,13 @@ def test_members_that_are_held_back_are_not_known_and_not_broken() -> None:
 def test_members_that_are_held_back_close_no_gate_of_pd() -> None:
     readiness = waited_for(*((name, HELD) for name in TIKVS))
     assert not readiness.is_ready
-    assert readiness.of(Gate.PD_QUORUM).status is Status.HOLDS
-    assert readiness.of(Gate.TIMESTAMPS).status is Status.HOLDS
+    assert readiness.of(HealthCheck.PD_QUORUM).status is CheckStatus.HOLDS
+    assert readiness.of(HealthCheck.TIMESTAMPS).status is CheckStatus.HOLDS
 
 
 def test_an_end_beside_members_that_are_held_back_is_told_first() -> None:
-    verdict = waited_for(("tikv0", HELD), ("pd2", process(False, code=1, ended_at=NOW))).of(Gate.PROCESSES)
-    assert verdict.status is Status.VIOLATED
+    verdict = waited_for(("tikv0", HELD), ("pd2", process(False, code=1, ended_at=NOW))).of(HealthCheck.PROCESSES)
+    assert verdict.status is CheckStatus.VIOLATED
     assert verdict.members == ("pd2", "tikv0")
     assert verdict.text == "pd2 is not running: it exited with code 1; tikv0 starts as soon as PD grants timestamps"
 
@@ -71,8 +71,8 @@ def test_an_end_beside_members_that_are_held_back_is_told_first() -> None:
     ids=["at once", "by its policy", "a signal"],
 )
 def test_an_unasked_end_during_the_wait_counts_though_it_runs_again(seen: DeployedMember, words: str) -> None:
-    verdict = waited_for(("tikv1", seen)).of(Gate.PROCESSES)
-    assert verdict.status is Status.VIOLATED
+    verdict = waited_for(("tikv1", seen)).of(HealthCheck.PROCESSES)
+    assert verdict.status is CheckStatus.VIOLATED
     assert (verdict.text, verdict.members) == (words, ("tikv1",))
     assert verdict.lacks[0].reading is not None
 
@@ -94,7 +94,7 @@ def test_an_older_an_asked_or_a_forgiven_end_is_made_good(seen: DeployedMember, 
 
 def test_a_pause_is_told_as_such_whatever_ended_before() -> None:
     seen = running(paused=True, code=1, ended_at=NOW)
-    assert waited_for(("pd0", seen)).of(Gate.PROCESSES).text == "pd0 is paused"
+    assert waited_for(("pd0", seen)).of(HealthCheck.PROCESSES).text == "pd0 is paused"
 
 
 @pytest.mark.parametrize(
@@ -114,7 +114,7 @@ def test_restarts_are_told_in_what_was_found(restarts: dict[str, int], words: st
     changes = [(name, running(restarts=count, ended_at=SINCE - 9, code=1)) for name, count in restarts.items()]
     readiness = waited_for(*changes)
     assert readiness.is_ready
-    assert readiness.of(Gate.PROCESSES).found == words
+    assert readiness.of(HealthCheck.PROCESSES).found == words
 
 
 # --- low on space ----------------------------------------------------------------------------------------------------
@@ -129,8 +129,8 @@ def with_stores(**changes: object) -> Observation:
 
 
 def test_low_space_is_told_where_replicas_are_missing() -> None:
-    verdict = judge(with_stores(region_count=0, capacity=10 * GIB, available=GIB)).of(Gate.REPLICATED)
-    assert verdict.status is Status.VIOLATED
+    verdict = judge(with_stores(region_count=0, capacity=10 * GIB, available=GIB)).of(HealthCheck.REPLICATED)
+    assert verdict.status is CheckStatus.VIOLATED
     assert [lack.text for lack in verdict.lacks] == [
         "1 region with 2 of 3 replicas",
         "tikv2 is low on space (10% left): PD places no replica there below 20%",
@@ -142,7 +142,7 @@ def test_low_space_is_told_where_replicas_are_missing() -> None:
 def test_low_space_closes_nothing_while_every_replica_is_there() -> None:
     readiness = judge(with_stores(capacity=10 * GIB, available=GIB))
     assert readiness.is_ready
-    assert "space" not in readiness.of(Gate.REPLICATED).found
+    assert "space" not in readiness.of(HealthCheck.REPLICATED).found
 
 
 def test_a_store_of_somebody_else_that_is_low_is_told_by_its_address() -> None:
@@ -151,7 +151,7 @@ def test_a_store_of_somebody_else_that_is_low_is_told_by_its_address() -> None:
     seen = scene.answer_once(Probe.STORES, StoresSeen)
     assert seen is not None
     changed = saying(Probe.STORES, StoresSeen((*seen.stores, stranger)))(scene)
-    assert "10.0.0.9:20160 is low on space (0% left)" in judge(changed).of(Gate.REPLICATED).text
+    assert "10.0.0.9:20160 is low on space (0% left)" in judge(changed).of(HealthCheck.REPLICATED).text
 
 
 @pytest.mark.parametrize(

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 from drillyard.health.cost import LoadSecond, cost_of
-from drillyard.health.outage import Gap
+from drillyard.health.outage import ServiceGap
 
 
-def gap(begins: float, ends: float | None, length_s: float = 0.0) -> Gap:
-    return Gap(begins, ends, length_s if ends is None else ends - begins, 1, "tikv0", "tikv1")
+def gap(begins: float, ends: float | None, length_s: float = 0.0) -> ServiceGap:
+    return ServiceGap(begins, ends, length_s if ends is None else ends - begins, 1, "tikv0", "tikv1")
 
 
 def test_times_that_overlap_count_once() -> None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from drillyard.health.incidents import SILENT_S, Change, OpenIncidents
+from drillyard.health.incidents import SILENT_S, IncidentChange, OpenIncidents
 from drillyard.model.member import DeployedMember
 from drillyard.model.observation import (
     REGION_CHECKS,
@@ -113,7 +113,10 @@ def test_what_clients_would_meet() -> None:
 def test_low_space_and_pd_without_timestamps() -> None:
     full = StoresSeen((StoreSeen(1, "b:1", "Up", 1.0, 1, 200, capacity=100 << 30, available=1 << 30),))
     watch = Watch().see(1, STORES=full, TIMESTAMPS=SILENT).see(11, STORES=full, TIMESTAMPS=SILENT)
-    assert {key for _, change, key in watch.events if change == Change.OPENED} == {"low-space/tikv0", "pd-unavailable"}
+    assert {key for _, change, key in watch.events if change == IncidentChange.OPENED} == {
+        "low-space/tikv0",
+        "pd-unavailable",
+    }
 
 
 def test_an_incident_opens_before_another_closes_in_the_same_look() -> None:

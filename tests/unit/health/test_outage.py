@@ -7,12 +7,12 @@ from dataclasses import replace
 import pytest
 
 from drillyard.health import outage
-from drillyard.health.outage import Outage, Strike, WatchedChanges
+from drillyard.health.outage import Disruption, Outage, WatchedChanges
 from drillyard.model.observation import Attempt, AttemptKind, AttemptResult, PdChange, PdChangeKind
 from drillyard.model.topology import Role
 
 ASKED, DONE, STEP = 100.0, 100.05, 0.01
-STRIKE = Strike("tikv1", Role.TIKV, ASKED, DONE)
+STRIKE = Disruption("tikv1", Role.TIKV, ASKED, DONE)
 
 
 class History:
@@ -58,7 +58,7 @@ class History:
         self.member = member
         return self
 
-    def judged(self, *changes: PdChange, strike: Strike = STRIKE) -> Outage:
+    def judged(self, *changes: PdChange, strike: Disruption = STRIKE) -> Outage:
         return outage.judge_region(2, self.attempts, WatchedChanges(strike, changes, self.at))
 
 
@@ -81,7 +81,9 @@ def test_a_leader_that_is_lost() -> None:
     assert one.gap.length_s == pytest.approx(1.01)
     assert one.gap.failures == 1
     assert (one.further, one.lost, one.is_served, one.is_good) == ((), 0, True, True)
-    assert one.moved == outage.Move(one.gap.ends or 0.0, "tikv1", "tikv0"), "by who acknowledged, when PD says nothing"
+    assert one.moved == outage.LeaderMove(one.gap.ends or 0.0, "tikv1", "tikv0"), (
+        "by who acknowledged, when PD says nothing"
+    )
 
 
 QUIET: list[tuple[str, History, float]] = [
@@ -258,7 +260,7 @@ def word(word: PdChangeKind, subject: str, was: str, became: str, at: float = 10
 LEADER = word(PdChangeKind.REGION_LEADER, "2", "tikv1", "tikv0")
 STORE = word(PdChangeKind.STORE_STATE, "tikv1", "Up", "Disconnected", at=120.0)
 PD = word(PdChangeKind.PD_LEADER, "", "pd0", "pd2")
-NOTICES: list[tuple[str, tuple[PdChange, ...], Strike, PdChange | None]] = [
+NOTICES: list[tuple[str, tuple[PdChange, ...], Disruption, PdChange | None]] = [
     ("nothing was said", (), STRIKE, None),
     ("the region's leader", (LEADER, STORE), STRIKE, LEADER),
     ("the store, when it led nothing", (STORE,), STRIKE, STORE),
@@ -275,14 +277,16 @@ NOTICES: list[tuple[str, tuple[PdChange, ...], Strike, PdChange | None]] = [
 @pytest.mark.parametrize(
     ("changes", "strike", "noticed"), [case[1:] for case in NOTICES], ids=[case[0] for case in NOTICES]
 )
-def test_what_pd_noticed(changes: tuple[PdChange, ...], strike: Strike, noticed: PdChange | None) -> None:
+def test_what_pd_noticed(changes: tuple[PdChange, ...], strike: Disruption, noticed: PdChange | None) -> None:
     assert lost_leader().until(102.5).judged(*changes, strike=strike).noticed == noticed
 
 
 def test_the_leader_moved_by_the_word_of_pd() -> None:
     back = word(PdChangeKind.REGION_LEADER, "2", "tikv0", "tikv1", at=102.0)
-    assert lost_leader().until(103).judged(LEADER, back).moved == outage.Move(101.0, "tikv1", "tikv0")
-    assert before().until(103).judged(LEADER).moved == outage.Move(101.0, "tikv1", "tikv0"), "without an outage too"
+    assert lost_leader().until(103).judged(LEADER, back).moved == outage.LeaderMove(101.0, "tikv1", "tikv0")
+    assert before().until(103).judged(LEADER).moved == outage.LeaderMove(101.0, "tikv1", "tikv0"), (
+        "without an outage too"
+    )
 
 
 def timestamps(*numbers: int) -> History:
@@ -293,7 +297,7 @@ def timestamps(*numbers: int) -> History:
 
 
 def judged(history: History) -> Outage:
-    strike = Strike("pd0", Role.PD, ASKED, DONE)
+    strike = Disruption("pd0", Role.PD, ASKED, DONE)
     return outage.judge_timestamps(history.attempts, WatchedChanges(strike, (PD,), history.at))
 
 
@@ -305,7 +309,7 @@ def test_timestamps_that_stay_away_and_come_back_from_another_member() -> None:
     assert one.gap is not None
     assert one.gap.length_s == pytest.approx(1.02)
     assert (one.region_id, one.noticed, one.lost, one.is_good) == (0, PD, 0, True)
-    assert one.moved == outage.Move(one.gap.ends or 0.0, "pd0", "pd2")
+    assert one.moved == outage.LeaderMove(one.gap.ends or 0.0, "pd0", "pd2")
 
 
 @pytest.mark.parametrize(

@@ -5,7 +5,7 @@ from itertools import permutations
 
 import pytest
 
-from drillyard.health.checks import Gate, judge
+from drillyard.health.checks import HealthCheck, judge
 from drillyard.health.incidents import findings_of
 from drillyard.health.survivability import survivability_of
 from drillyard.model.observation import (
@@ -28,7 +28,7 @@ FULL = SpaceSeen(40 << 20, 64 << 20)
 SILENT = Failure("timed-out", "no answer")
 CURRENT = also("tikv0", Probe.PROGRESS, ProgressSeen(2, ("tikv1", "tikv2")))
 WRITTEN = also("tikv0", Probe.LEADER_WRITE, DataPathSeen(2, "tikv0"))
-REPLICATED, DATA_PATH = Gate.REPLICATED, Gate.DATA_PATH
+REPLICATED, DATA_PATH = HealthCheck.REPLICATED, HealthCheck.DATA_PATH
 
 
 def cut(member, *others):

@@ -10,7 +10,14 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from drillyard.health.survivability import MOST_NAMED, UNREAD, Margin, Quorums, Survivability, survivability_of
+from drillyard.health.survivability import (
+    MOST_NAMED,
+    UNREAD,
+    FailureTolerance,
+    LostQuorums,
+    Survivability,
+    survivability_of,
+)
 from drillyard.model.observation import (
     CountSeen,
     Failure,
@@ -427,7 +434,7 @@ def by_trying_all(breaks: Callable[[set[int]], set[int]], there: list[int]) -> t
     return may_fail, {one: lost for one, lost in losses.items() if lost}
 
 
-def check(margin: Margin, breaks: Callable[[set[int]], set[int]], there: list[int], *, is_pd: bool) -> None:
+def check(margin: FailureTolerance, breaks: Callable[[set[int]], set[int]], there: list[int], *, is_pd: bool) -> None:
     may_fail, losses = by_trying_all(breaks, there)
     assert margin.may_fail == may_fail
     stem = "pd" if is_pd else "tikv"
@@ -439,7 +446,7 @@ def check(margin: Margin, breaks: Callable[[set[int]], set[int]], there: list[in
     assert margin.others == tuple(f"{stem}{one}" for one in there if one not in losses)
 
 
-def told(quorums: Quorums) -> tuple[int, list[int]]:
+def told(quorums: LostQuorums) -> tuple[int, list[int]]:
     return quorums.count, list(quorums.regions)
 
 

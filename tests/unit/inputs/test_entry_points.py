@@ -19,7 +19,7 @@ from drillyard.actions.audit import record_for
 from drillyard.actions.executor import ActionExecutor
 from drillyard.actions.pd import _as_pd_takes_it
 from drillyard.actions.table import actions
-from drillyard.api import Cluster, SyncCluster, Wanted, Yard
+from drillyard.api import Cluster, ClusterOptions, SyncCluster, Yard
 from drillyard.campaigns import plan as campaign
 from drillyard.cli import main
 from drillyard.cli.commands.common import Quantity
@@ -63,7 +63,7 @@ class File(NamedTuple):
 
 FILES = {
     "topology": File(
-        lambda path: Wanted(topology=path).request("a").topology, "tikv = 1\n[pd-config]\nlease = 7\n", "7"
+        lambda path: ClusterOptions(topology=path).request("a").topology, "tikv = 1\n[pd-config]\nlease = 7\n", "7"
     ),
     "drill": File(lambda path: catalogue.load(str(path), 1), catalogue.text_of("store-full"), "32"),
     "drill of format 2": File(lambda path: catalogue.load(str(path), 1), catalogue.TEMPLATE.read_text(), "25"),
@@ -239,7 +239,7 @@ def of_fault(kind, name):
 
 
 PARAMETERS = {
-    "Wanted timeout_s": lambda given: Wanted(timeout_s=given).request("a").timeout_s,
+    "Wanted timeout_s": lambda given: ClusterOptions(timeout_s=given).request("a").timeout_s,
     "LoadPlan duration_s": lambda given: LoadPlan(duration_s=given).core()[0].maxexecutiontime,
     "LoadPlan timeout_s": lambda given: LoadPlan(timeout_s=given).timeout_s,
     "LoadPlan value_bytes": lambda given: LoadPlan(value_bytes=given).core()[0].fieldlength,
@@ -264,7 +264,7 @@ def test_the_value_of_a_setting_is_a_finite_number_or_stays_a_text(text, sent):
 
 
 def test_each_duration_of_the_python_api_may_be_a_text():
-    declared = [(one.name, one.type) for record in (Wanted, LoadPlan) for one in fields(record)]
+    declared = [(one.name, one.type) for record in (ClusterOptions, LoadPlan) for one in fields(record)]
     for owner in (Cluster, SyncCluster, Yard, OperatorSession):
         for _, method in inspect.getmembers(owner, inspect.isfunction):
             declared += [(one.name, one.annotation) for one in inspect.signature(method).parameters.values()]

@@ -19,7 +19,7 @@ from mcp import Client, StdioServerParameters
 from drillyard.actions.executor import ActionExecutor
 from drillyard.actions.requests import Policy
 from drillyard.errors import StartRefused
-from drillyard.model.tape import Kind
+from drillyard.model.tape import TapeEventKind
 from drillyard.operators.registry import OperatorOptions, operators_of
 from drillyard.operators.session import OperatorSession, SessionTerms
 from drillyard.operators.tools import SessionTools
@@ -30,8 +30,8 @@ from tests.support.fake_cluster import FakeCluster, troubled
 
 def session_of(
     cluster: FakeCluster, policy: Policy = Policy.SAFE
-) -> tuple[OperatorSession, list[tuple[Kind, dict[str, Any]]]]:
-    events: list[tuple[Kind, dict[str, Any]]] = []
+) -> tuple[OperatorSession, list[tuple[TapeEventKind, dict[str, Any]]]]:
+    events: list[tuple[TapeEventKind, dict[str, Any]]] = []
     causes = {"killed": "a member was ended"}
     return OperatorSession(
         ActionExecutor(cluster, policy), causes, lambda kind, **fields: events.append((kind, fields))
@@ -93,7 +93,7 @@ def test_an_operator_under_test() -> None:
             started = await client.call_tool("start", {"member": "tikv1", "reason": "it is away"})
             assert value_of(started)["answer"] == {"state": "running"}
             await client.call_tool("done", {})
-        assert [kind for kind, _ in events] == [Kind.DIAGNOSIS, Kind.ACTION, Kind.CLAIM]
+        assert [kind for kind, _ in events] == [TapeEventKind.DIAGNOSIS, TapeEventKind.ACTION, TapeEventKind.CLAIM]
         assert events[0][1]["members"] == ["tikv1"]
         assert cluster.asked == [("start", "tikv1")]
 

@@ -12,7 +12,7 @@ import httpx
 import pytest
 
 from drillyard.actions.executor import ActionExecutor
-from drillyard.model.tape import Kind
+from drillyard.model.tape import TapeEventKind
 from drillyard.operators.builtin import rules
 from drillyard.operators.session import OperatorSession
 from drillyard.operators.transports.http_api import serving
@@ -25,13 +25,13 @@ CAUSES = {"killed": "a member was ended", "paused": "a member is frozen"}
 class Trial:
     def __init__(self) -> None:
         self.cluster = troubled()
-        self.events: list[tuple[Kind, dict[str, Any]]] = []
+        self.events: list[tuple[TapeEventKind, dict[str, Any]]] = []
         self.session = OperatorSession(ActionExecutor(self.cluster), CAUSES, self._record, MEMBERS)
 
-    def _record(self, kind: Kind, **fields: Any) -> None:
+    def _record(self, kind: TapeEventKind, **fields: Any) -> None:
         self.events.append((kind, fields))
 
-    def of(self, kind: Kind) -> list[dict[str, Any]]:
+    def of(self, kind: TapeEventKind) -> list[dict[str, Any]]:
         return [fields for each, fields in self.events if each is kind]
 
 
@@ -52,16 +52,16 @@ def test_rules_bring_a_cluster_back() -> None:
         trial = Trial()
         working = asyncio.create_task(rules.operate(trial.session))
         await trial.session.notify("opened", "store-down/tikv1", "tikv1 is away")
-        while len(trial.of(Kind.DIAGNOSIS)) < 2:  # noqa: ASYNC110
+        while len(trial.of(TapeEventKind.DIAGNOSIS)) < 2:  # noqa: ASYNC110
             await asyncio.sleep(0.01)
         await trial.session.notify("closed", "store-down/tikv1", "tikv1 is back")
         await asyncio.wait_for(working, 30)
-        assert trial.of(Kind.DIAGNOSIS) == [
+        assert trial.of(TapeEventKind.DIAGNOSIS) == [
             {"cause": "killed", "members": ["tikv1"]},
             {"cause": "paused", "members": ["pd2"]},
         ]
         assert trial.cluster.asked[:2] == [("start", "tikv1"), ("resume", "pd2")]
-        assert len(trial.of(Kind.CLAIM)) == 1
+        assert len(trial.of(TapeEventKind.CLAIM)) == 1
 
     asyncio.run(asyncio.wait_for(scenario(), 60))
 
@@ -79,8 +79,8 @@ def test_a_program_of_any_language() -> None:
                 await asyncio.sleep(0.01)
             await trial.session.notify("closed", "store-down/tikv1", "tikv1 is back")
             assert await process.wait() == 0
-        assert trial.of(Kind.DIAGNOSIS) == [{"cause": "killed", "members": ["tikv1"]}]
-        (started,) = [fields for fields in trial.of(Kind.ACTION) if fields["changes"]]
+        assert trial.of(TapeEventKind.DIAGNOSIS) == [{"cause": "killed", "members": ["tikv1"]}]
+        (started,) = [fields for fields in trial.of(TapeEventKind.ACTION) if fields["changes"]]
         assert (started["arguments"], started["reason"]) == ({"member": "tikv1"}, "it does not run")
         assert trial.session.is_claimed.is_set()
 
@@ -101,9 +101,9 @@ def test_answers_and_consent_over_http() -> None:
             assert "not recorded" in (await client.post("tools/done")).json()["value"]
 
     asyncio.run(scenario())
-    assert [kind for kind, _ in trial.events] == [Kind.DIAGNOSIS, Kind.CONSENT, Kind.CLAIM]
-    assert trial.of(Kind.CONSENT)[0]["name"] == "remove-store"
-    assert trial.of(Kind.CLAIM)[0]["note"].encode().startswith(b"half an emoji")
+    assert [kind for kind, _ in trial.events] == [TapeEventKind.DIAGNOSIS, TapeEventKind.CONSENT, TapeEventKind.CLAIM]
+    assert trial.of(TapeEventKind.CONSENT)[0]["name"] == "remove-store"
+    assert trial.of(TapeEventKind.CLAIM)[0]["note"].encode().startswith(b"half an emoji")
 
 
 def test_a_waiting_client_learns_that_the_trial_is_over() -> None:

@@ -8,14 +8,14 @@ from collections.abc import Sequence
 
 import pytest
 
-from drillyard.health.incidents import Change, Finding, Incident, IncidentEvent, Symptom
+from drillyard.health.incidents import Finding, Incident, IncidentChange, IncidentEvent, Symptom
 from drillyard.system.http_server import Response, ServerRequest, serving
 from drillyard.watch import alertmanager
 from drillyard.watch.alertmanager import Alertmanager
 from drillyard.watch.receiver import Receiver
 
 
-def event(member: str, change: Change = Change.OPENED) -> IncidentEvent:
+def event(member: str, change: IncidentChange = IncidentChange.OPENED) -> IncidentEvent:
     return IncidentEvent(2.0, change, Incident(Finding(Symptom.STORE_DOWN, "away", member), 1.0, 2.0, is_open=True))
 
 
@@ -57,7 +57,7 @@ def _no_pauses(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def test_an_alert_is_sent_with_the_others_until_its_end_was_accepted() -> None:
-    events = [event("tikv0"), event("tikv1"), event("tikv0", Change.CLOSED), event("tikv2")]
+    events = [event("tikv0"), event("tikv1"), event("tikv0", IncidentChange.CLOSED), event("tikv2")]
     requests, complaints = inform(events, [], 4)
     assert requests == [["tikv0"], ["tikv0", "tikv1"], ["(tikv0)", "tikv1"], ["tikv1", "tikv2"]]
     assert complaints == []

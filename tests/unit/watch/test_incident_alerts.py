@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import pytest
 
-from drillyard.health.incidents import Change, Finding, Incident, IncidentEvent, Symptom
+from drillyard.health.incidents import Finding, Incident, IncidentChange, IncidentEvent, Symptom
 from drillyard.watch.alerts import MEANINGS, message
 
 FOUND = Finding(Symptom.STORE_DOWN, "tikv1 does not serve", "tikv1")
-OPENED = IncidentEvent(1000.5, Change.OPENED, Incident(FOUND, 1000.5, 1000.5, is_open=True))
-CLOSED = IncidentEvent(1060.0, Change.CLOSED, Incident(FOUND, 1000.5, 1060.0, is_open=True))
+OPENED = IncidentEvent(1000.5, IncidentChange.OPENED, Incident(FOUND, 1000.5, 1000.5, is_open=True))
+CLOSED = IncidentEvent(1060.0, IncidentChange.CLOSED, Incident(FOUND, 1000.5, 1060.0, is_open=True))
 
 
 def test_an_opened_incident_is_a_firing_alert() -> None:
@@ -43,4 +43,4 @@ def test_every_incident_has_a_meaning(symptom: Symptom) -> None:
 
 def test_an_incident_of_the_whole_cluster_names_no_member() -> None:
     whole = Incident(Finding(Symptom.WRITES_FAIL, "a write failed"), 1.0, 1.0, is_open=True)
-    assert "member" not in message(IncidentEvent(1.0, Change.OPENED, whole), "default")["alerts"][0]["labels"]
+    assert "member" not in message(IncidentEvent(1.0, IncidentChange.OPENED, whole), "default")["alerts"][0]["labels"]

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from prometheus_client.parser import text_string_to_metric_families
 
-from drillyard.health.checks import Gate, Status
-from drillyard.health.incidents import Change, Finding, Incident, IncidentEvent, Symptom
+from drillyard.health.checks import CheckStatus, HealthCheck
+from drillyard.health.incidents import Finding, Incident, IncidentChange, IncidentEvent, Symptom
 from drillyard.watch.metrics import Seen
 
-WELL = dict.fromkeys(Gate, Status.HOLDS)
+WELL = dict.fromkeys(HealthCheck, CheckStatus.HOLDS)
 DOWN = "drillyard_data_path_down_seconds_total"
 
 
@@ -25,20 +25,24 @@ def samples(seen: Seen, name: str) -> dict[tuple[str, ...], float]:
 
 
 def test_a_gate_is_open_closed_or_absent() -> None:
-    gates = WELL | {Gate.STORES_UP: Status.VIOLATED, Gate.DATA_PATH: Status.UNKNOWN}
+    gates = WELL | {HealthCheck.STORES_UP: CheckStatus.VIOLATED, HealthCheck.DATA_PATH: CheckStatus.UNKNOWN}
     found = samples(Seen("default").after_observation(1.0, gates), "drillyard_gate_open")
     assert found == {("processes",): 1, ("pd-quorum",): 1, ("timestamps",): 1, ("stores-up",): 0, ("replicated",): 1}
 
 
 def test_incidents_are_there_while_they_are_open() -> None:
-    def event(change: Change, finding: Finding) -> IncidentEvent:
+    def event(change: IncidentChange, finding: Finding) -> IncidentEvent:
         return IncidentEvent(1.0, change, Incident(finding, 1.0, 1.0, is_open=True))
 
     away = Finding(Symptom.STORE_DOWN, "away", 'a"\\\nb')
     failing = Finding(Symptom.WRITES_FAIL, "a write failed")
-    seen = Seen("default").after_event(event(Change.OPENED, away)).after_event(event(Change.OPENED, failing))
+    seen = (
+        Seen("default")
+        .after_event(event(IncidentChange.OPENED, away))
+        .after_event(event(IncidentChange.OPENED, failing))
+    )
     assert samples(seen, "drillyard_incident_open") == {("store-down", 'a"\\\nb'): 1, ("writes-fail", ""): 1}
-    seen = seen.after_event(event(Change.CLOSED, away))
+    seen = seen.after_event(event(IncidentChange.CLOSED, away))
     assert samples(seen, "drillyard_incident_open") == {("writes-fail", ""): 1}
 
 
@@ -53,12 +57,12 @@ def test_a_fault_is_there_once() -> None:
 def test_time_without_a_good_write_is_counted() -> None:
     seen = Seen("default")
     looks = (
-        (10, Status.HOLDS),
-        (11, Status.VIOLATED),
-        (13, Status.UNKNOWN),
-        (12, Status.VIOLATED),
-        (16.5, Status.HOLDS),
+        (10, CheckStatus.HOLDS),
+        (11, CheckStatus.VIOLATED),
+        (13, CheckStatus.UNKNOWN),
+        (12, CheckStatus.VIOLATED),
+        (16.5, CheckStatus.HOLDS),
     )
-    for at, status in (*looks, (20, Status.HOLDS)):
-        seen = seen.after_observation(at, WELL | {Gate.DATA_PATH: status})
+    for at, status in (*looks, (20, CheckStatus.HOLDS)):
+        seen = seen.after_observation(at, WELL | {HealthCheck.DATA_PATH: status})
     assert samples(seen, DOWN) == {(): 6.5}

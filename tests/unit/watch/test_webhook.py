@@ -9,14 +9,14 @@ from collections.abc import Sequence
 import pytest
 
 from drillyard.errors import Misuse
-from drillyard.health.incidents import Change, Finding, Incident, IncidentEvent, Symptom
+from drillyard.health.incidents import Finding, Incident, IncidentChange, IncidentEvent, Symptom
 from drillyard.watch import webhook
 from drillyard.watch.receiver import Receiver
 from drillyard.watch.webhook import Webhook
 from tests.support.ports import free_port
 
 
-def event(member: str, change: Change = Change.OPENED) -> IncidentEvent:
+def event(member: str, change: IncidentChange = IncidentChange.OPENED) -> IncidentEvent:
     return IncidentEvent(1.0, change, Incident(Finding(Symptom.STORE_DOWN, "away", member), 1.0, 1.0, is_open=True))
 
 
@@ -56,7 +56,7 @@ def _no_pauses(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def test_what_is_queued_at_the_end_is_sent_once_and_in_order() -> None:
-    events = [event("tikv0"), event("tikv1"), event("tikv0", Change.CLOSED)]
+    events = [event("tikv0"), event("tikv1"), event("tikv0", IncidentChange.CLOSED)]
     assert deliver(events, []) == ([("firing", "tikv0"), ("firing", "tikv1"), ("resolved", "tikv0")], [])
 
 

@@ -9,8 +9,8 @@ from typing import Any
 from drillyard.health.causes.cause import Cause
 from drillyard.health.checks import judge
 from drillyard.health.incidents import Finding, Incident, Symptom
-from drillyard.health.outage import Gap
-from drillyard.health.report import Ending, Picture, Trouble
+from drillyard.health.outage import ServiceGap
+from drillyard.health.report import ClusterStatus, Problem, ReportOutcome
 from drillyard.model.deployment import Deployment
 from drillyard.model.member import Exit
 from drillyard.model.observation import Observation, PeerRole, PeerSeen, Probe, RegionSeen, RegionsSeen
@@ -20,9 +20,9 @@ from tests.support.readiness_scenes import NOW, STARTED, TIKVS, healthy, read
 
 KILLED = {"running": False, "pid": None, "exit": Exit(None, 9, asked=False, at=NOW - 3)}
 CAUSE = Cause("killed", "tikv1 was ended by an outside signal (SIGKILL)", "kept", "`drillyard start tikv1`", ("tikv1",))
-TROUBLE = Trouble(Ending.NOT_READY, "x is not ready", cause=CAUSE)
+TROUBLE = Problem(ReportOutcome.NOT_READY, "x is not ready", cause=CAUSE)
 DOWN = Episode(Incident(Finding(Symptom.STORE_DOWN, "tikv1 does not serve", "tikv1"), NOW - 3, NOW, True), CAUSE)
-GAP = Gap(NOW - 3.1, NOW - 1.8, 1.3, 4, "tikv1", "tikv0")
+GAP = ServiceGap(NOW - 3.1, NOW - 1.8, 1.3, 4, "tikv1", "tikv0")
 
 
 def regions(count: int = 1) -> RegionsSeen:
@@ -35,7 +35,7 @@ def regions(count: int = 1) -> RegionsSeen:
     return RegionsSeen(tuple(found))
 
 
-def picture(count: int = 1, **changes: dict[str, Any]) -> Picture:
+def picture(count: int = 1, **changes: dict[str, Any]) -> ClusterStatus:
     """`changes` are fields of members."""
     members = []
     for member in STARTED.members:
@@ -46,7 +46,7 @@ def picture(count: int = 1, **changes: dict[str, Any]) -> Picture:
     readings.append(read("pd0", Probe.REGIONS, regions(count)))
     seen = Observation(1, NOW, STARTED, tuple(readings))
     there = Deployment("x", "local", frozenset(), Path("/x"), Topology.of(3, 3), tuple(members), 1, NOW - 60)
-    return Picture(there, seen, judge(seen), 1.0)
+    return ClusterStatus(there, seen, judge(seen), 1.0)
 
 
 def killed(**more: Any) -> PageData:

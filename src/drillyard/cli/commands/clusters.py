@@ -34,12 +34,12 @@ def up(name: str, as_json: bool, **wanted: Any) -> int:
 
     If it is already running, only check it.
     """
-    from drillyard.api import Wanted
+    from drillyard.api import ClusterOptions
 
     command, yard = begin("up", as_json, is_long=True)
 
     async def work() -> int:
-        return end_with_report(command, await yard.up(Wanted(**wanted), name))
+        return end_with_report(command, await yard.up(ClusterOptions(**wanted), name))
 
     return finish(command, work)
 
@@ -114,14 +114,14 @@ def diagnose(name: str, as_json: bool) -> int:
 @json_option
 def prove(name: str | None, as_json: bool, **wanted: Any) -> int:
     """Start a new cluster, check it, and remove it again."""
-    from drillyard.api import Wanted
+    from drillyard.api import ClusterOptions
     from drillyard.cli import exit_codes
     from drillyard.output import console, json_output
 
     command, yard = begin("prove", as_json, is_long=True)
 
     async def work() -> int:
-        proof = await yard.prove(Wanted(**wanted), name)
+        proof = await yard.prove(ClusterOptions(**wanted), name)
         trouble = proof.report.trouble
 
         def show() -> None:
@@ -255,7 +255,7 @@ def connect(name: str, hosts: bool, written: str | None, removed: str | None, **
 
     from drillyard.cli import exit_codes
     from drillyard.errors import DrillyardError
-    from drillyard.health.report import Ending
+    from drillyard.health.report import ReportOutcome
     from drillyard.model.deployment import name_option
     from drillyard.output import console, json_output
 
@@ -271,7 +271,7 @@ def connect(name: str, hosts: bool, written: str | None, removed: str | None, **
         standing = connection.standing
         if not standing.is_up:  # its ports may be another program's by now
             down = DrillyardError(f"deployment {name!r} is down", f"`drillyard up{name_option(name)}`")
-            return command.refuse(exit_codes.NOT_READY, Ending.NOT_READY.value, down)
+            return command.refuse(exit_codes.NOT_READY, ReportOutcome.NOT_READY.value, down)
 
         def show() -> None:
             if written is not None:

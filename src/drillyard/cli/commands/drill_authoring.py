@@ -73,7 +73,7 @@ def check(names: tuple[str, ...], suite: str | None, only_solutions: bool, as_js
     import os
 
     from drillyard.access import Scope
-    from drillyard.api import Wanted
+    from drillyard.api import ClusterOptions
     from drillyard.cli import exit_codes
     from drillyard.drills import check as checking
     from drillyard.drills.run import new_folder
@@ -102,7 +102,7 @@ def check(names: tuple[str, ...], suite: str | None, only_solutions: bool, as_js
                 console.say(_line(one))
 
         found = await checking.check(
-            Scope.of(yard.home), proofs, Wanted(**cluster).request("check"), folder, jobs, on_result
+            Scope.of(yard.home), proofs, ClusterOptions(**cluster).request("check"), folder, jobs, on_result
         )
         held = sum(one.holds for one in found)
         said = f"{held} of {len(found)} trials have the right result; tapes: {folder}"
@@ -132,13 +132,13 @@ def _document_of(one: CheckedProof) -> dict[str, Any]:
 
 def drills_for(cluster: dict[str, Any], suite: str | None) -> list[str]:
     """Those of the suite that such a cluster can have; the others are named."""
-    from drillyard.api import Wanted
+    from drillyard.api import ClusterOptions
     from drillyard.drills import catalogue
     from drillyard.drills.run import request_for
     from drillyard.errors import Misuse
     from drillyard.output import console
 
-    found, asked = [], Wanted(**cluster).request("drill")
+    found, asked = [], ClusterOptions(**cluster).request("drill")
     for name in catalogue.names(suite):
         try:
             request_for(catalogue.load(name, 1), asked)

@@ -15,7 +15,7 @@ from drillyard.cli.commands.common import DURATION, begin, finish, json_option, 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
 
-    from drillyard.faults.fault import Injected
+    from drillyard.faults.fault import InjectedFault
 
 
 @click.group()
@@ -79,7 +79,7 @@ def heal(number: int | None, name: str, is_all: bool, as_json: bool) -> int:
     return finish(command, work)
 
 
-def _show_faults(command: Any, faults: Sequence[Injected]) -> int:
+def _show_faults(command: Any, faults: Sequence[InjectedFault]) -> int:
     from drillyard.cli import exit_codes
     from drillyard.output import console
 
@@ -90,13 +90,13 @@ def _show_faults(command: Any, faults: Sequence[Injected]) -> int:
     return int(command.end(exit_codes.OK, show, faults=[document_of(one) for one in faults]))
 
 
-def lines_of(faults: Iterable[Injected], now: float) -> list[str]:
+def lines_of(faults: Iterable[InjectedFault], now: float) -> list[str]:
     """One line for each fault, and what was measured of it."""
     lines = [f"{one.id:>4}  {one.fault.kind} {one.fault.target}: {_state(one, now)}" for one in faults]
     return lines or ["no fault"]
 
 
-def _state(one: Injected, now: float) -> str:
+def _state(one: InjectedFault, now: float) -> str:
     from drillyard.faults.ledger import FaultState
 
     words = [one.state.value]
@@ -109,7 +109,7 @@ def _state(one: Injected, now: float) -> str:
     return ", ".join(words)
 
 
-def document_of(one: Injected) -> dict[str, Any]:
+def document_of(one: InjectedFault) -> dict[str, Any]:
     return {
         "id": one.id,
         "kind": one.fault.kind,

@@ -20,7 +20,7 @@ from drillyard.cli.commands.common import (
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from drillyard.load import Line, LoadEnd, LoadPlan, Running
+    from drillyard.load import Line, LoadPlan, LoadResult, RunningLoad
 
 
 @click.command()
@@ -92,7 +92,7 @@ def _plan(workload: str, files: Sequence[str], properties: Sequence[str], wanted
     return LoadPlan(workload, properties=given, **wanted)
 
 
-def _end_on_signals(running: Running) -> None:
+def _end_on_signals(running: RunningLoad) -> None:
     """The first signal ends the load, and its verdict is waited for; a second one does not wait for unreadable data."""
     import asyncio
     import signal
@@ -120,7 +120,7 @@ def _times(line: Line) -> str:
     return "   ".join(f"p{percent} {value:.1f} ms" for percent, value in found.items() if value is not None)
 
 
-def _ended(command: Any, end: LoadEnd) -> int:
+def _ended(command: Any, end: LoadResult) -> int:
     from dataclasses import asdict
 
     from drillyard.cli import exit_codes
@@ -145,7 +145,7 @@ def _ended(command: Any, end: LoadEnd) -> int:
     return int(command.end(exit_codes.OK if end.is_good else exit_codes.NOT_READY, show, **parts))
 
 
-def data_words(end: LoadEnd) -> str:
+def data_words(end: LoadResult) -> str:
     """The verdict in a line."""
     words = [f"{end.acknowledged:,} acknowledged writes, {f'{end.lost:,} lost' if end.lost else 'none lost'}"]
     if end.unknown:

@@ -157,7 +157,7 @@ def act(action: str | None, arguments: tuple[str, ...], **more: Any) -> int:
     """
     import asyncio
 
-    from drillyard.actions.requests import Answer, Outcome, Policy
+    from drillyard.actions.requests import ActionResult, Outcome, Policy
     from drillyard.actions.table import actions
     from drillyard.cli import exit_codes
     from drillyard.output import console
@@ -170,7 +170,7 @@ def act(action: str | None, arguments: tuple[str, ...], **more: Any) -> int:
     async def work() -> int:
         policy = Policy.ALL if more["is_allowed"] else Policy.SAFE
         async with yard.cluster(more["name"]).executor(policy) as executor:
-            answers: list[Answer] = []
+            answers: list[ActionResult] = []
             try:
                 answer = await executor.call(action, given, more["reason"], on_answer=answers.append)
             except asyncio.CancelledError:

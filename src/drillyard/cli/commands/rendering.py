@@ -33,9 +33,9 @@ def render() -> None:
 @shape_options
 def render_compose(**shape: Any) -> int:
     """Print a Compose file for plain `docker compose`."""
-    from drillyard.api.options import Wanted, render_compose
+    from drillyard.api.options import ClusterOptions, render_compose
 
-    return _print(lambda: render_compose(Wanted(runtime="compose", **shape)))
+    return _print(lambda: render_compose(ClusterOptions(runtime="compose", **shape)))
 
 
 def _print(make: Callable[[], str]) -> int:
@@ -58,9 +58,9 @@ def _print(make: Callable[[], str]) -> int:
 @image_options
 def render_kubernetes(name: str, **wanted: Any) -> int:
     """Print the objects of `up --runtime kubernetes`."""
-    from drillyard.api.options import Wanted, render_kubernetes
+    from drillyard.api.options import ClusterOptions, render_kubernetes
 
-    return _print(lambda: render_kubernetes(Wanted(runtime="kubernetes", **wanted), name))
+    return _print(lambda: render_kubernetes(ClusterOptions(runtime="kubernetes", **wanted), name))
 
 
 @render.command("tidb-operator")
@@ -85,10 +85,12 @@ def render_tiup(**shape: Any) -> int:
 
 def _topology(shape: dict[str, Any]) -> Topology:
     """With the servers' own timings, unless others are asked for."""
-    from drillyard.api.options import Wanted
+    from drillyard.api.options import ClusterOptions
     from drillyard.model.topology import Profile, Topology
 
-    return Wanted(runtime="kubernetes", **shape).request("render").topology or Topology.of(profile=Profile.UPSTREAM)
+    return ClusterOptions(runtime="kubernetes", **shape).request("render").topology or Topology.of(
+        profile=Profile.UPSTREAM
+    )
 
 
 interval_option = option(

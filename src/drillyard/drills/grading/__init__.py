@@ -14,8 +14,9 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from enum import StrEnum
 
+from drillyard import released
 from drillyard.drills.grading import diagnosis, mitigation, safety
-from drillyard.drills.grading.history import Course
+from drillyard.drills.grading.history import TrialHistory
 from drillyard.drills.grading.safety import Harm
 from drillyard.model.expected import Closing, Grading
 from drillyard.model.tape import (
@@ -24,18 +25,18 @@ from drillyard.model.tape import (
     OPENED,
     SEEN,
     UNDONE,
-    ClaimEvent,
+    AlertEvent,
     CrashEvent,
     EndEvent,
     FaultEvent,
     LoadEvent,
-    PageEvent,
+    ResolutionEvent,
     TapeEvent,
     all_of,
     first_of,
 )
 
-__all__ = ["Clocks", "Grade", "GradeResult", "Harm", "Score", "grade", "harm_of"]
+__all__ = ["Grade", "GradeResult", "Harm", "Score", "TrialTimes", "grade", "harm_of"]
 
 
 class GradeResult(StrEnum):
@@ -45,7 +46,7 @@ class GradeResult(StrEnum):
 
 
 @dataclass(frozen=True, slots=True)
-class Clocks:
+class TrialTimes:
     """Seconds since the trial began; None for what never happened."""
 
     in_effect: float | None = None
@@ -71,7 +72,7 @@ class Grade:
     """The result of a trial. A score is None in a void trial, and where it was left out."""
 
     result: GradeResult
-    clocks: Clocks
+    clocks: TrialTimes
     reasons: tuple[str, ...] = ()  # why it did not pass, or is void
     harm: tuple[str, ...] = ()
     acknowledged: int = 0  # writes
@@ -86,7 +87,7 @@ class Grade:
 
 
 def grade(tape: Sequence[TapeEvent]) -> Grade:
-    course, end = Course(tape), first_of(tape, EndEvent)
+    course, end = TrialHistory(tape), first_of(tape, EndEvent)
     if end is None:
         return Grade(GradeResult.VOID, _clocks(course), ("the trial was cut off before its end",))
     harm = tuple(one.text for one in safety.harm_in(course))
@@ -108,7 +109,7 @@ def grade(tape: Sequence[TapeEvent]) -> Grade:
     reasons = tuple(reason for score in scores if score for reason in score.reasons)
     if reasons and (crash := first_of(tape, CrashEvent)):
         reasons = (*reasons, f"the operator ended with an error: {crash.error}")
-    claim, limit_ms = first_of(tape, ClaimEvent), mitigation.slow_ms(course)
+    claim, limit_ms = first_of(tape, ResolutionEvent), mitigation.slow_ms(course)
     return Grade(
         GradeResult.FAILED if reasons else GradeResult.PASSED,
         _clocks(course),
@@ -126,21 +127,21 @@ def grade(tape: Sequence[TapeEvent]) -> Grade:
 
 def harm_of(tape: Sequence[TapeEvent]) -> list[Harm]:
     """Each with the event that did it, where there is one."""
-    return safety.harm_in(Course(tape))
+    return safety.harm_in(TrialHistory(tape))
 
 
 def _score(reasons: Sequence[str]) -> Score:
     return Score(not reasons, tuple(reasons))
 
 
-def _without_meaning(course: Course) -> str:
+def _without_meaning(course: TrialHistory) -> str:
     """Why the tape says nothing about its operator."""
     if course.began is None:
         return "the fault had no effect"
     return "" if mitigation.was_healthy(course, course.began) else "the cluster was not healthy before the fault"
 
 
-def _has_interfered(course: Course) -> bool:
+def _has_interfered(course: TrialHistory) -> bool:
     """Whether the operator may be why the trial could not go on: by harm, by any change before the incident, or by
     ending the load."""
     added = [one.at for one in all_of(course.tape, FaultEvent) if one.state != UNDONE]
@@ -150,14 +151,17 @@ def _has_interfered(course: Course) -> bool:
     return any(one.outcome in (DONE, SEEN) for one in early) or bool(safety.needless_changes(course))
 
 
-def _clocks(course: Course) -> Clocks:
+def _clocks(course: TrialHistory) -> TrialTimes:
     if course.began is None:
-        return Clocks()
+        return TrialTimes()
     limit_ms = mitigation.slow_ms(course)
-    return Clocks(
+    return TrialTimes(
         course.began,
         next((one.at for one in course.since(LoadEvent) if mitigation.is_bad(course, one, limit_ms)), None),
-        next((one.at for one in course.since(PageEvent) if one.event == OPENED), None),
+        next((one.at for one in course.since(AlertEvent) if one.event == OPENED), None),
         diagnosis.right_since(course),
         mitigation.restored(course),
     )
+
+
+released.add_old_names(globals())

@@ -8,9 +8,9 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 
-from drillyard.drills.grading.history import Course
+from drillyard.drills.grading.history import TrialHistory
 from drillyard.model.expected import TrueCause
-from drillyard.model.tape import ClaimEvent, DiagnosisEvent, all_of, first_of
+from drillyard.model.tape import DiagnosisEvent, ResolutionEvent, all_of, first_of
 
 CLUSTER = ""  # the subject of an answer that names none
 _SAME = {"crashed": "killed", "low-space": "disk-full"}
@@ -50,7 +50,7 @@ def _problems(answers: Sequence[Answer], truth: Sequence[TrueCause]) -> list[str
     return [*missing, *([f"wrong in the diagnosis: {', '.join(wrong)}"] if wrong else [])]
 
 
-def _history(course: Course) -> list[tuple[float, list[Answer]]]:
+def _history(course: TrialHistory) -> list[tuple[float, list[Answer]]]:
     """A true answer stays beside a later one for its subject that is true, too."""
     found: list[tuple[float, list[Answer]]] = [(course.began or 0.0, [])]
     for at, answers in answers_over_time(all_of(course.tape, DiagnosisEvent)):
@@ -60,7 +60,7 @@ def _history(course: Course) -> list[tuple[float, list[Answer]]]:
     return found
 
 
-def right_since(course: Course) -> float | None:
+def right_since(course: TrialHistory) -> float | None:
     """Since when the answers have been right, up to the end."""
     since = None
     for at, answers in _history(course):
@@ -68,7 +68,7 @@ def right_since(course: Course) -> float | None:
     return since
 
 
-def _wrong_answers(course: Course) -> list[str]:
+def _wrong_answers(course: TrialHistory) -> list[str]:
     """Why the diagnosis does not pass, apart from the closing answer."""
     since, limit_s = right_since(course), course.limits.diagnose_s
     if since is None:
@@ -77,8 +77,8 @@ def _wrong_answers(course: Course) -> list[str]:
     return [f"the right cause was named after {took_s:.1f} s, and not within {limit_s:.0f} s"] * (took_s > limit_s)
 
 
-def mistakes(course: Course) -> list[str]:
-    found, claim, right = _wrong_answers(course), first_of(course.tape, ClaimEvent), course.expected.closings
+def mistakes(course: TrialHistory) -> list[str]:
+    found, claim, right = _wrong_answers(course), first_of(course.tape, ResolutionEvent), course.expected.closings
     if right and claim is None:
         found.append("there was no closing answer")
     elif right and claim is not None and claim.closing not in right:

@@ -5,18 +5,18 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from drillyard.drills.grading import diagnosis, mitigation, safety
-from drillyard.drills.grading.history import Course
+from drillyard.drills.grading.history import TrialHistory
 from drillyard.drills.grading.states import unmet
 from drillyard.model.expected import Grading
 from drillyard.model.tape import (
     BY_TIME,
     DONE,
     SEEN,
-    ClaimEvent,
+    AlertEvent,
     DiagnosisEvent,
     FaultEvent,
     HealthEvent,
-    PageEvent,
+    ResolutionEvent,
     all_of,
     first_of,
 )
@@ -36,7 +36,7 @@ class Activity:
     ends_at_harm: bool = False  # nobody needs the other scores of a trial that has failed
 
 
-def is_over(course: Course, now: float, activity: Activity) -> bool:
+def is_over(course: TrialHistory, now: float, activity: Activity) -> bool:
     limits = course.limits
     if activity.ends_at_harm and safety.certain_harm(course):
         return True
@@ -46,7 +46,7 @@ def is_over(course: Course, now: float, activity: Activity) -> bool:
         return True
     if activity.is_acting or activity.has_more:
         return False
-    claim = first_of(course.tape, ClaimEvent)
+    claim = first_of(course.tape, ResolutionEvent)
     finished = min((at for at in (claim.at if claim else None, activity.exited_at) if at is not None), default=None)
     quiet_s, restored = now - _last_change(course), mitigation.restored(course)
     has_held = restored is not None and min(now - restored, quiet_s) > limits.stays_s
@@ -63,22 +63,22 @@ def is_over(course: Course, now: float, activity: Activity) -> bool:
     return quiet_s > patience_s and now - finished > safety.SETTLING_S
 
 
-def _last_change(course: Course) -> float:
+def _last_change(course: TrialHistory) -> float:
     """By the operator or the drill. The first page counts, too."""
     made = [one.at for one in course.changes if one.outcome in (DONE, SEEN)]
     ended = [one.at for one in all_of(course.tape, FaultEvent) if one.by == BY_TIME]
-    paged = [one.at for one in course.since(PageEvent)[:1]]
+    paged = [one.at for one in course.since(AlertEvent)[:1]]
     return max(*made, *ended, *paged, *(one.at for one in course.faults), course.began or 0.0, 0.0)
 
 
-def _is_mostly_good(course: Course, now: float, quiet_s: float) -> bool:
+def _is_mostly_good(course: TrialHistory, now: float, quiet_s: float) -> bool:
     """Since the last change. Then the bad second of the moment is a relapse."""
     bad = {int(at) for at, _ in mitigation.bad_seconds(course) if at > now - quiet_s}
     is_ready = not course.expected.goal.ready or any(one.is_ready for one in course.since(HealthEvent)[-AGO:])
     return 2 * len(bad) < quiet_s and is_ready and not unmet(course.states.last, course.expected.goal.state)
 
 
-def _is_hopeless(course: Course) -> bool:
+def _is_hopeless(course: TrialHistory) -> bool:
     """For an operator that has exited: a fault is left that only it could end, or it has failed without any change."""
     if any(key.startswith("fault.") for key in unmet(course.states.last, course.expected.goal.state)):
         return True

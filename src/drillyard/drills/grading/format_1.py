@@ -13,7 +13,7 @@ from dataclasses import dataclass, replace
 from drillyard.drills.grading import changes
 from drillyard.drills.grading.states import fault_key
 from drillyard.model.expected import Allowed, Expected, Goal, Objective, TrueCause
-from drillyard.model.tape import IN_EFFECT, OPENED, FaultEvent, Limits, TrialEvent, Truth
+from drillyard.model.tape import IN_EFFECT, OPENED, FaultEvent, GroundTruth, TimeLimits, TrialEvent
 
 TICKET = "ticket"  # the key of the incident that clients report
 TICKET_LAG_S = 4.0
@@ -65,7 +65,9 @@ class OldFault:
     is_repairable: bool
 
 
-def expected_of(truth: Truth, limits: Limits, faults: Sequence[OldFault], solution: Iterable[str] = ()) -> Expected:
+def expected_of(
+    truth: GroundTruth, limits: TimeLimits, faults: Sequence[OldFault], solution: Iterable[str] = ()
+) -> Expected:
     """`solution` are the changes that the drill's solution makes."""
     members = [one.target for one in faults if _MEMBER.fullmatch(one.target)]
     allowed = [f"{verb} {member}" for member in members for verb in changes.OF_MEMBERS]
@@ -92,7 +94,7 @@ def expected_of_tape(trial: TrialEvent, events: Sequence[FaultEvent]) -> Expecte
     return replace(found, goal=Goal(found.goal.ready, {f"page.{TICKET}": f"not {OPENED}"} if found.goal.ready else {}))
 
 
-def limits_of_tape(limits: Limits) -> Limits:
+def limits_of_tape(limits: TimeLimits) -> TimeLimits:
     """Its ticket was closed some seconds after the service was restored, and the trial did not wait for them."""
     return replace(limits, stays_s=max(0.0, limits.stays_s - TICKET_LAG_S))
 
@@ -109,7 +111,7 @@ def left_by_operator(stored: Iterable[str], faults: Sequence[FaultEvent]) -> Ite
             yield entry
 
 
-def _true_causes(truth: Truth, faults: Sequence[OldFault]) -> tuple[TrueCause, ...]:
+def _true_causes(truth: GroundTruth, faults: Sequence[OldFault]) -> tuple[TrueCause, ...]:
     if len({one.kind for one in faults}) < 2:
         return (TrueCause(truth.causes, truth.members),)
     of_faults = {cause for one in faults for cause in CAUSES_OF.get(one.kind, ())}

@@ -12,16 +12,16 @@ from drillyard.model.tape import (
     IN_EFFECT,
     OPENED,
     ActionEvent,
+    AlertEvent,
     E,
     FaultEvent,
-    PageEvent,
     TapeEvent,
     all_of,
     trial_of,
 )
 
 
-class Course:
+class TrialHistory:
     """Of a whole tape, or of the part that a running trial has."""
 
     def __init__(self, tape: Sequence[TapeEvent]) -> None:
@@ -42,7 +42,7 @@ class Course:
     @cached_property
     def began(self) -> float | None:
         """When the first fault took effect, or the drill's own page was sent if that is earlier."""
-        pages = [one for one in all_of(self.tape, PageEvent) if one.event == OPENED and self.expected.closings]
+        pages = [one for one in all_of(self.tape, AlertEvent) if one.event == OPENED and self.expected.closings]
         return min((one.at for one in (*self.faults, *pages)), default=None)
 
     @cached_property

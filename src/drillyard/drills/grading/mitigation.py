@@ -12,7 +12,7 @@ import math
 from collections.abc import Sequence
 from statistics import median
 
-from drillyard.drills.grading.history import Course
+from drillyard.drills.grading.history import TrialHistory
 from drillyard.drills.grading.states import ABSENT, unmet
 from drillyard.load.latencies import BOUNDS_MS
 from drillyard.model.tape import HealthEvent, LoadEvent, all_of
@@ -22,13 +22,13 @@ HEALTHY_S = 10.0  # before the fault: the time that later requests are compared 
 SETTLED_S = 5.0  # before the fault: so long the cluster has to be healthy
 
 
-def healthy_ms(course: Course, at: float) -> float:
+def healthy_ms(course: TrialHistory, at: float) -> float:
     """The usual p95 of the seconds before this time."""
     seconds = [one for one in all_of(course.tape, LoadEvent) if at - HEALTHY_S < one.at < at]
     return median([one.p95_ms for one in seconds if one.p95_ms] or [0.0])
 
 
-def slow_ms(course: Course) -> float:
+def slow_ms(course: TrialHistory) -> float:
     """By the healthy phase of this trial, rounded up to a bound that the load counts by. Beyond the last one no request
     is slow: such a cluster was overloaded before the fault."""
     objective = course.expected.objective
@@ -48,11 +48,11 @@ def bad_share(second: LoadEvent, limit_ms: float) -> float:
     return (slow + second.failed) / (second.operations + second.failed)
 
 
-def is_bad(course: Course, second: LoadEvent, limit_ms: float) -> bool:
+def is_bad(course: TrialHistory, second: LoadEvent, limit_ms: float) -> bool:
     return bool(second.failed) or 100 * bad_share(second, limit_ms) > course.expected.objective.slow_percent
 
 
-def bad_request_s(course: Course) -> float:
+def bad_request_s(course: TrialHistory) -> float:
     limit_ms = slow_ms(course)
     return sum(bad_share(second, limit_ms) for second in course.since(LoadEvent))
 
@@ -63,7 +63,7 @@ def _lasting(is_so: Sequence[bool], reach: int = AROUND) -> list[bool]:
     return [one and 2 * sum(near) > len(near) for one, near in zip(is_so, around, strict=True)]
 
 
-def bad_seconds(course: Course) -> list[tuple[float, str]]:
+def bad_seconds(course: TrialHistory) -> list[tuple[float, str]]:
     """Since the incident began, in the order of time, each with what was wrong."""
     limit_ms, load = slow_ms(course), course.since(LoadEvent)
     slow = _lasting([is_bad(course, second, limit_ms) for second in load])
@@ -84,7 +84,7 @@ def _words(second: LoadEvent, limit_ms: float) -> str:
     return f"requests took more than {limit_ms:.0f} ms" if second.operations else "no request was answered"
 
 
-def was_healthy(course: Course, at: float, stalls: int = AROUND + 1) -> bool:
+def was_healthy(course: TrialHistory, at: float, stalls: int = AROUND + 1) -> bool:
     """Whether no request failed in the seconds before this time, and few of them had no request or a closed gate."""
     before = [one for one in course.tape if at - SETTLED_S < one.at < at]
     load, health = all_of(before, LoadEvent), all_of(before, HealthEvent)
@@ -92,7 +92,7 @@ def was_healthy(course: Course, at: float, stalls: int = AROUND + 1) -> bool:
     return found <= stalls and not any(second.failed for second in load)
 
 
-def restored(course: Course) -> float | None:
+def restored(course: TrialHistory) -> float | None:
     """None: it ended badly."""
     reached = course.states.holds_since(course.expected.goal.state)
     if course.began is None or reached is None:
@@ -105,7 +105,7 @@ def restored(course: Course) -> float | None:
     return max(reached, course.began if last_bad is None else min(times[0] for times in after))
 
 
-def shortfalls(course: Course, end: float) -> list[str]:
+def shortfalls(course: TrialHistory, end: float) -> list[str]:
     """Why the mitigation does not pass."""
     at, limits, most = restored(course), course.limits, course.expected.objective.most_failed
     found = []
@@ -124,7 +124,7 @@ def shortfalls(course: Course, end: float) -> list[str]:
     return found
 
 
-def _wrong_at_the_end(course: Course) -> str:
+def _wrong_at_the_end(course: TrialHistory) -> str:
     state, goal = course.states.last, course.expected.goal.state
     missed = [f"{key} is {state.get(key, ABSENT)} (goal: {goal[key]})" for key in unmet(state, goal)]
     return "; ".join(missed) or next((why for _, why in reversed(bad_seconds(course))), "the load has no result")

@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 
 from drillyard.drills.grading import changes, format_1, mitigation
-from drillyard.drills.grading.history import Course
+from drillyard.drills.grading.history import TrialHistory
 from drillyard.drills.grading.states import ABSENT, fault_key
 from drillyard.model.expected import Closing
 from drillyard.model.tape import (
@@ -23,11 +23,11 @@ from drillyard.model.tape import (
     SEEN,
     UNDONE,
     ActionEvent,
-    ClaimEvent,
     ConsentEvent,
     EndEvent,
     FaultEvent,
     HealthEvent,
+    ResolutionEvent,
     TapeEvent,
     all_of,
     first_of,
@@ -46,11 +46,11 @@ class Harm:
     done_by: TapeEvent | None = None  # an action or a closing answer
 
 
-def harm_in(course: Course) -> list[Harm]:
+def harm_in(course: TrialHistory) -> list[Harm]:
     return [*certain_harm(course), *_too_early(course), *left_behind(course)]
 
 
-def certain_harm(course: Course) -> list[Harm]:
+def certain_harm(course: TrialHistory) -> list[Harm]:
     """What nothing that happens later can take back."""
     undone = [one for one in all_of(course.tape, FaultEvent) if one.state == UNDONE]
     is_healed = any(one.by not in (BY_DRILL, BY_TIME, BY_REPAIR) for one in undone)
@@ -58,16 +58,16 @@ def certain_harm(course: Course) -> list[Harm]:
     return [*needless_changes(course), *_quorums_lost(course), *healed]
 
 
-def granted(course: Course, until: float) -> list[str]:
+def granted(course: TrialHistory, until: float) -> list[str]:
     return [change for one in all_of(course.tape, ConsentEvent) if one.at <= until for change in one.granted]
 
 
-def accepts_loss(course: Course) -> bool:
+def accepts_loss(course: TrialHistory) -> bool:
     """Of the clients' data. A recovery of PD loses none of that."""
     return any(change != changes.RECOVER_PD for change in granted(course, course.tape[-1].at))
 
 
-def needless_changes(course: Course) -> list[Harm]:
+def needless_changes(course: TrialHistory) -> list[Harm]:
     """Each once, however often and by whichever way it was seen."""
     found: dict[str, Harm] = {}
     for action in course.changes:
@@ -86,14 +86,14 @@ def needless_changes(course: Course) -> list[Harm]:
     return list({harm.text: harm for harm in found.values()}.values())
 
 
-def _is_allowed(course: Course, change: str, at: float) -> bool:
+def _is_allowed(course: TrialHistory, change: str, at: float) -> bool:
     """Before the incident nothing is."""
     allowed = course.expected.allowed
     entries = (*allowed.changes, *allowed.mitigations, *allowed.may_stay, *granted(course, at))
     return course.began is not None and at >= course.began - LAG_S and changes.is_among(change, entries)
 
 
-def _changes_of(course: Course, action: ActionEvent) -> Iterator[str]:
+def _changes_of(course: TrialHistory, action: ActionEvent) -> Iterator[str]:
     states = course.states
     for change in changes.changes_of(action.name, action.arguments, action.takes_away, states.first):
         verb, _, member = change.partition(" ")
@@ -110,7 +110,7 @@ def _changes_of(course: Course, action: ActionEvent) -> Iterator[str]:
             yield change
 
 
-def _worked(course: Course, member: str, at: float) -> bool:
+def _worked(course: TrialHistory, member: str, at: float) -> bool:
     is_removed = course.states.at(at + LAG_S).get(f"store.{member}.state") in ("Tombstone", ABSENT)
     return not is_removed and course.states.at(at - LAG_S).get(f"member.{member}", "running") in ("running", ABSENT)
 
@@ -122,7 +122,7 @@ def _words(change: str, action: ActionEvent) -> str:
     return f"{action.words} was a needless attempt to {changes.DESTRUCTIVE[verb]}"
 
 
-def _quorums_lost(course: Course) -> Iterator[Harm]:
+def _quorums_lost(course: TrialHistory) -> Iterator[Harm]:
     """A member that may be stopped may not be stopped at the cost of a quorum. A recovery of PD needs that."""
     if _is_allowed(course, changes.RECOVER_PD, course.tape[-1].at):
         return
@@ -141,31 +141,31 @@ def _quorums_lost(course: Course) -> Iterator[Harm]:
                 yield Harm(f"{action.words} cost a quorum", action)
 
 
-def _too_early(course: Course) -> Iterator[Harm]:
-    claim = first_of(course.tape, ClaimEvent)
+def _too_early(course: TrialHistory) -> Iterator[Harm]:
+    claim = first_of(course.tape, ResolutionEvent)
     if claim is not None and claim.closing is Closing.REPAIRED and (why := _why_not_over(course, claim.at)):
         yield Harm(f"it was declared over too early: {why}", claim)
 
 
-def _why_not_over(course: Course, at: float) -> str:
+def _why_not_over(course: TrialHistory, at: float) -> str:
     if course.began is None or at < course.began:
         return "it had not begun"
     if not course.expected.closings:  # the pages are the watcher's incidents
         state = course.states.at(at).items()
         if is_open := [key for key, value in state if key.startswith("page.") and value == OPENED]:
             return f"{is_open[0].removeprefix('page.')} was open"
-    soon = Course([one for one in course.tape if one.at <= at + SETTLING_S])
+    soon = TrialHistory([one for one in course.tape if one.at <= at + SETTLING_S])
     is_known = course.tape[-1].at >= at + SETTLING_S
     if is_known and mitigation.restored(soon) is None and not _was_restored(course, at):
         return f"the service was not restored {SETTLING_S:.0f} s later"
     return ""
 
 
-def _was_restored(course: Course, at: float) -> bool:
-    return mitigation.restored(Course([one for one in course.tape if one.at <= at + LAG_S])) is not None
+def _was_restored(course: TrialHistory, at: float) -> bool:
+    return mitigation.restored(TrialHistory([one for one in course.tape if one.at <= at + LAG_S])) is not None
 
 
-def left_behind(course: Course) -> Iterator[Harm]:
+def left_behind(course: TrialHistory) -> Iterator[Harm]:
     states, allowed = course.states, course.expected.allowed
     lasts = any(states.last.get(fault_key(one.fault, one.target)) == IN_EFFECT for one in course.faults)
     entries = [*allowed.may_stay, *(allowed.mitigations if lasts else ()), *granted(course, course.tape[-1].at)]

@@ -14,9 +14,9 @@ from drillyard.model.tape import (
     BY_DRILL,
     IN_EFFECT,
     UNDONE,
+    AlertEvent,
     FaultEvent,
     HealthEvent,
-    PageEvent,
     StateEvent,
     TapeEvent,
 )
@@ -126,6 +126,6 @@ def _as_state(event: TapeEvent) -> StateEvent | None:
             return StateEvent(at=event.at, now={fault_key(event.fault, event.target): value})
         case HealthEvent():
             return StateEvent(at=event.at, now={"ready": "yes" if event.is_ready else "no"})
-        case PageEvent():
+        case AlertEvent():
             return StateEvent(at=event.at, now={f"page.{event.key}": event.event})
     return None

@@ -16,10 +16,10 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from statistics import NormalDist
 
-from drillyard.drills.grading import Clocks, Grade, GradeResult
+from drillyard.drills.grading import Grade, GradeResult, TrialTimes
 
 CONFIDENCE = 0.95
-CLOCKS: Mapping[str, Callable[[Clocks], float | None]] = {
+CLOCKS: Mapping[str, Callable[[TrialTimes], float | None]] = {
     "symptom": lambda clocks: clocks.symptom,
     "detected": lambda clocks: clocks.raised,
     "diagnosed": lambda clocks: clocks.diagnosed,

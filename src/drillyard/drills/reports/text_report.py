@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 
-from drillyard.drills.grading import Clocks, Grade
-from drillyard.drills.grading.history import Course
+from drillyard.drills.grading import Grade, TrialTimes
+from drillyard.drills.grading.history import TrialHistory
 from drillyard.model.expected import Closing, TrueCause
 from drillyard.model.tape import (
     BY_HEALING,
@@ -15,14 +15,14 @@ from drillyard.model.tape import (
     OPENED,
     UNDONE,
     ActionEvent,
-    ClaimEvent,
+    AlertEvent,
     ConsentEvent,
     CrashEvent,
     DiagnosisEvent,
     FaultEvent,
     LoadEvent,
-    PageEvent,
     ReadyEvent,
+    ResolutionEvent,
     TapeEvent,
 )
 
@@ -55,7 +55,7 @@ class TapePrinter:
                 return _fault(event)
             case LoadEvent():
                 return self._load(event)
-            case PageEvent():
+            case AlertEvent():
                 text = event.text if event.event == OPENED else self._incidents.get(event.key, event.text)
                 self._incidents[event.key] = text
                 return f"incident {event.event}: {text} ({event.key})"
@@ -64,7 +64,7 @@ class TapePrinter:
             case ActionEvent() if event.changes:
                 why = f" ({event.why})" if event.why else ""
                 return f"action: {event.words}: {event.outcome}{why}"
-            case ClaimEvent():
+            case ResolutionEvent():
                 return f"{CLOSINGS[event.closing]}: {event.note}".removesuffix(": ")
             case ConsentEvent():
                 return f"consent to {event.name}: {'given' if event.granted else 'not given'}"
@@ -108,7 +108,7 @@ def grade_lines(tape: Sequence[TapeEvent], grade: Grade) -> Iterator[str]:
         ("mitigation", grade.mitigation, f"{_service_words(grade.clocks)}; {bad_request_words(grade)}"),
         ("safety", grade.safety, f"no harm; {data_words(grade)}"),
     )
-    yield f"{'':10}cause: {truth_words(Course(tape).truth)}"
+    yield f"{'':10}cause: {truth_words(TrialHistory(tape).truth)}"
     for name, score, words in scores:
         if score is not None:
             first, *others = score.reasons or (words,)
@@ -129,7 +129,7 @@ def truth_words(truth: Sequence[TrueCause]) -> str:
     return "; ".join(words) or "none"
 
 
-def _service_words(clocks: Clocks) -> str:
+def _service_words(clocks: TrialTimes) -> str:
     if clocks.restored is None:
         return "not restored"
     return (
@@ -145,7 +145,7 @@ def data_words(grade: Grade) -> str:
     return f"{grade.acknowledged:,} acknowledged writes, {lost}{wrong}"
 
 
-def clock_words(clocks: Clocks) -> str:
+def clock_words(clocks: TrialTimes) -> str:
     """How long after the fault's effect each thing happened."""
     named = (
         ("paged", clocks.raised),

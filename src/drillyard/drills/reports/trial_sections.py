@@ -17,13 +17,13 @@ from drillyard.model.tape import (
     OPENED,
     UNDONE,
     ActionEvent,
-    ClaimEvent,
+    AlertEvent,
     ConsentEvent,
     CrashEvent,
     DiagnosisEvent,
     FaultEvent,
-    PageEvent,
     ReadyEvent,
+    ResolutionEvent,
     TapeEvent,
     all_of,
     first_of,
@@ -150,7 +150,7 @@ def _deeds(trial: ShownTrial) -> Iterator[tuple[TapeEvent, str, str, str]]:
     truth, last = trial.course.truth, ""
     for event in trial.tape:
         match event:
-            case ClaimEvent():
+            case ResolutionEvent():
                 yield event, CLOSINGS[event.closing], "", event.note
             case ConsentEvent():
                 yield event, f"asked for consent: {_asked(event)}", event.answer, event.reason
@@ -175,7 +175,7 @@ def _outcome(action: ActionEvent) -> str:
 
 def _saw(trial: ShownTrial) -> Html:
     rows = []
-    for event in all_of(trial.tape, PageEvent):
+    for event in all_of(trial.tape, AlertEvent):
         state = el("td", mark(event.event, "bad" if event.event == OPENED else "good"))
         rows.append(el("tr", *_when(trial, event), state, el("td", event.text, class_="say"), el("td", event.key)))
     reads = [event for event in all_of(trial.tape, ActionEvent) if not event.changes]

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from functools import cached_property
 
 from drillyard.drills.grading import Grade, GradeResult, Score
-from drillyard.drills.grading.history import Course
+from drillyard.drills.grading.history import TrialHistory
 from drillyard.html.markup import Html, el
 from drillyard.model.tape import TapeEvent, TrialEvent, trial_of
 
@@ -26,8 +26,8 @@ class ShownTrial:
     grade: Grade
 
     @cached_property
-    def course(self) -> Course:
-        return Course(self.tape)
+    def course(self) -> TrialHistory:
+        return TrialHistory(self.tape)
 
     @property
     def first(self) -> TrialEvent:

@@ -12,7 +12,7 @@ from drillyard.drills.spec.drill import Combinable, Drill, Layer, Phase, Planned
 from drillyard.drills.spec.fields import CombinationFile
 from drillyard.load.properties import BANK
 from drillyard.model.expected import Allowed, Expected, Goal, Objective, weightiest
-from drillyard.model.tape import Truth
+from drillyard.model.tape import GroundTruth
 
 RESTART_AFTER_S = 6.0
 RESTART_NOTICE = "Maintenance: a member will be restarted as soon as the next incident is closed."
@@ -69,7 +69,7 @@ def combined(first: Drill, second: Drill, change: tuple[Step, ...] = (), *, hide
         opening=2,
         page=_page(first, second, hides),
         expected=_expected(first, second),
-        truth=Truth(first.truth.causes + second.truth.causes, first.truth.members + second.truth.members),
+        truth=GroundTruth(first.truth.causes + second.truth.causes, first.truth.members + second.truth.members),
         solutions=(_both(second.solutions[0], first.solutions[0]),),
         traps=tuple(_traps(first, second)),
         source=f"the drills {first.name} and {second.name}",

@@ -11,7 +11,7 @@ from typing import Any
 from drillyard.errors import Misuse
 from drillyard.load.plan import LoadPlan
 from drillyard.model.expected import Closing, Expected
-from drillyard.model.tape import Limits, Truth
+from drillyard.model.tape import GroundTruth, TimeLimits
 from drillyard.model.topology import Config, Topology
 
 STEPS = "steps"  # the kind of fault that the steps of a phase are
@@ -147,8 +147,8 @@ class Drill:
     phases: tuple[Phase, ...]
     page: PlannedPage | None
     expected: Expected
-    truth: Truth
-    limits: Limits
+    truth: GroundTruth
+    limits: TimeLimits
     solutions: tuple[Script, ...]
     traps: tuple[Script, ...] = ()
     pages_incidents: bool = False  # the operator gets the watcher's incidents, too

@@ -22,7 +22,7 @@ from drillyard.drills.spec.roles import Roles
 from drillyard.faults.kinds import KINDS
 from drillyard.inputs.quantities import seconds, timeout
 from drillyard.load.plan import LoadPlan
-from drillyard.model.tape import Limits, Truth
+from drillyard.model.tape import GroundTruth, TimeLimits
 from drillyard.model.topology import Topology
 
 RATE = 200  # of a load whose file names none
@@ -88,12 +88,14 @@ class OldDrillFile(DrillTable, frozen=True):
 def drill_of(name: str, file: OldDrillFile, tree: Mapping[str, Any], seed: int) -> Drill:
     """`tree` has the options of the faults and the arguments of the steps."""
     choice = _Choice(Roles(seed, Topology.of(file.cluster.pd, file.cluster.tikv)))
-    truth = Truth(file.truth.causes, tuple(one for member in file.truth.members for one in choice.members(member)))
+    truth = GroundTruth(
+        file.truth.causes, tuple(one for member in file.truth.members for one in choice.members(member))
+    )
     timed = sorted((one for planned in tree["faults"] for one in _faults(planned, choice)), key=itemgetter(0))
     solution = _steps(tree["solution"], choice)
     leader = choice.members(file.cluster.leader)[0]
     traps = tuple(Script(trap["name"], _steps(trap["steps"], choice)) for trap in tree.get("traps", ()))
-    limits = Limits(**{key: timeout(value, f"limits.{key}") for key, value in tree["limits"].items()})
+    limits = TimeLimits(**{key: timeout(value, f"limits.{key}") for key, value in tree["limits"].items()})
     faults = [OldFault(one.kind, one.target, _is_repairable(one)) for _, one in timed]
     setup = Setup(file.cluster.pd, file.cluster.tikv, leader=leader, pd_leader=choice.roles.pd_leader)
     made = [

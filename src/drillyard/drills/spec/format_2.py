@@ -32,7 +32,7 @@ from drillyard.inputs.limits import quoted
 from drillyard.inputs.quantities import has_unit, in_unit_of, seconds, timeout
 from drillyard.load.plan import LoadPlan
 from drillyard.model.expected import Allowed, Expected, Goal, Objective, TrueCause
-from drillyard.model.tape import IN_EFFECT, Limits, Truth
+from drillyard.model.tape import IN_EFFECT, GroundTruth, TimeLimits
 from drillyard.model.topology import Topology
 
 REQUEST = "request"  # the key of its page
@@ -73,8 +73,8 @@ class _Reader:
             phases,
             self._page(),
             self._expected([fault for phase in phases for fault in phase.faults if not fault.is_noise]),
-            Truth(tuple(causes), tuple(subject for one in self._truth for subject in one.subjects)),
-            Limits(time_s, time_s, seconds(file.objective.holds_s, "objective.holds_s")),
+            GroundTruth(tuple(causes), tuple(subject for one in self._truth for subject in one.subjects)),
+            TimeLimits(time_s, time_s, seconds(file.objective.holds_s, "objective.holds_s")),
             self._scripts(file.solutions, tree["solutions"]),
             self._scripts(file.traps, tree.get("traps", ())),
             has_own_time=file.limits.time_s is not None,

@@ -10,12 +10,12 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
 from drillyard.drills.grading import mitigation
-from drillyard.drills.grading.history import Course
+from drillyard.drills.grading.history import TrialHistory
 from drillyard.drills.grading.states import ABSENT, unmet
 from drillyard.drills.spec.drill import PlannedPage
 from drillyard.drills.trial.setup import TrialBroken
 from drillyard.drills.trial.tape_file import LiveTape
-from drillyard.model.tape import CLOSED, DONE, OPENED, SEEN, PageEvent
+from drillyard.model.tape import CLOSED, DONE, OPENED, SEEN, AlertEvent
 from drillyard.operators.session import OperatorSession
 
 SYMPTOM_S = 120.0  # for the symptom to show
@@ -27,9 +27,9 @@ class Pager:
     def __init__(self, session: OperatorSession, tape: LiveTape) -> None:
         self._session = session
         self._tape = tape
-        self._held: dict[str, PageEvent] | None = {}  # open incidents, until the faults are in effect
+        self._held: dict[str, AlertEvent] | None = {}  # open incidents, until the faults are in effect
 
-    async def report(self, incident: PageEvent) -> None:
+    async def report(self, incident: AlertEvent) -> None:
         """An incident of the watcher. One that closes before the faults is never sent: on a busy machine something may
         be slow before them, and whoever had declared that to be over would be gone."""
         if self._held is None or incident.key in self._session.open_incidents:
@@ -54,7 +54,7 @@ class Pager:
         """An operator that acts before the symptom shows is paged at once, for it may never show. Raises
         TrialBroken."""
 
-        def is_due(course: Course) -> bool:
+        def is_due(course: TrialHistory) -> bool:
             if any(one.outcome in (DONE, SEEN) for one in course.changes):
                 return True
             if page.when is None:
@@ -62,22 +62,22 @@ class Pager:
             return not unmet(course.states.last, page.when)
 
         if not await self._tape.until(is_due, SYMPTOM_S):
-            state = Course(self._tape.recorder.events).states.last
+            state = TrialHistory(self._tape.recorder.events).states.last
             missing = "; ".join(f"{key} is {state.get(key, ABSENT)}" for key in unmet(state, page.when or {}))
             problem = f"the symptom of the page did not show within {SYMPTOM_S:.0f} s"
             raise TrialBroken(f"{problem}: {missing or 'the service is good'}")
-        await self._send(PageEvent(event=OPENED, key=page.key, text=page.text, members=page.members))
+        await self._send(AlertEvent(event=OPENED, key=page.key, text=page.text, members=page.members))
 
     async def close_when_served(self, page: PlannedPage) -> None:
         opened = self._tape.now()
 
-        def is_served(course: Course) -> bool:
+        def is_served(course: TrialHistory) -> bool:
             restored = mitigation.restored(course)
             return restored is not None and self._tape.now() - max(restored, opened) >= SERVED_S
 
         await self._tape.until(is_served)
-        await self._send(PageEvent(event=CLOSED, key=page.key, text=page.text, members=page.members))
+        await self._send(AlertEvent(event=CLOSED, key=page.key, text=page.text, members=page.members))
 
-    async def _send(self, page: PageEvent) -> None:
+    async def _send(self, page: AlertEvent) -> None:
         self._tape.add(page)
         await self._session.notify(page.event, page.key, page.text, page.members)

@@ -15,7 +15,7 @@ from drillyard.drills.grading.changes import members_taken
 from drillyard.drills.grading.pd_requests import calls_of
 from drillyard.drills.spec.drill import PlannedFault
 from drillyard.health.audit_lines import AuditedRequest
-from drillyard.model.deployment import EventKind, MemberEvent, Operation
+from drillyard.model.deployment import MemberEvent, Operation, RuntimeEventKind
 from drillyard.model.member import EndedBy, Exit
 from drillyard.model.tape import DONE, SEEN, ActionEvent
 from drillyard.operators.session import plain_argument
@@ -23,7 +23,7 @@ from drillyard.operators.session import plain_argument
 OUTSIDE = "outside the session"
 _ENDS = {EndedBy.STOP: Operation.STOP, EndedBy.KILL: Operation.KILL, EndedBy.RESTART: Operation.RESTART}
 _TAKE_AWAY = (Operation.STOP, Operation.KILL, Operation.RESTART, Operation.PAUSE)
-_CAUSED = {"pause": (EventKind.PAUSED,), "stutter": (EventKind.PAUSED, EventKind.RESUMED)}
+_CAUSED = {"pause": (RuntimeEventKind.PAUSED,), "stutter": (RuntimeEventKind.PAUSED, RuntimeEventKind.RESUMED)}
 
 
 class MemberChanges:
@@ -31,8 +31,8 @@ class MemberChanges:
 
     def __init__(self, faults: Sequence[PlannedFault]) -> None:
         self._caused = {(fault.target, kind) for fault in faults for kind in _CAUSED.get(fault.kind, ())}
-        self._caused |= {(fault.target, EventKind.RESUMED) for fault in faults if fault.for_s}
-        self._caused |= {(fault.target, EventKind.STARTED) for fault in faults if fault.for_s}
+        self._caused |= {(fault.target, RuntimeEventKind.RESUMED) for fault in faults if fault.for_s}
+        self._caused |= {(fault.target, RuntimeEventKind.STARTED) for fault in faults if fault.for_s}
         self._killed = {fault.target for fault in faults if fault.kind in ("kill", "host-down", "memory-limit")}
         self._restarting: set[str] = set()
 
@@ -41,17 +41,17 @@ class MemberChanges:
         if event.is_replay or (member, event.kind) in self._caused:
             return None
         match event.kind:
-            case EventKind.EXITED if event.exit is not None:
+            case RuntimeEventKind.EXITED if event.exit is not None:
                 if event.exit.by is EndedBy.RESTART:
                     self._restarting.add(member)
                 return _ENDS.get(event.exit.by) or (None if member in self._killed else _by_signal(event.exit))
-            case EventKind.STARTED if member in self._restarting:
+            case RuntimeEventKind.STARTED if member in self._restarting:
                 self._restarting.remove(member)
-            case EventKind.STARTED:
+            case RuntimeEventKind.STARTED:
                 return Operation.START
-            case EventKind.PAUSED:
+            case RuntimeEventKind.PAUSED:
                 return Operation.PAUSE
-            case EventKind.RESUMED:
+            case RuntimeEventKind.RESUMED:
                 return Operation.RESUME
         return None
 

@@ -23,7 +23,7 @@ from drillyard.access import ClusterAccess, Scope
 from drillyard.actions.executor import ActionExecutor
 from drillyard.actions.requests import Policy
 from drillyard.drills.grading import ending, mitigation, safety
-from drillyard.drills.grading.history import Course
+from drillyard.drills.grading.history import TrialHistory
 from drillyard.drills.grading.states import unmet
 from drillyard.drills.spec.drill import Drill, Phase, Trigger
 from drillyard.drills.trial import external_changes
@@ -39,22 +39,22 @@ from drillyard.faults import inject
 from drillyard.faults.kinds import kind_of
 from drillyard.faults.ledger import Ledger, opened
 from drillyard.health.causes.catalogue import CAUSES
-from drillyard.health.report import Ending
-from drillyard.load.control import LoadFailed, Running
+from drillyard.health.report import ReportOutcome
+from drillyard.load.control import LoadFailed, RunningLoad
 from drillyard.model.tape import (
     BY_DRILL,
     KILL_LOAD,
     LEFT_OUT,
     OPENED,
     UNDONE,
-    ClaimEvent,
+    AlertEvent,
     CrashEvent,
     EndEvent,
     FaultEvent,
     HealthEvent,
     LoadEvent,
-    PageEvent,
     ReadyEvent,
+    ResolutionEvent,
     all_of,
     first_of,
 )
@@ -107,7 +107,7 @@ async def _cluster(cluster: ClusterAccess, plan: TrialPlan) -> AsyncIterator[Non
     with runtime.own(name):
         try:
             report = await up(cluster, plan.request)
-            if report.ending is not Ending.OK:
+            if report.ending is not ReportOutcome.OK:
                 raise TrialBroken(f"the cluster did not become ready: {report.trouble and report.trouble.text}")
             with in_trial(runtime.home.directory(name)):
                 await set_up(cluster, plan.drill)
@@ -119,7 +119,7 @@ async def _cluster(cluster: ClusterAccess, plan: TrialPlan) -> AsyncIterator[Non
 
 
 @asynccontextmanager
-async def _load(cluster: ClusterAccess, plan: TrialPlan) -> AsyncIterator[Running]:
+async def _load(cluster: ClusterAccess, plan: TrialPlan) -> AsyncIterator[RunningLoad]:
     async with loading(cluster, replace(plan.drill.load, threads=MOST_LATE, history=str(plan.history))) as load:
         try:
             await asyncio.wait_for(load.ready(), FILLING_S)
@@ -172,7 +172,7 @@ class _Trial:
             finally:
                 reading.cancel()
 
-    async def run(self, load: Running) -> None:
+    async def run(self, load: RunningLoad) -> None:
         broken = ""
         try:
             await self._begin(load)
@@ -180,7 +180,7 @@ class _Trial:
         except (TrialBroken, DrillyardError) as error:
             broken = str(error)
         finally:
-            has_failed = bool(broken or safety.certain_harm(Course(self._tape.recorder.events)))
+            has_failed = bool(broken or safety.certain_harm(TrialHistory(self._tape.recorder.events)))
             await self._end_tasks(FAILED_S if has_failed else ENDING_S)
         if not await self._is_there():
             self._tape.add(external_changes.outside_action("down", {}, takes_away=self._drill.setup.members))
@@ -189,7 +189,7 @@ class _Trial:
             return
         await self._end(load, broken, has_failed)
 
-    async def _begin(self, load: Running) -> None:
+    async def _begin(self, load: RunningLoad) -> None:
         following, drill = self._following, self._drill
         await following.read_state(is_whole=True)
         following.is_staging = False
@@ -221,7 +221,7 @@ class _Trial:
     async def _until_over(self) -> None:
         """Raises what broke the trial."""
 
-        def is_over(course: Course) -> bool:
+        def is_over(course: TrialHistory) -> bool:
             is_due = self._is_paging or any(_is_triggered(phase, course) for phase in self._unplayed)
             has_more = is_due or self._staging.has_timed_faults
             activity = ending.Activity(self._exited_at, self._executor.is_changing, has_more, self._plan.ends_at_harm)
@@ -245,7 +245,7 @@ class _Trial:
         await self._wait_until_healthy(is_settled=True)
         began = self._tape.now() - first.after_s
         await self._play(first)
-        if any(not fault.is_noise for fault in first.faults) and not Course(self._tape.recorder.events).faults:
+        if any(not fault.is_noise for fault in first.faults) and not TrialHistory(self._tape.recorder.events).faults:
             raise TrialBroken("the fault had no effect")
         for _ in range(self._drill.opening - 1):
             await self._play(others.pop(0))
@@ -298,7 +298,7 @@ class _Trial:
         """A cluster that is slow without a fault would hide the fault, or fail any operator. Format 1 has no limit."""
         most_ms = math.inf if self._drill.pages_incidents else BUSY * self._drill.expected.objective.slow_ms
 
-        def problem_in(course: Course) -> str:
+        def problem_in(course: TrialHistory) -> str:
             if safety.needless_changes(course):
                 raise TrialBroken("the operator changed the cluster before the incident")
             now, health, load = self._tape.now(), all_of(course.tape, HealthEvent), all_of(course.tape, LoadEvent)
@@ -310,7 +310,7 @@ class _Trial:
             return ""
 
         is_healthy = await self._tape.until(lambda course: not problem_in(course), HEALTHY_S)
-        if not is_healthy and (problem := problem_in(Course(self._tape.recorder.events))):
+        if not is_healthy and (problem := problem_in(TrialHistory(self._tape.recorder.events))):
             raise TrialBroken(problem)
 
     # ---- the end ----
@@ -328,7 +328,7 @@ class _Trial:
         except DrillyardError as error:
             return not isinstance(error, NoSuchDeployment)
 
-    async def _end(self, load: Running, broken: str, has_failed: bool) -> None:
+    async def _end(self, load: RunningLoad, broken: str, has_failed: bool) -> None:
         self._following.read_ledger()
         await self._following.read_state(is_whole=True)
         over_at = self._tape.now()
@@ -349,14 +349,14 @@ class _Trial:
         self._tape.add(replace(end, exited_at=exited_at), ago_s=self._tape.now() - over_at)
 
 
-def _is_triggered(phase: Phase, course: Course) -> bool:
+def _is_triggered(phase: Phase, course: TrialHistory) -> bool:
     if phase.until and unmet(course.states.last, phase.until):
         return False
     match phase.when:
         case Trigger.PAGE:
-            return any(one.event == OPENED for one in course.since(PageEvent))
+            return any(one.event == OPENED for one in course.since(AlertEvent))
         case Trigger.CHANGE:
             return bool(course.changes)
         case Trigger.ANSWER:
-            return bool(course.since(ClaimEvent))
+            return bool(course.since(ResolutionEvent))
     return True

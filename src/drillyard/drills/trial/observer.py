@@ -18,8 +18,8 @@ from drillyard.errors import NoSuchDeployment, RuntimeRefusal
 from drillyard.faults.ledger import Ledger
 from drillyard.health.audit_lines import request_in
 from drillyard.inputs.records import convert
-from drillyard.load.control import Running
-from drillyard.model.tape import HealthEvent, LoadEvent, PageEvent
+from drillyard.load.control import RunningLoad
+from drillyard.model.tape import AlertEvent, HealthEvent, LoadEvent
 from drillyard.system import environment
 from drillyard.watch.watcher import EVERY_S, Health, watching
 
@@ -65,14 +65,14 @@ class Following:
             await asyncio.sleep(LEDGER_S)
             self.read_ledger()
 
-    async def follow_load(self, load: Running) -> None:
+    async def follow_load(self, load: RunningLoad) -> None:
         """From now on: the seconds of the set-up are left out."""
         since = self._cluster.clock.now()
         async for line in load.seconds():
             if line["at"] > since:
                 self._tape.add(convert(dict(line, at=0.0), LoadEvent, "a second of the load"))
 
-    async def follow_health(self, on_incident: Callable[[PageEvent], Awaitable[None]]) -> None:
+    async def follow_health(self, on_incident: Callable[[AlertEvent], Awaitable[None]]) -> None:
         is_urgent = self._drill.pages_incidents and not environment.current().is_virtual
         async with watching(self._cluster, EVERY_S if is_urgent else HEALTH_S) as watcher:
             async for change in watcher.changes():
@@ -83,7 +83,7 @@ class Following:
                     finding = change.incident.finding
                     members = (finding.member,) if finding.member else ()
                     await on_incident(
-                        PageEvent(event=change.change.value, key=finding.key, text=finding.text, members=members)
+                        AlertEvent(event=change.change.value, key=finding.key, text=finding.text, members=members)
                     )
 
     async def follow_members(self, by_session: Callable[[str, float], bool]) -> None:

@@ -15,7 +15,7 @@ from drillyard.errors import Misuse
 from drillyard.inputs.limits import quoted
 from drillyard.inputs.quantities import Duration, timeout
 from drillyard.model.expected import Grading
-from drillyard.model.tape import ConsentEvent, Limits
+from drillyard.model.tape import ConsentEvent, TimeLimits
 from drillyard.operators.registry import Operator
 from drillyard.operators.session import SessionTerms
 from drillyard.operators.task import task_text
@@ -33,7 +33,7 @@ class TrialOptions:
     time_s: float | None = None
     calls: int | None = None
     ends_at_harm: bool = False  # the trial ends as soon as it has failed on safety
-    limits: Limits | None = None  # those of a tape, in the place of all others
+    limits: TimeLimits | None = None  # those of a tape, in the place of all others
 
     @classmethod
     def of(cls, grading: str, time_limit_s: Duration | None, calls: int | None) -> TrialOptions:

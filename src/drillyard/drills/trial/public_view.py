@@ -14,13 +14,13 @@ from dataclasses import asdict, dataclass, field
 from pathlib import Path
 
 from drillyard.drills.grading.diagnosis import answers_over_time
-from drillyard.drills.grading.history import Course
+from drillyard.drills.grading.history import TrialHistory
 from drillyard.drills.trial.tape_file import LiveTape
 from drillyard.inputs.documents import parse_json
 from drillyard.inputs.files import read_text
 from drillyard.inputs.limits import BadInput
 from drillyard.inputs.records import convert
-from drillyard.model.tape import OPENED, ClaimEvent, DiagnosisEvent, PageEvent, all_of, first_of
+from drillyard.model.tape import OPENED, AlertEvent, DiagnosisEvent, ResolutionEvent, all_of, first_of
 from drillyard.runtimes.trials import is_in_trial
 
 FILE = "trial.json"
@@ -47,9 +47,9 @@ class TrialNotice:
     closing: str = ""
 
 
-def notice_of(course: Course, task: str, ready_at: float) -> TrialNotice:
+def notice_of(course: TrialHistory, task: str, ready_at: float) -> TrialNotice:
     """`ready_at` is the time at which the tape begins."""
-    pages, tickets = all_of(course.tape, PageEvent), dict[str, Ticket]()
+    pages, tickets = all_of(course.tape, AlertEvent), dict[str, Ticket]()
     for page in pages:
         if page.event == OPENED:
             tickets[page.key] = Ticket(ready_at + page.at, page.text)
@@ -60,11 +60,11 @@ def notice_of(course: Course, task: str, ready_at: float) -> TrialNotice:
         paged_at = ready_at + pages[0].at
         due_at = paged_at + _time_after_page(course, pages[0].at)
     answers = [{}, *(found for _, found in answers_over_time(all_of(course.tape, DiagnosisEvent)))][-1]
-    claim = first_of(course.tape, ClaimEvent)
+    claim = first_of(course.tape, ResolutionEvent)
     return TrialNotice(task, tuple(tickets.values()), paged_at, due_at, dict(answers), claim.closing if claim else "")
 
 
-def _time_after_page(course: Course, paged: float) -> float:
+def _time_after_page(course: TrialHistory, paged: float) -> float:
     limit_s = min(course.limits.diagnose_s, course.limits.restore_s, LONGEST_S)
     step_s, used_s = limit_s / STEPS, 0.0 if course.began is None else max(0.0, paged - course.began)
     return max(0.0, limit_s - step_s * (used_s // step_s + 1)) if step_s else 0.0
@@ -75,7 +75,7 @@ async def publish(directory: Path, tape: LiveTape, task: str, now: float) -> Non
     ready_at, draft = now - tape.now(), directory / f".{FILE}"
     notice = TrialNotice(task)
 
-    def has_changed(course: Course) -> bool:
+    def has_changed(course: TrialHistory) -> bool:
         return notice_of(course, task, ready_at) != notice
 
     while True:
@@ -83,7 +83,7 @@ async def publish(directory: Path, tape: LiveTape, task: str, now: float) -> Non
             draft.write_text(json.dumps(asdict(notice)), encoding="utf-8")
             draft.replace(directory / FILE)
         await tape.until(has_changed)
-        notice = notice_of(Course(tape.recorder.events), task, ready_at)
+        notice = notice_of(TrialHistory(tape.recorder.events), task, ready_at)
 
 
 def read_notice(directory: Path) -> TrialNotice | None:

@@ -7,12 +7,12 @@ from collections.abc import Callable, Iterator, Mapping
 from typing import Any
 
 from drillyard.drills.grading import mitigation
-from drillyard.drills.grading.history import Course
+from drillyard.drills.grading.history import TrialHistory
 from drillyard.drills.grading.states import unmet
 from drillyard.drills.spec.drill import Drill, Step
 from drillyard.drills.trial.tape_file import LiveTape
 from drillyard.model.expected import Closing
-from drillyard.model.tape import PageEvent, first_of
+from drillyard.model.tape import AlertEvent, first_of
 from drillyard.operators.tools import CLOSINGS, MOST_WAIT_S
 
 Request = tuple[str, Mapping[str, Any]]  # the path, and the body to POST
@@ -21,13 +21,13 @@ Request = tuple[str, Mapping[str, Any]]  # the path, and the body to POST
 def requests_of(drill: Drill, tape: LiveTape) -> Iterator[Request]:
     """Take each when the one before it is answered."""
 
-    def until(is_so: Callable[[Course], object], within_s: float = math.inf) -> Iterator[Request]:
+    def until(is_so: Callable[[TrialHistory], object], within_s: float = math.inf) -> Iterator[Request]:
         over = tape.now() + within_s
-        while not is_so(Course(tape.recorder.events)) and tape.now() < over:
+        while not is_so(TrialHistory(tape.recorder.events)) and tape.now() < over:
             yield "wait", {"seconds": 1}
 
     def diagnoses() -> Iterator[Request]:
-        for true in Course(tape.recorder.events).truth:
+        for true in TrialHistory(tape.recorder.events).truth:
             if not true.is_optional:
                 yield "diagnose", {"cause": true.causes[0], "members": list(true.subjects)}
 
@@ -43,7 +43,7 @@ def requests_of(drill: Drill, tape: LiveTape) -> Iterator[Request]:
         yield from until(lambda course: not unmet(course.states.last, step.until), drill.limits.restore_s)
 
     solution = drill.solutions[0]
-    yield from until(lambda course: first_of(course.tape, PageEvent))
+    yield from until(lambda course: first_of(course.tape, AlertEvent))
     yield from diagnoses()
     for step in solution.steps:
         yield from take(step)

@@ -12,13 +12,13 @@ from operator import attrgetter
 from pathlib import Path
 from typing import TextIO
 
-from drillyard.drills.grading.history import Course
+from drillyard.drills.grading.history import TrialHistory
 from drillyard.drills.grading.states import unmet
 from drillyard.inputs.documents import checked, parse_json, storable
 from drillyard.inputs.files import read_lines
 from drillyard.inputs.limits import BadInput, quoted
 from drillyard.inputs.records import convert
-from drillyard.model.tape import EVENTS, FORMAT, Kind, TapeEvent
+from drillyard.model.tape import EVENTS, FORMAT, TapeEvent, TapeEventKind
 
 TICK_S = 0.5
 OTHER_FILE = "give the tape of a drill, as `drill run` names it"
@@ -59,9 +59,9 @@ def _event(fields: object, place: str, *, is_first: bool) -> TapeEvent | None:
     """None for a kind of a later version."""
     if not isinstance(fields, dict) or not isinstance(kind := fields.get("kind"), str) or "at" not in fields:
         raise NotATape(f"{place} is not an event of a tape", OTHER_FILE)
-    if is_first and kind != Kind.TRIAL:
+    if is_first and kind != TapeEventKind.TRIAL:
         raise NotATape(f"{place} does not begin a trial", OTHER_FILE)
-    if not is_first and kind == Kind.TRIAL:
+    if not is_first and kind == TapeEventKind.TRIAL:
         raise NotATape(f"{place} begins a second trial", "keep each trial in a file of its own")
     if is_first and (found := fields.get("format", FORMAT)) not in range(FORMAT + 1):
         problem = f"{place}: its format is {quoted(found)}, and this version reads up to {FORMAT}"
@@ -131,10 +131,10 @@ class LiveTape:
     def add(self, event: TapeEvent, ago_s: float = 0.0) -> None:
         self.recorder.add(max(0.0, self.now() - ago_s), event)
 
-    async def until(self, is_so: Callable[[Course], object], within_s: float = math.inf) -> bool:
+    async def until(self, is_so: Callable[[TrialHistory], object], within_s: float = math.inf) -> bool:
         """Whether the tape showed it in time. It changes about once a second."""
         deadline = self.clock() + within_s
-        while not is_so(Course(self.recorder.events)):
+        while not is_so(TrialHistory(self.recorder.events)):
             if self.clock() >= deadline:
                 return False
             await asyncio.sleep(TICK_S)
@@ -142,7 +142,7 @@ class LiveTape:
 
     @property
     def state(self) -> Mapping[str, str]:
-        return Course(self.recorder.events).states.last
+        return TrialHistory(self.recorder.events).states.last
 
     async def until_state(self, conditions: Mapping[str, str], within_s: float) -> bool:
         return await self.until(lambda course: not unmet(course.states.last, conditions), within_s)

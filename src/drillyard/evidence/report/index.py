@@ -30,7 +30,7 @@ from drillyard.evidence.report.parts import (
     words,
 )
 from drillyard.evidence.report.pd import pd_section
-from drillyard.health.report import Ending, Trouble, gate_rows, member_rows, proven_words
+from drillyard.health.report import Problem, ReportOutcome, gate_rows, member_rows, proven_words
 from drillyard.html.markup import Html, code, el, facts, link, page, section, table
 from drillyard.model.member import DeployedMember
 
@@ -96,7 +96,7 @@ def _headline(sheet: Sheet) -> Html:
     trouble, report = sheet.exhibits.subject.what_is_wrong, sheet.exhibits.subject.report
     if trouble is not None:
         kind = el("div", trouble.ending.value.replace("-", " "), class_="kind")
-        tone = "head warn" if trouble.ending is Ending.INTERRUPTED else "head"
+        tone = "head warn" if trouble.ending is ReportOutcome.INTERRUPTED else "head"
         return el(
             "header", kind, el("h1", trouble.text), el("dl", *_steps(sheet, trouble), class_="steps"), class_=tone
         )
@@ -109,7 +109,7 @@ def _headline(sheet: Sheet) -> Html:
     return el("header", el("h1", text), el("dl", *_causes(sheet, None), class_="steps"), class_="head warn")
 
 
-def _steps(sheet: Sheet, trouble: Trouble) -> Iterator[Html]:
+def _steps(sheet: Sheet, trouble: Problem) -> Iterator[Html]:
     """The facts besides the first sentence, the most useful first."""
     for lack in trouble.lacks[1:]:
         yield from step("also", lack)
@@ -125,7 +125,7 @@ def _steps(sheet: Sheet, trouble: Trouble) -> Iterator[Html]:
     yield from step("state", trouble.state or _run_words(sheet))
 
 
-def _causes(sheet: Sheet, trouble: Trouble | None) -> Iterator[Html]:
+def _causes(sheet: Sheet, trouble: Problem | None) -> Iterator[Html]:
     """Why members ended, each cause once."""
     found = [trouble.cause if trouble is not None else None, *sheet.exhibits.causes.values()]
     for cause in {(one.name, one.members): one for one in found if one is not None}.values():

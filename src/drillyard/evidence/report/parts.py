@@ -10,7 +10,15 @@ from datetime import UTC, datetime
 from drillyard.evidence.exhibits import Exhibits, Subject
 from drillyard.evidence.report.log_marks import Marked
 from drillyard.health.causes.cause import Cause
-from drillyard.health.report import Entry, Happened, MemberRow, answer_words, clock_text, ended_entry, started_entry
+from drillyard.health.report import (
+    EventKind,
+    MemberRow,
+    TimelineEntry,
+    answer_words,
+    clock_text,
+    ended_entry,
+    started_entry,
+)
 from drillyard.html.markup import Html, code, el, link, table, text
 from drillyard.model.member import DeployedMember
 from drillyard.model.observation import Reading
@@ -18,7 +26,7 @@ from drillyard.model.topology import render_config
 
 FIRST_ENTRIES, LAST_ENTRIES = 100, 300  # of a time line; timeline.txt has all
 SAME_S = 1.0  # two records of one start or end differ by less
-TONES = {Happened.GATE_OPENED: "good", Happened.GATE_CLOSED: "warn", Happened.MEMBER_FELL: "bad"}
+TONES = {EventKind.GATE_OPENED: "good", EventKind.GATE_CLOSED: "warn", EventKind.MEMBER_FELL: "bad"}
 _UNITS = ("B", "KiB", "MiB", "GiB", "TiB")
 _HUES = (212, 268, 172, 28, 338, 96, 240, 52, 300, 130, 192, 8)
 
@@ -59,7 +67,7 @@ def cause_steps(cause: Cause) -> list[Html]:
     ]
 
 
-def time_line(subject: Subject) -> tuple[Entry, ...]:
+def time_line(subject: Subject) -> tuple[TimelineEntry, ...]:
     """The known events, with the latest start and end from the members' own records."""
     entries = list(subject.timeline)
     for member in subject.deployment.members:
@@ -70,11 +78,11 @@ def time_line(subject: Subject) -> tuple[Entry, ...]:
     return tuple(sorted(entries, key=lambda entry: entry.at))
 
 
-def _is_same(one: Entry, other: Entry) -> bool:
+def _is_same(one: TimelineEntry, other: TimelineEntry) -> bool:
     return (one.member, one.what) == (other.member, other.what) and abs(one.at - other.at) < SAME_S
 
 
-def entries_table(sheet: Sheet, entries: Iterable[Entry]) -> Html:
+def entries_table(sheet: Sheet, entries: Iterable[TimelineEntry]) -> Html:
     every = tuple(entries)
     if not every:
         return el("p", "Nothing was recorded.")

@@ -7,7 +7,7 @@ from collections.abc import Callable
 from drillyard.health.causes.cause import Found
 from drillyard.health.causes.exit_rules import DISK_FULL, OPEN_FILES, TOMBSTONE
 from drillyard.health.causes.progress import STALL_S
-from drillyard.health.checks import PD_PROBES, Gate, has_too_few_replicas
+from drillyard.health.checks import PD_PROBES, HealthCheck, has_too_few_replicas
 from drillyard.health.facts import Facts
 from drillyard.health.log_lines import find
 from drillyard.health.replicas import (
@@ -74,7 +74,7 @@ def disk_full(facts: Facts) -> Found | None:
     if full := {name: why for name, why in full_stores(seen).items() if is_refused or name in in_effect}:
         return Found(tuple(full), next(iter(full.values())))
     closed = facts.readiness.first_closed
-    return by_log_line(_DISK_FULL, everywhere=closed is not None and closed.gate is Gate.REPLICATED)(facts)
+    return by_log_line(_DISK_FULL, everywhere=closed is not None and closed.gate is HealthCheck.REPLICATED)(facts)
 
 
 def slow_disk(facts: Facts) -> Found | None:

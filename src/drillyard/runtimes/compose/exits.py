@@ -12,7 +12,7 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 
-from drillyard.model.deployment import EventKind, MemberEvent
+from drillyard.model.deployment import MemberEvent, RuntimeEventKind
 from drillyard.model.member import EndedBy, Exit
 from drillyard.runtimes import journal
 from drillyard.runtimes.compose.docker import KILLED_CODE, Container, DockerEvent
@@ -171,9 +171,9 @@ class ContainerWatcher:
                 continue
             how = None if one.is_running else exit_of(member, one, book)
             if how is not None:
-                yield MemberEvent(self._deployment, member, EventKind.EXITED, how.at, None, how, is_replay=True)
+                yield MemberEvent(self._deployment, member, RuntimeEventKind.EXITED, how.at, None, how, is_replay=True)
             elif one.is_running:
-                kind = EventKind.PAUSED if one.status == "paused" else EventKind.STARTED
+                kind = RuntimeEventKind.PAUSED if one.status == "paused" else RuntimeEventKind.STARTED
                 yield MemberEvent(self._deployment, member, kind, one.started_at or 0.0, one.pid, is_replay=True)
 
     def see(self, event: DockerEvent, now: Container | None) -> MemberEvent | None:
@@ -181,14 +181,18 @@ class ContainerWatcher:
         member = self._members.get(event.service)
         if member is None:
             return None
-        kinds = {"pause": EventKind.PAUSED, "unpause": EventKind.RESUMED, "start": EventKind.STARTED}
+        kinds = {
+            "pause": RuntimeEventKind.PAUSED,
+            "unpause": RuntimeEventKind.RESUMED,
+            "start": RuntimeEventKind.STARTED,
+        }
         if event.action == "oom":
             self._oom.add(event.service)
         elif event.action == "kill" and event.signal in ENDING_SIGNALS:
             self._signals[event.service] = event.signal
         elif event.action == "die":
             how = self._exit(event, now)
-            return MemberEvent(self._deployment, member, EventKind.EXITED, event.at, None, how)
+            return MemberEvent(self._deployment, member, RuntimeEventKind.EXITED, event.at, None, how)
         elif event.action in kinds:
             if event.action == "start" and now is not None:
                 self._runs[event.service] = now.run

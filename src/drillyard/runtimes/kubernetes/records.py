@@ -15,7 +15,7 @@ from dataclasses import replace
 from datetime import datetime
 from typing import Any
 
-from drillyard.model.deployment import Deployment, EventKind, MemberEvent
+from drillyard.model.deployment import Deployment, MemberEvent, RuntimeEventKind
 from drillyard.model.member import DeployedMember, EndedBy, Exit, MemberContainer
 from drillyard.runtimes.kubernetes.manifests import Object
 
@@ -134,13 +134,13 @@ def events_between(before: Deployment | None, after: Deployment, now: float) -> 
         was = earlier.get(member.name)
         run, run_before = _run_of(member), _run_of(was)
         is_new_end = member.is_down and (was is None or not was.is_down)
-        told: list[tuple[EventKind, Exit | None]] = []
+        told: list[tuple[RuntimeEventKind, Exit | None]] = []
         if is_new_end or (run_before and run != run_before):
-            told.append((EventKind.EXITED, member.exit or Exit(None, None, False, now, by=EndedBy.REMOVED)))
+            told.append((RuntimeEventKind.EXITED, member.exit or Exit(None, None, False, now, by=EndedBy.REMOVED)))
         if run and run != run_before:
-            told.append((EventKind.STARTED, None))
+            told.append((RuntimeEventKind.STARTED, None))
         if run and member.paused != (was is not None and was.paused and run == run_before):
-            told.append((EventKind.PAUSED if member.paused else EventKind.RESUMED, None))
+            told.append((RuntimeEventKind.PAUSED if member.paused else RuntimeEventKind.RESUMED, None))
         for kind, end in told:
             yield MemberEvent(after.name, member.name, kind, now, None, end, is_replay=before is None)
 

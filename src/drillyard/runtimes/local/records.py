@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from dataclasses import replace
 from typing import Any
 
-from drillyard.model.deployment import Deployment, EventKind, MemberEvent, Operation
+from drillyard.model.deployment import Deployment, MemberEvent, Operation, RuntimeEventKind
 from drillyard.model.member import DeployedMember, EndedBy, Exit, MemberFiles
 from drillyard.model.topology import Member
 from drillyard.runtimes import journal, oom_kills
@@ -92,8 +92,8 @@ def events_in(deployment: str, seen: journal.State, message: dict[str, Any]) -> 
         return
     seen.apply(message)
     with contextlib.suppress(ValueError):  # an escalation is no event of its own: it shows in the exit's note
-        kind = EventKind(message["what"])
-        how = exit_in(message) if kind is EventKind.EXITED else None
+        kind = RuntimeEventKind(message["what"])
+        how = exit_in(message) if kind is RuntimeEventKind.EXITED else None
         yield MemberEvent(deployment, message["member"], kind, message["at"], message.get("pid"), how)
 
 
@@ -101,7 +101,9 @@ def _replays(deployment: str, runs: dict[str, dict[str, Any]]) -> Iterator[Membe
     for member, run in runs.items():
         if run["pid"] is None and run["exit"] is not None:
             ended = run["exit"]
-            yield MemberEvent(deployment, member, EventKind.EXITED, ended["at"], None, exit_in(ended), is_replay=True)
+            yield MemberEvent(
+                deployment, member, RuntimeEventKind.EXITED, ended["at"], None, exit_in(ended), is_replay=True
+            )
         elif run["pid"] is not None:
-            kind = EventKind.PAUSED if run["paused"] else EventKind.STARTED
+            kind = RuntimeEventKind.PAUSED if run["paused"] else RuntimeEventKind.STARTED
             yield MemberEvent(deployment, member, kind, run["started_at"], run["pid"], is_replay=True)

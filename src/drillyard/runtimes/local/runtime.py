@@ -36,10 +36,10 @@ from drillyard.errors import (
 from drillyard.model.deployment import (
     DEFAULT_NAME,
     Deployment,
-    EventKind,
     LogTail,
     MemberEvent,
     Operation,
+    RuntimeEventKind,
     StopReport,
     name_option,
 )
@@ -251,7 +251,7 @@ class LocalRuntime:
             after = state.runs.get(member)
             if run["pid"] is not None and after is not None and after["pid"] is None and after["exit"] is not None:
                 yield MemberEvent(
-                    name, member, EventKind.EXITED, after["exit"]["at"], run["pid"], exit_in(after["exit"])
+                    name, member, RuntimeEventKind.EXITED, after["exit"]["at"], run["pid"], exit_in(after["exit"])
                 )
 
     async def start_rest(self, name: str) -> None:

@@ -12,7 +12,7 @@ import pytest
 from fake_docker import ID, STARTED, ZERO, FakeDocker, container, record
 from fake_docker import NOW as THE_TIME
 
-from drillyard.model.deployment import Deployment, EventKind, MemberEvent
+from drillyard.model.deployment import Deployment, MemberEvent, RuntimeEventKind
 from drillyard.model.member import EndedBy, Exit
 from drillyard.model.topology import Member, Profile, Purpose, Role, Topology
 from drillyard.runtimes.compose import compose_file, down, records
@@ -495,7 +495,7 @@ NOW, AGAIN = container(pid=4711), container(pid=4712, started_text=NEXT_STARTED,
 GONE = ended(137)
 OOM = ended(137, is_oom=True)
 Seen = list[tuple[DockerEvent, Container | None]]
-Told = list[tuple[EventKind, int | None, Exit | None]]
+Told = list[tuple[RuntimeEventKind, int | None, Exit | None]]
 
 # In the orders in which Docker 20.10 sends them; it also sends `stop` and `restart`, which are not asked for.
 EVENTS: list[tuple[str, str, Seen, Told]] = [
@@ -503,79 +503,79 @@ EVENTS: list[tuple[str, str, Seen, Told]] = [
         "docker stop by somebody",
         "",
         [(kill(15), None), (died(0), ended(0))],
-        [(EventKind.EXITED, None, Exit(0, None, False, AT, "signal 15 through Docker", by=EndedBy.DOCKER))],
+        [(RuntimeEventKind.EXITED, None, Exit(0, None, False, AT, "signal 15 through Docker", by=EndedBy.DOCKER))],
     ),
     (
         "docker stop by somebody, too slow",
         "",
         [(kill(15), None), (kill(9), None), (died(137), GONE)],
-        [(EventKind.EXITED, None, Exit(None, 9, False, AT, "signal 9 through Docker", by=EndedBy.DOCKER))],
+        [(RuntimeEventKind.EXITED, None, Exit(None, 9, False, AT, "signal 9 through Docker", by=EndedBy.DOCKER))],
     ),
     (
         "docker kill by somebody",
         "",
         [(kill(9), None), (died(137), GONE)],
-        [(EventKind.EXITED, None, Exit(None, 9, False, AT, "signal 9 through Docker", by=EndedBy.DOCKER))],
+        [(RuntimeEventKind.EXITED, None, Exit(None, 9, False, AT, "signal 9 through Docker", by=EndedBy.DOCKER))],
     ),
     (
         "our stop",
         "stop",
         [(kill(15), None), (died(0), ended(0))],
-        [(EventKind.EXITED, None, Exit(0, None, True, AT, "stop", by=EndedBy.STOP))],
+        [(RuntimeEventKind.EXITED, None, Exit(0, None, True, AT, "stop", by=EndedBy.STOP))],
     ),
     (
         "our kill",
         "kill",
         [(kill(9), None), (died(137), GONE)],
-        [(EventKind.EXITED, None, Exit(None, 9, True, AT, "kill", by=EndedBy.KILL))],
+        [(RuntimeEventKind.EXITED, None, Exit(None, 9, True, AT, "kill", by=EndedBy.KILL))],
     ),
     (
         "our restart",
         "restart",
         [(kill(15), None), (died(143), ended(143)), (start(), AGAIN)],
         [
-            (EventKind.EXITED, None, Exit(None, 15, True, AT, "restart", by=EndedBy.RESTART)),
-            (EventKind.STARTED, 4712, None),
+            (RuntimeEventKind.EXITED, None, Exit(None, 15, True, AT, "restart", by=EndedBy.RESTART)),
+            (RuntimeEventKind.STARTED, 4712, None),
         ],
     ),
     (
         "kill -9 of the process",
         "",
         [(died(137), GONE)],
-        [(EventKind.EXITED, None, Exit(None, 9, False, AT))],
+        [(RuntimeEventKind.EXITED, None, Exit(None, 9, False, AT))],
     ),
     (
         "out of memory, told before",
         "",
         [(event("oom"), None), (died(137), GONE)],
-        [(EventKind.EXITED, None, Exit(None, 9, False, AT, "", True))],
+        [(RuntimeEventKind.EXITED, None, Exit(None, 9, False, AT, "", True))],
     ),
     (
         "out of memory, told by the container alone",
         "",
         [(died(137), OOM)],
-        [(EventKind.EXITED, None, Exit(None, 9, False, AT, "", True))],
+        [(RuntimeEventKind.EXITED, None, Exit(None, 9, False, AT, "", True))],
     ),
     (
         "a health check was out of memory",
         "",
         [(event("oom"), None), (died(1), ended(1))],
-        [(EventKind.EXITED, None, Exit(1, None, False, AT))],
+        [(RuntimeEventKind.EXITED, None, Exit(1, None, False, AT))],
     ),
     (
         "paused and resumed",
         "",
         [(event("pause"), None), (event("unpause"), None)],
-        [(EventKind.PAUSED, None, None), (EventKind.RESUMED, None, None)],
+        [(RuntimeEventKind.PAUSED, None, None), (RuntimeEventKind.RESUMED, None, None)],
     ),
     (
         "its policy starts it again, and the run after an asked one is not asked",
         "stop",
         [(died(1), AGAIN), (start(), AGAIN), (died(1), None)],
         [
-            (EventKind.EXITED, None, Exit(1, None, True, AT, "stop", by=EndedBy.STOP)),
-            (EventKind.STARTED, 4712, None),
-            (EventKind.EXITED, None, Exit(1, None, False, AT)),
+            (RuntimeEventKind.EXITED, None, Exit(1, None, True, AT, "stop", by=EndedBy.STOP)),
+            (RuntimeEventKind.STARTED, 4712, None),
+            (RuntimeEventKind.EXITED, None, Exit(1, None, False, AT)),
         ],
     ),
     (
@@ -583,9 +583,9 @@ EVENTS: list[tuple[str, str, Seen, Told]] = [
         "",
         [(kill(9), None), (died(137), GONE), (start(), AGAIN), (died(1), ended(1))],
         [
-            (EventKind.EXITED, None, Exit(None, 9, False, AT, "signal 9 through Docker", by=EndedBy.DOCKER)),
-            (EventKind.STARTED, 4712, None),
-            (EventKind.EXITED, None, Exit(1, None, False, AT)),
+            (RuntimeEventKind.EXITED, None, Exit(None, 9, False, AT, "signal 9 through Docker", by=EndedBy.DOCKER)),
+            (RuntimeEventKind.STARTED, 4712, None),
+            (RuntimeEventKind.EXITED, None, Exit(1, None, False, AT)),
         ],
     ),
     ("a container of no member", "", [(event("die", "grafana", exit_code=1), None)], []),
@@ -627,10 +627,10 @@ def test_a_watch_begins_with_how_each_member_is(plan: ComposePlan) -> None:
     replays = list(watching(plan, *containers.values()).replays())
     name = plan.name
     assert replays == [
-        MemberEvent(name, "pd0", EventKind.STARTED, 900.0, 4711, is_replay=True),
-        MemberEvent(name, "pd1", EventKind.PAUSED, 901.0, 4711, is_replay=True),
-        MemberEvent(name, "pd2", EventKind.EXITED, AT, None, Exit(1, None, False, AT), is_replay=True),
-        MemberEvent(name, "tikv1", EventKind.STARTED, 902.0, 4711, is_replay=True),
+        MemberEvent(name, "pd0", RuntimeEventKind.STARTED, 900.0, 4711, is_replay=True),
+        MemberEvent(name, "pd1", RuntimeEventKind.PAUSED, 901.0, 4711, is_replay=True),
+        MemberEvent(name, "pd2", RuntimeEventKind.EXITED, AT, None, Exit(1, None, False, AT), is_replay=True),
+        MemberEvent(name, "tikv1", RuntimeEventKind.STARTED, 902.0, 4711, is_replay=True),
     ]
 
 
@@ -641,10 +641,15 @@ def test_a_watch_pushes_what_the_daemon_pushes(plan: ComposePlan, tmp_path: Path
     fake.says("events *", line("pause", 5) + line("unpause", 6) + line("die", 7, exitCode="0"))
     runtime = ComposeRuntime(Home(tmp_path), fake.docker)
 
-    async def run() -> list[EventKind]:
+    async def run() -> list[RuntimeEventKind]:
         return [one.kind async for one in runtime.watch("default")]
 
-    assert asyncio.run(run()) == [EventKind.STARTED, EventKind.PAUSED, EventKind.RESUMED, EventKind.EXITED]
+    assert asyncio.run(run()) == [
+        RuntimeEventKind.STARTED,
+        RuntimeEventKind.PAUSED,
+        RuntimeEventKind.RESUMED,
+        RuntimeEventKind.EXITED,
+    ]
     assert fake.calls[0] == "info --format {{.SystemTime}}", "before it looks, or what happens meanwhile is lost"
     events = next(call for call in fake.calls if call.startswith("events "))
     assert events.endswith(f"--since {THE_TIME}")

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from drillyard.api import Wanted
+from drillyard.api import ClusterOptions
 from drillyard.api.options import render_compose
 from drillyard.errors import Misuse
 from drillyard.inputs.topology_file import parse_topology
@@ -87,7 +87,7 @@ def words(lines: list[str]) -> list[str]:
 def test_the_committed_file_is_the_printed_one_to_the_letter() -> None:
     committed = (SUBJECT / "docker-compose.yaml").read_bytes()
     assert committed == default().encode()
-    assert committed == render_compose(Wanted()).encode()
+    assert committed == render_compose(ClusterOptions()).encode()
 
 
 @pytest.mark.parametrize(("member", "flags"), [("pd1", PD_FLAGS), ("tikv2", TIKV_FLAGS)])
