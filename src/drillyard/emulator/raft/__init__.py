@@ -1,4 +1,8 @@
-"""The Raft core: pure, one for PD and for regions. `core` is the place to start reading; `types` is the vocabulary."""
+"""The Raft implementation that the emulated PD and the emulated TiKV regions share.
+
+This package does no I/O. Start reading at the `core` module. The `types` module defines the messages and other data
+types.
+"""
 
 from __future__ import annotations
 

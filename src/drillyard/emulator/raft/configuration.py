@@ -1,19 +1,16 @@
-"""Voters, majorities and membership changes.
+"""Quorum calculations and membership changes.
 
-A group decides by majorities because any two majorities of the same voters share a voter: whatever one majority has
-accepted, every later majority learns of. Membership changes threaten exactly this, since a majority of the old voters
-and a majority of the new ones may be strangers. There are two safe ways across:
+Raft is safe because any two majorities of the same voters overlap. A membership change can break this, because a
+majority of the old voters and a majority of the new voters may be disjoint. Two kinds of change are safe:
 
-- a *simple* change adds or removes one voter; majorities of sets that differ by one voter always meet;
-- a *joint* change moves to any other set of voters through a configuration in which both sets vote, and everything
-  (an election, a commit, a confirmed read) needs a majority of `voters` and a majority of `outgoing`. A second entry,
-  with no changes, leaves the joint configuration again.
+- A *simple* change adds or removes one voter. If two sets differ by one voter, their majorities always overlap.
+- A *joint* change moves to any other set of voters through a joint configuration, in which every election, commit and
+  read needs a majority of both `voters` and `outgoing`. A second, empty change leaves the joint configuration.
 
-Learners receive the log and do not vote. A voter that is demoted by a joint change still votes in `outgoing`, so it
-waits in `learners_next` and becomes a learner when the joint configuration is left.
+Learners receive the log but do not vote. A voter that a joint change demotes still votes in `outgoing`, so it is held
+in `learners_next` and becomes a learner when the group leaves the joint configuration.
 
-Everything here is arithmetic on values. When a configuration takes effect, and who may propose one, is decided by the
-core.
+These functions have no side effects. `Raft` decides when a change may be proposed and when it takes effect.
 """
 
 from __future__ import annotations
@@ -25,7 +22,7 @@ from drillyard.emulator.raft.types import ChangeKind, Configuration, Configurati
 
 
 class VoteResult(Enum):
-    """How an election stands."""
+    """The outcome of an election so far."""
 
     WON = "won"
     LOST = "lost"
@@ -33,12 +30,12 @@ class VoteResult(Enum):
 
 
 def electors(configuration: Configuration) -> frozenset[int]:
-    """Every node with a vote, in either half of a joint configuration."""
+    """Return all voters, including the outgoing voters of a joint configuration."""
     return configuration.voters | configuration.outgoing
 
 
 def members(configuration: Configuration) -> frozenset[int]:
-    """Every node that receives the log."""
+    """Return all nodes that receive the log: voters and learners."""
     return configuration.voters | configuration.outgoing | configuration.learners
 
 
@@ -47,7 +44,10 @@ def is_joint(configuration: Configuration) -> bool:
 
 
 def surviving(configuration: Configuration, failed: frozenset[int], node: int) -> Configuration:
-    """Who decides when `node` leads by force: the voters that have not failed, and the node, also as a learner."""
+    """Return the configuration that `node` uses for quorums as a force leader.
+
+    The `failed` voters are left out, and `node` counts as a voter even if it is a learner.
+    """
     if not failed:
         return configuration
     own = members(configuration) & {node}
@@ -56,10 +56,10 @@ def surviving(configuration: Configuration, failed: frozenset[int], node: int) -
 
 
 def agreed(configuration: Configuration, value_of: Callable[[int], int]) -> int:
-    """The highest value that a quorum has reached, when every voter `n` has reached `value_of(n)`.
+    """Return the highest value that a quorum has reached, where voter `n` has reached `value_of(n)`.
 
-    With match indices this is what may be committed; with the numbers of confirmed heartbeats, which reads may be
-    served. Nobody to vote agrees on nothing: 0.
+    For match indices, the result is the highest index that may be committed. For acknowledged read batches, it is the
+    latest batch that may be served. The result is 0 if there are no voters.
     """
     reached = _majority_value([value_of(node) for node in configuration.voters])
     if configuration.outgoing:
@@ -68,14 +68,14 @@ def agreed(configuration: Configuration, value_of: Callable[[int], int]) -> int:
 
 
 def has_quorum(configuration: Configuration, nodes: Container[int]) -> bool:
-    """Whether `nodes` hold a majority, in both halves of a joint configuration."""
+    """True if `nodes` include a majority of the voters. A joint configuration needs a majority in both halves."""
     return _has_majority(configuration.voters, nodes) and (
         not configuration.outgoing or _has_majority(configuration.outgoing, nodes)
     )
 
 
 def tally(configuration: Configuration, votes: Mapping[int, bool]) -> VoteResult:
-    """How an election stands: lost as soon as one half can no longer be won."""
+    """Count the votes. An election is lost as soon as a quorum is no longer possible."""
     granted = {node for node, vote in votes.items() if vote}
     if has_quorum(configuration, granted):
         return VoteResult.WON
@@ -84,7 +84,7 @@ def tally(configuration: Configuration, votes: Mapping[int, bool]) -> VoteResult
 
 
 def changed(configuration: Configuration, change: ConfigurationChange) -> Configuration:
-    """The configuration after `change`; ValueError says why a change makes no sense here."""
+    """Return the configuration that results from `change`, or raise ValueError if the change is invalid."""
     if not change.changes:
         return _leave_joint(configuration)
     if is_joint(configuration):
@@ -93,7 +93,7 @@ def changed(configuration: Configuration, change: ConfigurationChange) -> Config
         after = _with_changes(configuration, change.changes)
     else:
         if len({one.node for one in change.changes}) < len(change.changes):
-            raise ValueError("a joint change names a node twice")
+            raise ValueError("a joint change lists the same node twice")
         entered = Configuration(configuration.voters, configuration.learners, outgoing=configuration.voters)
         after = _with_changes(entered, change.changes)
     if not after.voters:
@@ -112,7 +112,7 @@ def _with_changes(configuration: Configuration, changes: tuple[MemberChange, ...
     learners_next: set[int] = set()
     for change in changes:
         if change.node <= 0:
-            raise ValueError(f"{change.node} is not a node: they are numbered from 1")
+            raise ValueError(f"{change.node} is not a node ID: nodes are numbered from 1")
         voters.discard(change.node)
         learners.discard(change.node)
         if change.kind is ChangeKind.ADD_VOTER:
@@ -123,7 +123,7 @@ def _with_changes(configuration: Configuration, changes: tuple[MemberChange, ...
 
 
 def _majority_value(values: list[int]) -> int:
-    """The highest value that more than half of `values` reach: in ascending order, the one with a majority after it."""
+    """Return the highest value that more than half of `values` reach or exceed. Sorts `values` in place."""
     if not values:
         return 0
     values.sort()

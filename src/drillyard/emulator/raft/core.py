@@ -1,38 +1,41 @@
-"""The Raft core of one node: who leads, what the log holds, and what the shell has to do next.
+"""The Raft state machine for one node: elections, log replication and the `Ready` interface.
 
-Raft keeps a log identical on several nodes. Time is cut into *terms*; each has at most one leader, because a node
-votes once a term and a leader needs a majority. The leader alone adds entries and copies them to the others; what a
-majority has on disk is *committed* and is applied by every node in the same order. A later leader has every committed
-entry, because a voter refuses candidates whose log is behind its own, and one of any majority of voters has the entry.
+Raft keeps a log identical on several nodes. Time is divided into *terms*. Each term has at most one leader, because a
+node votes once per term and a leader needs a majority. Only the leader appends entries and replicates them. An entry
+is *committed* once a majority has persisted it, and every node applies committed entries in the same order. A new
+leader has every committed entry, because voters reject candidates whose log is behind their own, and every majority
+includes a voter that has the entry.
 
-This class is a machine that is driven from outside: `tick` for time, `step` for a message, `propose` and its like for
-wishes. It never blocks, sends or writes; `ready` says what the shell has to do, in which order (see `Ready`).
+The I/O layer drives the state machine by calling `tick` as time passes, `step` for each incoming message, and methods
+such as `propose` for local requests. The state machine never blocks, sends or writes. Instead, `ready` returns the
+work that the I/O layer must do (see `Ready`).
 
-**What waits for the disk.** A node must not forget what it promised. Two kinds of message are promises: a granted vote
-("nobody else gets mine in this term") and an acknowledged append ("this survives a power cut"). They are *deferred*
-until the Ready that they belong to is durable. Everything else goes at once, even the leader's own appends, since
-its copy counts only when its disk has it. A candidate asks at once too, but does not win before its vote for itself
-is on its disk; otherwise it could lead a term twice, with different entries, after a power cut in between.
+**Durability.** Granted votes and append acknowledgements must survive a power cut, so these messages are *deferred*
+until their Ready is durable. All other messages are sent immediately. This includes the leader's appends, because the
+leader counts its own copy only after persisting it. A candidate also requests votes immediately, but cannot win until
+its vote for itself is durable. Otherwise a power cut could let it lead the same term twice, with different entries.
 
-**Elections.** A follower without a leader for a randomised timeout first asks whether it *would* be elected
-(pre-vote), which changes nobody's term; so a node that was cut off does not disturb the group when it returns. A node
-that had a message from its leader within the minimum timeout ignores candidates, unless the leader itself wanted the
-change (`forced`). In return a leader without answers from a quorum steps down.
+**Elections.** A follower that has no leader for a randomised timeout starts with a pre-vote. A pre-vote changes no
+node's term, so a partitioned node does not disrupt the group when it rejoins. A node that has heard from its leader
+within the minimum election timeout ignores candidates, except during a leader transfer (`forced`). In turn, a leader
+steps down when it gets no responses from a quorum.
 
-**Membership** takes effect when the shell applies the entry (`apply_change`). This is safe under three rules: a change
-is proposed only when the one before is applied, and a node does not campaign while it knows of a committed change that
-it has not applied, and every append sends the follower the commit index (so who holds a change knows that the one
-before is committed).
+**Membership.** A change takes effect when the I/O layer applies its entry (`apply_change`). Three rules make this
+safe. A change is proposed only after the previous change has been applied. A node does not campaign while it has a
+committed but unapplied change. Every append carries the commit index, so a node that holds a change knows that the
+previous change is committed.
 
-**Leases.** A node that confirms a round of reads promises to elect nobody else for `promise_ticks`, unless the leader
-itself wants the change. For a shorter time the shell, which has a clock, may let the leader answer reads without a
-round (`may_lease`). A node that starts may be bound by a promise that it has forgotten (`Restored.promised`).
+**Leases.** A node that acknowledges a read batch promises not to vote for another node for `promise_ticks`, except
+during a leader transfer. The I/O layer, which has a clock, may then let the leader serve reads locally for a shorter
+period than that (`may_lease`). A restarted node may still be bound by a promise from before the restart
+(`Restored.promised`).
 
-**Force.** When most voters are lost for good, the shell may name them (`set_failed`). This node then elects and commits
-by a majority of the others. That gives up Raft's promise: what only the lost nodes had is gone, even if it was
-committed. Reads still need the true quorum.
+**Force leader.** When a majority of voters is permanently lost, the I/O layer can mark them as failed (`set_failed`).
+This node then needs only a majority of the remaining voters to win elections and commit. This gives up Raft's safety
+guarantee: entries that only the failed nodes held are lost, even if they were committed. Reads still need a quorum of
+the full configuration.
 
-It does not: know the time, serve reads on followers, create or carry snapshots, or limit what is proposed.
+Clocks, follower reads, snapshot creation and transfer, and proposal limits are left to the I/O layer.
 """
 
 from __future__ import annotations
@@ -65,7 +68,10 @@ _FROM_LEADER = frozenset({MessageKind.APPEND, MessageKind.HEARTBEAT, MessageKind
 
 
 class Raft:
-    """One node of one group. `random_below(n)` gives a number in 0..n-1; it spreads the election timeouts."""
+    """One node of a Raft group.
+
+    `random_below(n)` must return a number in 0..n-1. It is used to randomise election timeouts.
+    """
 
     __slots__ = (
         "_aborted",
@@ -117,19 +123,19 @@ class Raft:
         self._random_below = random_below
         self._vote = state.vote
         self._votes: dict[int, bool] = {}
-        self._own_vote_in = 0  # the Ready that carried a candidate's vote for itself
+        self._own_vote_in = 0  # number of the Ready that persists this candidate's vote for itself
         self._leadership: Leadership | None = None
         self._elapsed = 0  # ticks since the leader's last message, or since the last election began
         self._timeout = 0
-        self._promised = restored.promised  # for so many ticks this node elects nobody but who leads now
+        self._promised = restored.promised  # ticks until this node may vote for a new leader
         self._draw_timeout()
         self._messages: list[Message] = []
         self._deferred: list[Message] = []
         self._reads: list[ReadState] = []
         self._aborted: list[bytes] = []
-        self._snapshot: SnapshotMeta | None = None  # to be handed to the shell
+        self._snapshot: SnapshotMeta | None = None  # to be returned in the next Ready
         self._installing: tuple[int, int] | None = None  # (Ready, index) of a snapshot that is not yet durable
-        self._given = self.applied  # the last entry handed out as committed
+        self._given = self.applied  # index of the last entry returned in `Ready.committed`
         self._number = restored.number
         self._written = state
         self._reported_role = self.role
@@ -147,7 +153,7 @@ class Raft:
             MessageKind.TIMEOUT_NOW: self._on_timeout_now,
         }
 
-    # ---- what the shell may read -------------------------------------------------------------------------------
+    # ---- state accessors ---------------------------------------------------------------------------------------
 
     @property
     def commit(self) -> int:
@@ -163,12 +169,12 @@ class Raft:
 
     @property
     def durable_index(self) -> int:
-        """The last entry that is on this node's disk."""
+        """The index of the last entry that this node has persisted."""
         return self._log.stable
 
     @property
     def vote(self) -> int:
-        """For whom this node voted in its term; 0 for nobody."""
+        """The candidate that this node voted for in the current term, or 0 if it has not voted."""
         return self._vote
 
     @property
@@ -181,34 +187,34 @@ class Raft:
 
     @property
     def hard_state(self) -> HardState:
-        """As it is now; it may not be durable yet."""
+        """The current term, vote and commit index, which may not be durable yet."""
         return HardState(self.term, self._vote, self._log.commit)
 
     @property
     def promised(self) -> int:
-        """For how many ticks this node elects nobody new."""
+        """The number of ticks until this node may vote for a new leader."""
         return self._promised
 
     @property
     def number(self) -> int:
-        """Of the last Ready."""
+        """The sequence number of the most recent Ready."""
         return self._number
 
     def term_at(self, index: int) -> int | None:
         return self._log.term_at(index)
 
     def entries(self, start: int, end: int) -> tuple[LogEntry, ...]:
-        """The entries `start`..`end`, both included, as far as the log has them."""
+        """Return the available entries from `start` to `end` inclusive, or no entries if `start` is compacted."""
         if start < self._log.first_index:
             return ()
         return self._log.slice(start, min(end, self._log.last_index), 1 << 62)
 
     @property
     def is_settled(self) -> bool:
-        """Whether nothing is left to do here until somebody wants something new.
+        """True if this node has no work to do until a new request arrives.
 
-        All that the log holds is committed, on this node's disk and applied; who leads is known. A leader moreover has
-        no read and no handover under way. How far the others are is not asked (see `progress`).
+        The leader must be known, and the whole log must be committed, persisted and applied. A leader must also have
+        no read or leader transfer in progress. Followers may still be lagging (see `progress`).
         """
         log = self._log
         return (
@@ -221,39 +227,47 @@ class Raft:
         )
 
     def progress(self) -> Mapping[int, Progress]:
-        """The leader's progress record of every member, itself included; empty on other nodes."""
+        """Return the replication progress of every member, including the leader. Empty unless this node leads."""
         return self._leadership.progress if self._leadership is not None else {}
 
     def snapshot_meta(self) -> SnapshotMeta:
-        """Where the state as applied so far stands; not to be asked between `apply_change` and `applied_to`."""
+        """Return the metadata for a snapshot of the applied state.
+
+        Do not call this between `apply_change` and `applied_to`.
+        """
         term = self._log.term_at(self.applied)
         if term is None:
             raise ProtocolBroken(f"entry {self.applied} is applied, but a newer snapshot is being installed")
         return SnapshotMeta(self.applied, term, self.configuration)
 
     def reconfigure(self, options: RaftOptions) -> None:
-        """Other timings and sizes from now on. A timeout that is running ends as it was drawn."""
+        """Replace the options. An election timeout that is already running keeps its length."""
         self._options = options
         if self._leadership is not None:
             self._leadership.reconfigure(options)
 
-    # ---- wishes of the shell -----------------------------------------------------------------------------------
+    # ---- requests from the I/O layer ---------------------------------------------------------------------------
 
     def campaign(self) -> None:
-        """Stand for election now instead of after the timeout."""
+        """Start an election without waiting for the election timeout."""
         if self.role is not RaftRole.LEADER and self._may_campaign() and not self._promised:
             self._seek_pre_votes()
 
     def set_failed(self, nodes: frozenset[int]) -> None:
-        """Step down, and campaign without these nodes; none ends that. A restart ends it too."""
+        """Step down and campaign as a force leader, excluding `nodes` from the quorum.
+
+        An empty set or a restart restores the normal quorum.
+        """
         self.failed = nodes
         self._follow(self.term, 0)
         self.campaign()
 
     def propose(self, data: bytes, *, is_urgent: bool = True) -> tuple[int, int]:
-        """Add an entry; it is committed when an entry with this (term, index) is given out, and lost if another is.
+        """Append an entry and return its (term, index).
 
-        What is not urgent is applied on the other nodes after the next append or heartbeat, not at once.
+        The proposal succeeded if `Ready.committed` later contains this term and index, and was lost if the index has
+        a different term. Unless `is_urgent` is set, followers learn of the commit only with the next append or
+        heartbeat.
         """
         entry = self._lead().propose(data, is_urgent=is_urgent)
         return entry.term, entry.index
@@ -263,60 +277,65 @@ class Raft:
         return entry.term, entry.index
 
     def apply_change(self, change: ConfigurationChange) -> Configuration:
-        """Let a committed change take effect. Not calling this for a committed change rejects it, on every node."""
+        """Apply a committed membership change. To reject the change instead, skip this call on every node."""
         try:
             self.configuration = changed(self.configuration, change)
-        except ValueError as reason:  # it was checked before it was proposed, against this very configuration
-            raise ProtocolBroken(f"a committed membership change does not fit: {reason}") from None
+        except ValueError as reason:  # the leader validated the change against this same configuration
+            raise ProtocolBroken(f"a committed membership change is invalid: {reason}") from None
         has_vote = self.node in electors(self._deciders())
         if self._leadership is not None:
             self._leadership.adopt(self.configuration)
             if not has_vote:
-                self._leadership.flush()  # the others learn that the change is committed, and elect one of them
+                self._leadership.flush()  # announce the commit so that the remaining voters elect a leader
                 self._follow(self.term, 0)
         elif not has_vote and self.role is not RaftRole.FOLLOWER:
             self._follow(self.term, 0)
         return self.configuration
 
     def read_index(self, context: bytes) -> None:
-        """Ask for a linearizable read; `context` comes back in `Ready.reads` or in `Ready.aborted_reads`."""
+        """Request a linearizable read. `context` is returned later in `Ready.reads` or `Ready.aborted_reads`."""
         self._lead().read(context)
 
     def announce(self, index: int) -> None:
-        """As a leader, notify all followers at once that the entries up to here are committed."""
+        """If this node leads, notify the followers as soon as the entries up to `index` are committed."""
         if self._leadership is not None:
             self._leadership.announce(index)
 
     @property
     def may_lease(self) -> bool:
-        """Whether the confirmation of a read round may count for later reads. Not after a handover has begun: the
-        other may ask for votes at any time, and gets them.
+        """True if this node leads and may serve reads under a lease.
+
+        A lease is unsafe once the leader has sent TIMEOUT_NOW, because the transfer target can then win an election
+        at any time.
         """
         return self._leadership is not None and not self._leadership.has_handed_over
 
     @property
     def is_reading(self) -> bool:
-        """Whether a round is under way; what is asked now has to wait for its end."""
+        """True if a read batch is in flight, so that new reads must wait for the next batch."""
         return self._leadership is not None and self._leadership.is_reading
 
     def transfer_leader(self, to: int) -> None:
-        """Hand leadership to `to`. Proposals are refused until it leads, or until an election timeout has passed."""
+        """Transfer leadership to node `to`.
+
+        Proposals are rejected until the transfer completes or an election timeout passes.
+        """
         self._lead().transfer(to)
 
     def report_unreachable(self, node: int) -> None:
-        """Something that was sent to `node` is known to be lost."""
+        """Report that a message to `node` was lost."""
         if self._leadership is not None:
             self._leadership.report_unreachable(node)
 
     def report_snapshot(self, node: int, ok: bool) -> None:
-        """Report that an announced snapshot has arrived at `node`, or will not. Each one must be reported."""
+        """Report whether a snapshot reached `node`. Must be called for every outgoing SNAPSHOT message."""
         if self._leadership is not None:
             self._leadership.report_snapshot(node, ok)
 
     def catch_up(self, entries: tuple[LogEntry, ...]) -> None:
-        """Take entries that the group has decided, from who knows them, instead of from this group's leader.
+        """Append and commit already committed entries that were obtained from a source other than the leader.
 
-        The log has to agree with them up to the first.
+        The local log must match the group's log up to the first of these entries.
         """
         log = self._log
         fresh = tuple(entry for entry in entries if entry.index > log.commit)
@@ -324,13 +343,13 @@ class Raft:
             return
         before = fresh[0].index - 1
         if not log.accept(before, log.term_at(before) or 0, fresh):
-            raise ProtocolBroken(f"decided entries begin at {before + 1}, but this log ends at {log.last_index}")
+            raise ProtocolBroken(f"committed entries begin at {before + 1}, but this log ends at {log.last_index}")
         log.commit_to(fresh[-1].index)
 
     def compact(self, index: int) -> None:
-        """Forget the entries up to `index`. Whoever needs them still will get a snapshot."""
+        """Discard the entries up to `index`. Followers that still need them will receive a snapshot."""
         if index > self.applied:
-            raise ValueError(f"entry {index} is not applied yet: only {self.applied} are")
+            raise ValueError(f"entry {index} is not applied yet: the applied index is {self.applied}")
         self._log.compact(index)
 
     def _lead(self) -> Leadership:
@@ -358,13 +377,13 @@ class Raft:
 
     @property
     def is_impatient(self) -> bool:
-        """Whether the next tick ends this node's wait for a leader."""
+        """True if the election timeout expires on the next tick."""
         return self._leadership is None and self._elapsed + 1 >= self._timeout and self._promised <= 1
 
     def resume(self, silence: int) -> None:
-        """Time stood still here, and the leader's last message came `silence` ticks ago.
+        """Resume after a period without ticks. `silence` is the number of ticks since the leader's last message.
 
-        A leader sends heartbeats at once, and has a full election timeout to reach a quorum.
+        A leader sends heartbeats immediately and gets a full election timeout to reach a quorum.
         """
         if self._leadership is not None:
             self._leadership.resume()
@@ -372,17 +391,17 @@ class Raft:
             self._elapsed = max(self._elapsed, silence)
 
     def age_promise(self, ticks: int) -> None:
-        """So many ticks have certainly passed without a call of `tick`."""
+        """Shorten the lease promise by `ticks`, which are known to have elapsed without calls to `tick`."""
         self._promised = max(0, self._promised - ticks)
 
     def suspect_leader(self, patience: int) -> None:
-        """Somebody knows that the leader is gone: vote for others from now on, and campaign in `patience` ticks."""
+        """Treat the leader as dead: accept vote requests from now on, and campaign after `patience` ticks."""
         if self.role is RaftRole.FOLLOWER:
             self._elapsed = max(self._elapsed, self._options.election_ticks)
             self._timeout = self._elapsed + max(1, patience)
 
     def _draw_timeout(self) -> None:
-        """Different timeouts on different nodes: so one asks first, instead of all splitting the vote."""
+        """Pick a random election timeout, which makes split votes unlikely."""
         self._timeout = self._options.election_ticks + self._random_below(self._options.election_ticks)
 
     # ---- roles -------------------------------------------------------------------------------------------------
@@ -413,7 +432,7 @@ class Raft:
         return surviving(self.configuration, self.failed, self.node)
 
     def _may_campaign(self) -> bool:
-        """Only a voter may, and only one that has applied every change of which it knows that it is committed."""
+        """True if this node is a voter with no pending snapshot and no committed but unapplied membership change."""
         return (
             self.node in electors(self._deciders())
             and self._snapshot is None
@@ -422,9 +441,9 @@ class Raft:
         )
 
     def _seek_pre_votes(self) -> None:
-        """Ask who would vote for this node in the next term, without beginning it."""
+        """Start a pre-vote for the next term, without incrementing the current term."""
         self._report(ElectionStep.STARTED)
-        if self.failed:  # there is no leader to disturb, and a rival that cannot win must not go first
+        if self.failed:  # a force leader skips the pre-vote, where a rival that cannot win might take precedence
             self._seek_votes(forced=False)
             return
         self._stand(RaftRole.PRE_CANDIDATE)
@@ -432,7 +451,7 @@ class Raft:
         self._count_vote(self.node, granted=True)
 
     def _seek_votes(self, *, forced: bool) -> None:
-        """Begin a new term and ask for votes in it. The own vote counts when it is on disk (`persisted`)."""
+        """Start a new term and request votes. This node's own vote counts only once it is durable."""
         self.term += 1
         self._vote = self.node
         self._own_vote_in = 0
@@ -480,7 +499,7 @@ class Raft:
     # ---- messages ----------------------------------------------------------------------------------------------
 
     def step(self, message: Message) -> None:
-        """Take a message from another node. Lost, doubled, late and reordered ones are all fine."""
+        """Process a message from another node. Messages may be lost, duplicated, delayed or reordered."""
         if message.sender in self.failed:
             return
         if message.term > self.term:
@@ -492,7 +511,10 @@ class Raft:
         self._handlers[message.kind](message)
 
     def _meet_newer_term(self, message: Message) -> bool:
-        """Move on to the newer term of a message, except where it only asks; False if the message is ignored."""
+        """Become a follower in the message's higher term. Return False if the message must be ignored instead.
+
+        Pre-vote requests and granted pre-votes leave the term unchanged.
+        """
         kind = message.kind
         if kind in (MessageKind.VOTE, MessageKind.PRE_VOTE):
             if not message.forced and (self._promised or self._has_recent_leader()):
@@ -501,7 +523,7 @@ class Raft:
             if kind is MessageKind.PRE_VOTE:
                 return True
         elif kind is MessageKind.PRE_VOTE_REPLY and not message.reject:
-            return True  # carries the term that was asked about
+            return True  # a granted pre-vote carries the proposed term, not the sender's term
         self._report(ElectionStep.HIGHER_TERM, message)
         self._follow(message.term, message.sender if kind in _FROM_LEADER else 0)
         return True
@@ -510,7 +532,7 @@ class Raft:
         return self.leader != 0 and self._elapsed < self._options.election_ticks
 
     def _answer_older_term(self, message: Message) -> None:
-        """Notify a leader or candidate of an older term of this one; else it could never catch up with us."""
+        """Reject a stale leader or pre-candidate with the current term, which it might otherwise never learn."""
         if message.kind in _FROM_LEADER:
             self._messages.append(Message(MessageKind.APPEND_REPLY, self.node, message.sender, self.term, reject=True))
         elif message.kind is MessageKind.PRE_VOTE:
@@ -538,15 +560,17 @@ class Raft:
             self._deferred.append(Message(kind, self.node, message.sender, self.term))
 
     def _goes_before(self, rival: Message) -> bool:
-        """Of two that sound each other out at the same moment, one goes on; else each votes for itself, and the term is
-        lost. Not for long: the other may get nothing from this node.
+        """True if this node takes precedence over a rival that started a pre-vote at the same time.
+
+        If both became candidates, they would split the vote, so the higher node ID wins when the logs are equal. This
+        applies only for half an election timeout, because this node's messages may not be reaching the rival.
         """
         is_fresh = self.role is RaftRole.PRE_CANDIDATE and 2 * self._elapsed < self._options.election_ticks
         is_equal = (rival.index, rival.log_term) == (self._log.last_index, self._log.last_term)
         return is_fresh and is_equal and self.node > rival.sender
 
     def _refuse_vote(self, kind: MessageKind, candidate: int) -> None:
-        """A refusal says what is committed here (see `_learn_commit`)."""
+        """Send a vote rejection that carries this node's commit index (see `_learn_commit`)."""
         commit = self._log.commit
         log_term = self._log.term_at(commit) or 0
         self._messages.append(
@@ -554,11 +578,12 @@ class Raft:
         )
 
     def _learn_commit(self, message: Message) -> None:
-        """Take the commit index from a refusal: an entry that another node knows as committed, and that is here, is.
+        """Adopt the commit index from a vote rejection, if the local log contains that entry.
 
-        Without this a group can get stuck after a membership change. Say that the leader removed itself, and crashed
-        before the only voter that is left learnt that the change is committed. That voter still needs the vote of the
-        old leader, which refuses, for its log is longer, and has no vote itself any more.
+        Without this, a group can get stuck after a membership change. Suppose that the leader removes itself and
+        crashes before the only remaining voter learns that the change is committed. That voter still needs the old
+        leader's vote. The old leader rejects the request because its log is longer, but it cannot campaign either,
+        because it is no longer a voter.
         """
         log = self._log
         if message.commit > log.commit and message.log_term and log.term_at(message.commit) == message.log_term:
@@ -590,7 +615,7 @@ class Raft:
     def _on_append(self, message: Message) -> None:
         self._on_leader_contact(message.sender)
         log = self._log
-        if message.index < log.commit:  # all up to `commit` agrees anyway, and may be compacted
+        if message.index < log.commit:  # entries up to `commit` always match, and may have been compacted
             self._acknowledge(message.sender, log.commit)
         elif log.accept(message.index, message.log_term, message.entries):
             last = message.index + len(message.entries)
@@ -627,13 +652,13 @@ class Raft:
         self._on_leader_contact(message.sender)
         meta = message.snapshot
         if meta is None:
-            raise ValueError("a SNAPSHOT is to be stepped with its snapshot filled in")
+            raise ValueError("a SNAPSHOT message must have its snapshot filled in before it is passed to step()")
         log = self._log
         if meta.index <= log.commit:
             self._acknowledge(message.sender, log.commit)
             return
         if log.term_at(meta.index) == meta.term:
-            log.commit_to(meta.index)  # the log has it all: nothing to install
+            log.commit_to(meta.index)  # the log already covers the snapshot, so there is nothing to install
         else:
             log.restore(meta.index, meta.term)
             self.configuration = meta.configuration
@@ -655,14 +680,20 @@ class Raft:
         if self._leadership is not None:
             self._leadership.on_heartbeat_reply(message.sender, message.context)
 
-    # ---- heartbeats that the shell carries for many groups at once ---------------------------------------------
+    # ---- heartbeats that the I/O layer batches across groups ---------------------------------------------------
 
     def take_heartbeats(self) -> list[Message]:
-        """A leader's heartbeats, without a Ready. It sends none itself while they are taken in each interval."""
+        """Return the leader's heartbeats directly, bypassing Ready.
+
+        As long as this is called once per heartbeat interval, `tick` sends no heartbeats of its own.
+        """
         return self._lead().take_heartbeats()
 
     def accept_heartbeat(self, message: Message, *, promises: bool) -> bool:
-        """Take a plain heartbeat of the known leader; the shell answers it. False: the message is for `step`."""
+        """Process a plain heartbeat from the current leader, leaving the response to the caller.
+
+        Return False if the message must be passed to `step` instead.
+        """
         is_known = message.term == self.term and message.sender == self.leader and not self.is_leader
         if not is_known or message.context:
             return False
@@ -673,18 +704,18 @@ class Raft:
         return True
 
     def on_heartbeat_accepted(self, node: int) -> None:
-        """The shell's answer for a node that follows this leader in this term."""
+        """Record that `node` has acknowledged a batched heartbeat from this leader in the current term."""
         self._lead().on_heartbeat_reply(node)
 
     @property
     def knows_commit(self) -> bool:
-        """Whether this node leads, and has committed an entry of its own term."""
+        """True if this node is the leader and has committed an entry in its current term."""
         return self._leadership is not None and self._leadership.knows_commit()
 
-    # ---- what the shell has to do ------------------------------------------------------------------------------
+    # ---- the Ready interface -----------------------------------------------------------------------------------
 
     def has_ready(self) -> bool:
-        """Asked several times for each Ready, so without detours."""
+        """True if `ready` has work to return. The checks are inlined because this is a hot path."""
         log = self._log
         return bool(
             self._messages
@@ -702,7 +733,7 @@ class Raft:
         )
 
     def ready(self) -> Ready:
-        """Everything that has become due. The next one may be asked for before this one is durable or applied."""
+        """Return all pending work. May be called again before the previous Ready is durable or applied."""
         self._number += 1
         if self._leadership is not None:
             self._leadership.flush()
@@ -717,15 +748,17 @@ class Raft:
             self._installing = (self._number, snapshot.index)
         if not self.leader and self.role is RaftRole.CANDIDATE and not self._own_vote_in:
             self._own_vote_in = self._number
-        if self._deferred and not self._log.awaits_disk:  # nothing that the promises could wait for
+        if self._deferred and not self._log.awaits_disk:  # no write is in flight, so there is no need to defer
             self._messages += self._deferred
             self._deferred = []
         self._reported_role, self._reported_leader = self.role, self.leader
         return self._take(hard_state, snapshot, entries)
 
     def _may_give(self) -> int:
-        """The last entry that may be applied: decided by the group, and on the own disk, so that a node never has a
-        state that its own log cannot explain after a restart."""
+        """Return the highest index that may be applied, which must be both committed and persisted locally.
+
+        This ensures that a node's applied state is never ahead of its log after a restart.
+        """
         return min(self._log.commit, self._log.stable)
 
     def _take(
@@ -763,7 +796,7 @@ class Raft:
         return self._written
 
     def persisted(self, number: int) -> None:
-        """Everything that the Readys up to `number` asked to persist is durable."""
+        """Record that the writes of every Ready up to `number` are durable."""
         self._log.persisted(number)
         if self._installing is not None and self._installing[0] <= number:
             self.applied = max(self.applied, self._installing[1])
@@ -774,7 +807,7 @@ class Raft:
             self._count_vote(self.node, granted=True)
 
     def applied_to(self, index: int) -> None:
-        """The shell has applied every committed entry up to `index`."""
+        """Record that every committed entry up to `index` has been applied."""
         if index > self._given:
-            raise ValueError(f"entry {index} was not given out yet: only {self._given} were")
+            raise ValueError(f"entry {index} has not been delivered in a Ready: the last delivered is {self._given}")
         self.applied = max(self.applied, index)

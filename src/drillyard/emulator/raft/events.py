@@ -1,4 +1,4 @@
-"""The steps of an election, as values for a log. Nothing is decided by them."""
+"""Election events. They are used only for logging and do not affect the protocol."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ class ElectionStep(Enum):
     NEW_ROLE = auto()
     VOTES_REQUESTED = auto()
     QUORUM_LOST = auto()
-    # These have a message:
+    # Events for the following steps include the message that caused them.
     VOTE_CAST = auto()
     VOTE_REJECTED = auto()
     VOTE_IGNORED = auto()
@@ -24,7 +24,7 @@ class ElectionStep(Enum):
 
 
 class ElectionEvent(Struct, frozen=True):
-    """A step, and the state of the node at that moment."""
+    """An election step, together with the node's state at that moment."""
 
     step: ElectionStep
     message: Message | None
@@ -35,8 +35,8 @@ class ElectionEvent(Struct, frozen=True):
     log_term: int
     log_index: int
     electors: frozenset[int]
-    votes: tuple[bool, ...]  # that a candidate has counted, without its own
-    lease_ticks: int  # for so long it ignores candidates
+    votes: tuple[bool, ...]  # votes that a candidate has received, excluding its own
+    lease_ticks: int  # ticks until the node stops ignoring vote requests
 
     @property
     def others(self) -> list[int]:

@@ -1,25 +1,25 @@
-"""The work of a leader: copy its log to the others, decide what is committed, confirm reads, hand over.
+"""The leader's side of Raft: replication, commits, read index and leader transfer.
 
-A `Leadership` lives exactly as long as one node leads in one term; stepping down throws it away, so nothing of an old
-leadership can leak into the next.
+A `Leadership` object is created when a node wins an election and discarded when it steps down, so no leader state
+leaks from one term into the next.
 
-**Committing.** An entry of the leader's own term is committed once a quorum has it on disk. An entry of an earlier
-term is never committed by counting copies: even on a majority it may still be replaced by a leader that has not seen
-it (figure 8 of the Raft paper). It becomes committed together with the first entry of the own term after it, which is
-why a new leader at once appends an empty entry. The leader's own copy counts like any other, when its disk has it.
+**Commits.** An entry from the leader's current term is committed once a quorum has persisted it. An entry from an
+earlier term is never committed by counting replicas, because another leader could still overwrite it (figure 8 of the
+Raft paper). It is committed indirectly by the first entry of the current term, which is why a new leader immediately
+appends an empty entry. The leader's own copy counts only once it is durable.
 
-**Reading.** A node may believe that it leads while the others have long elected another, so the state that it has
-applied may be old. A read is answered only after a quorum has confirmed, after the read arrived, that it still
-follows this leader; then the commit index of that moment is recent enough. One round of heartbeats is under way at a
-time: reads that arrive meanwhile share the next one, so that there are fewer rounds the more there is to do. A new
-leader does not know the commit index until an entry of its own term is committed, and holds reads back until then.
+**Reads.** A deposed leader may not know that it has been replaced, so its state may be stale. A read is therefore
+served only after a quorum has acknowledged a heartbeat that was sent after the read arrived. The commit index at the
+time of that heartbeat is the read index. Only one round of heartbeats is in flight at a time, and reads that arrive
+meanwhile are batched into the next round. A new leader delays reads until it has committed an entry in its own term,
+because its commit index may be out of date until then.
 
-**Being quiet.** Proposals only mark that something is due; `flush` sends one append to each follower, with everything
-that has gathered, when the shell asks for the next Ready. That an entry is committed is sent in an append of its own
-only where the entry is *urgent*: a membership change, the first of a term, whatever the shell says. For the others
-the next append or heartbeat will do. A write then costs a follower one message instead of two.
+**Batching.** A proposal sends no message by itself. When the I/O layer requests the next Ready, `flush` sends each
+follower one append with the accumulated entries. A new commit index gets a separate append only for *urgent* entries:
+membership changes, the first entry of a term, and entries that the caller marks as urgent. Otherwise it is
+piggybacked on the next append or heartbeat, so a write costs one message per follower instead of two.
 
-It does not know about elections, terms of others, or the disk; the core passes that in.
+Elections, term checks and persistence are handled by `Raft`.
 """
 
 from __future__ import annotations
@@ -42,7 +42,7 @@ from drillyard.emulator.raft.types import (
 
 
 class Leadership:
-    """One node's leadership of one term."""
+    """The state of a leader during one term."""
 
     __slots__ = (
         "_batch",
@@ -79,13 +79,13 @@ class Leadership:
         self._failed: frozenset[int] = frozenset()
         self.progress: dict[int, Progress] = {}
         self.transferee = 0
-        self.has_handed_over = False  # somebody was asked to campaign at once, and may do so whenever that arrives
-        self.confirmed: list[ReadState] = []  # reads that may be served; the core takes them
-        self._waiting: list[bytes] = []  # reads that no batch holds yet
-        self._batch: tuple[int, list[bytes]] | None = None  # the one under way: commit index at its start, reads
+        self.has_handed_over = False  # TIMEOUT_NOW was sent, so its recipient may campaign at any time
+        self.confirmed: list[ReadState] = []  # reads that may be served; drained by `Raft.ready`
+        self._waiting: list[bytes] = []  # reads that are waiting for the next batch
+        self._batch: tuple[int, list[bytes]] | None = None  # the read batch in flight: (read index, contexts)
         self._read_batch = 0  # the number of the latest batch
-        self._change_index = log.last_index  # the log may hold a change: no other before everything here is applied
-        self._urgent = log.last_index  # the followers learn at once that the entries up to here are committed
+        self._change_index = log.last_index  # last entry that may be a membership change
+        self._urgent = log.last_index  # commits up to this index are announced to followers immediately
         self._heartbeat_elapsed = self._quorum_elapsed = self._transfer_elapsed = 0
         self._due = True
 
@@ -93,7 +93,7 @@ class Leadership:
         self._options = options
 
     def take_over(self, configuration: Configuration, failed: frozenset[int]) -> None:
-        """Begin: an entry of the own term, by which everything before it can be committed."""
+        """Start the term by appending an empty entry, which allows entries from earlier terms to be committed."""
         self._failed = failed
         self._adopt(configuration)
         self._append(b"", None)
@@ -106,7 +106,10 @@ class Leadership:
         return self._append(data, None, is_urgent=is_urgent)
 
     def propose_change(self, change: ConfigurationChange, data: bytes, applied: int) -> LogEntry:
-        """Propose a membership change; one at a time, because each is safe only next to the one before it."""
+        """Propose a membership change.
+
+        Only one change may be pending, because only consecutive configurations are sure to have overlapping quorums.
+        """
         if self.transferee:
             raise ProposalDropped(f"leadership is being transferred to {self.transferee}")
         if self._change_index > applied:
@@ -133,7 +136,7 @@ class Leadership:
         return self._due or bool(self.confirmed or (self._waiting and self._may_open_batch()))
 
     def flush(self) -> None:
-        """Send what has become due since the last time."""
+        """Send pending appends and start the next read batch."""
         if self._due:
             self._due = False
             for progress in self.progress.values():
@@ -143,7 +146,7 @@ class Leadership:
             self._open_batch()
 
     def _bring_up_to_date(self, progress: Progress) -> None:
-        """One append at most, so that a long tail does not take hold of the member; the rest stays due."""
+        """Send the follower at most one append, so that a large backlog does not monopolise this node."""
         last = self._log.last_index
         if progress.may_send() and (progress.next <= last or self._must_send_commit(progress)):
             self._send_append(progress)
@@ -151,11 +154,14 @@ class Leadership:
                 self._due = True
 
     def _must_send_commit(self, progress: Progress) -> bool:
-        """Whether the follower has to be sent the commit index although there may be nothing else to send to it."""
+        """True if the follower needs the new commit index even if there are no entries to send."""
         return progress.sent_commit < self._urgent and progress.sent_commit < self._log.commit
 
     def _send_append(self, progress: Progress) -> None:
-        """Send what follows the point where the logs agree; it may be nothing, the answer is news all the same."""
+        """Send the entries from `progress.next` onwards, or a snapshot if they have been compacted.
+
+        The append may be empty. Its response still reveals the follower's position.
+        """
         log = self._log
         before = progress.next - 1
         before_term = log.term_at(before)
@@ -175,10 +181,10 @@ class Leadership:
         if progress.recent_active:
             self._send(Message(MessageKind.SNAPSHOT, self._node, progress.node, self._term))
         else:
-            progress.end_snapshot(ok=False)  # it may be down: one is taken when it answers a heartbeat
+            progress.end_snapshot(ok=False)  # the follower may be down; retry when it responds to a heartbeat
 
     def announce(self, index: int) -> None:
-        """Notify all followers at once that the entries up to here are committed: somebody waits for that."""
+        """Notify the followers as soon as the entries up to `index` are committed."""
         self._urgent = max(self._urgent, index)
         self._due = True
 
@@ -204,7 +210,7 @@ class Leadership:
             self._hand_over(progress)
 
     def on_persisted(self) -> None:
-        """The leader's own disk is a copy like the others'."""
+        """Count the leader's newly persisted entries towards the quorum."""
         own = self.progress.get(self._node)
         if own is not None and own.match < self._log.stable:
             own.match = self._log.stable
@@ -212,7 +218,10 @@ class Leadership:
             self._advance_commit()
 
     def _advance_commit(self) -> bool:
-        """Commit what a quorum holds, if that ends in an entry of the own term; whether that moved anything."""
+        """Commit up to the quorum's match index, provided that this entry is from the current term.
+
+        Return True if the commit index advanced.
+        """
         progress = self.progress
         reached = agreed(self._deciders, lambda node: progress[node].match)
         if reached <= self._log.commit or self._log.term_at(reached) != self._term:
@@ -232,10 +241,10 @@ class Leadership:
     # ---- time --------------------------------------------------------------------------------------------------
 
     def tick(self) -> bool:
-        """One tick; False when no quorum answered for an election timeout.
+        """Advance the timers by one tick. Return False if no quorum has responded for an election timeout.
 
-        Such a leader must step down: the others may have elected another, and clients should stop waiting for this
-        one. It also allows voters to refuse candidates while they have a leader without ever getting stuck.
+        The leader must then step down, because it may have been replaced and clients should stop waiting for it. This
+        rule also lets voters ignore candidates while they have a leader, without the group getting stuck.
         """
         self._heartbeat_elapsed += 1
         self._quorum_elapsed += 1
@@ -253,7 +262,7 @@ class Leadership:
         return True
 
     def take_heartbeats(self) -> list[Message]:
-        """The regular heartbeats. The next interval begins after the next tick."""
+        """Return the periodic heartbeats for all followers. The next interval starts after the next tick."""
         self._heartbeat_elapsed = -1
         heartbeats = []
         for node, progress in self.progress.items():
@@ -264,12 +273,12 @@ class Leadership:
 
     @property
     def is_settled(self) -> bool:
-        """Whether no read, handover or message to a follower is under way, and the commit index is known."""
+        """True if no read, transfer or append is pending and an entry from this term has been committed."""
         nothing = not (self.transferee or self._waiting or self._batch or self.confirmed or self._due)
         return nothing and self.knows_commit()
 
     def resume(self) -> None:
-        """After time stood still: every follower gets a heartbeat, and has a full timeout to answer."""
+        """Resume after a period without ticks: send heartbeats and give followers a full timeout to respond."""
         self._heartbeat_elapsed = self._quorum_elapsed = 0
         for node, progress in self.progress.items():
             progress.recent_active = True
@@ -288,9 +297,12 @@ class Leadership:
             self._send(self._heartbeat(node))
 
     def _heartbeat(self, node: int) -> Message:
-        """A heartbeat names the latest batch of reads, so every later one repeats a lost one."""
+        """Build a heartbeat for `node`.
+
+        Every heartbeat carries the number of the read batch in flight, so a lost heartbeat needs no separate retry.
+        """
         context = self._read_batch.to_bytes(8, "big") if self._batch else b""
-        commit = min(self.progress[node].match, self._log.commit)  # nothing that it may not hold
+        commit = min(self.progress[node].match, self._log.commit)  # never beyond the follower's log
         return Message(MessageKind.HEARTBEAT, self._node, node, self._term, commit=commit, context=context)
 
     def on_heartbeat_reply(self, node: int, context: bytes = b"") -> None:
@@ -307,8 +319,8 @@ class Leadership:
             if progress.match < self._log.last_index or progress.sent_commit < self._log.commit:
                 self._send_append(progress)
         elif not progress.answered and progress.state is ProgressState.REPLICATE and progress.has_unanswered():
-            progress.answered = True  # once for each heartbeat
-            self._send_append(progress)  # alive but silent about appends: its answer shows whether any was lost
+            progress.answered = True  # retry at most once per heartbeat
+            self._send_append(progress)  # appends are unacknowledged, so check whether any were lost
 
     # ---- reads -------------------------------------------------------------------------------------------------
 
@@ -320,7 +332,7 @@ class Leadership:
         return self._batch is not None
 
     def abandon_reads(self) -> list[bytes]:
-        """The reads that this leadership leaves unanswered."""
+        """Return the contexts of all reads that have not been confirmed."""
         return (self._batch[1] if self._batch else []) + self._waiting
 
     def knows_commit(self) -> bool:
@@ -335,7 +347,7 @@ class Leadership:
         self._read_batch += 1
         self._batch = self._log.commit, self._waiting
         self._waiting = []
-        if self._node in self.progress:  # it is not, once its own removal is applied
+        if self._node in self.progress:  # false once the leader has applied its own removal
             self.progress[self._node].acknowledged_reads = self._read_batch
         for node in electors(self._configuration):
             self._send_heartbeat(node)
@@ -352,7 +364,7 @@ class Leadership:
     # ---- leadership transfer -----------------------------------------------------------------------------------
 
     def transfer(self, to: int) -> None:
-        """Hand leadership to `to`: bring its log up to date, then ask it to campaign without waiting."""
+        """Transfer leadership to node `to`: bring its log up to date, then send it TIMEOUT_NOW."""
         if to not in electors(self._configuration):
             raise ProposalDropped(f"{to} has no vote: leadership cannot be transferred to it")
         if to == self._node:
@@ -373,7 +385,7 @@ class Leadership:
     # ---- membership --------------------------------------------------------------------------------------------
 
     def adopt(self, configuration: Configuration) -> None:
-        """A change was applied. Less may be needed for a majority now, so ask again what is agreed."""
+        """Switch to a new configuration, then recheck commits and reads because the quorum may have shrunk."""
         self._adopt(configuration)
         if self.transferee not in electors(configuration):
             self.transferee = 0

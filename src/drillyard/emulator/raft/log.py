@@ -1,25 +1,24 @@
-"""The replicated log as one node holds it: what is in it, how much is committed, and how much is on its disk.
+"""One node's copy of the Raft log, with its commit and persistence state.
 
     compacted │ kept in memory ........................................... │
               │ first                stable                commit     last │
     ──────────┼─────────────────────────┼────────────────────┼────────────┤
 
-Four marks divide the log. Entries up to `commit` are decided for ever: a majority has them on disk. Entries up to
-`stable` are on *this* node's disk. The two are independent: a majority may be ahead of our disk, and our disk is ahead
-of the majority while a proposal travels. Entries from `unsaved` on have not even been handed to the shell. Everything
-before `first` has been compacted into a snapshot of the state; of it only the last index and term are remembered,
-because the next append is checked against them.
+Four indices divide the log. Entries up to `commit` have been persisted by a majority and are final. Entries up to
+`stable` have been persisted by *this* node. Either index may be ahead of the other. Entries from `unsaved` onwards have
+not been passed to the I/O layer yet. Entries before `first` have been compacted into a snapshot. Only the last
+compacted index and term are kept, because the next append is checked against them.
 
-Rules that the rest of the core leans on:
+The rest of the package relies on these invariants:
 
-- Terms never fall along the log, so where two logs part can be found by bisection.
-- If two logs hold an entry with the same index and term, they are equal up to there (log matching). Hence an append
-  names the entry before it, and is refused unless that one is here with the same term.
-- A committed entry is never replaced. An attempt means that the protocol was broken somewhere, and raises.
+- Terms never decrease along the log, so binary search can find the point where two logs diverge.
+- If two logs hold an entry with the same index and term, they are identical up to that entry (log matching). An append
+  therefore carries the index and term of the preceding entry, and is rejected unless they match.
+- A committed entry is never overwritten. An attempt to do so raises `ProtocolBroken`.
 
-Writes are asynchronous: several batches may be under way to the disk at once, and a later one may replace entries of an
-earlier one. A mark per batch remembers how far it makes the log durable; replacing entries lowers the marks of the
-batches before, since what those wrote there is no longer what the log holds.
+Writes are asynchronous. Several batches may be in flight, and a later batch may overwrite entries from an earlier one.
+The log records the last index that each batch makes durable. Overwriting entries lowers this index for the earlier
+batches, because the entries that they wrote are no longer in the log.
 """
 
 from __future__ import annotations
@@ -30,7 +29,7 @@ from collections.abc import Sequence
 
 from drillyard.emulator.raft.types import LogEntry, ProtocolBroken
 
-ENTRY_OVERHEAD_BYTES = 64  # what an entry weighs besides its data, for the size limits: object and encoding
+ENTRY_OVERHEAD_BYTES = 64  # estimated object and encoding overhead per entry, counted towards size limits
 
 
 def size_of(entry: LogEntry) -> int:
@@ -38,7 +37,7 @@ def size_of(entry: LogEntry) -> int:
 
 
 class EntryLog:
-    """Entries after a compacted prefix; indices are those of the whole log."""
+    """The uncompacted part of a Raft log. All indices are absolute log indices."""
 
     __slots__ = ("_before", "_before_term", "_entries", "_marks", "bytes", "commit", "last_index", "stable", "unsaved")
 
@@ -46,7 +45,7 @@ class EntryLog:
         self._before = before  # the last compacted index, and its term
         self._before_term = before_term
         self._entries: list[LogEntry] = list(entries)
-        self._marks: deque[list[int]] = deque()  # [number of the batch, index that it makes durable]
+        self._marks: deque[list[int]] = deque()  # in-flight writes, as [batch number, last index in the batch]
         self.bytes = sum(map(size_of, self._entries))
         self.commit = commit
         self.last_index = before + len(self._entries)
@@ -66,26 +65,26 @@ class EntryLog:
         return self._entries[-1].term if self._entries else self._before_term
 
     def term_at(self, index: int) -> int | None:
-        """The term of the entry at `index`; None when it is compacted or was never here."""
+        """Return the term of the entry at `index`, or None if the entry is compacted or beyond the end of the log."""
         place = index - self._before - 1
         if 0 <= place < len(self._entries):
             return self._entries[place].term
         return self._before_term if place == -1 else None
 
     def is_up_to_date(self, index: int, term: int) -> bool:
-        """Whether a log that ends with (`index`, `term`) holds everything that may be committed here.
+        """True if a log that ends with (`index`, `term`) is at least as up to date as this log.
 
-        The later term wins, then the longer log: a committed entry is on a majority, so one of any majority of voters
-        that answers by this rule refuses a candidate without it.
+        The higher last term wins, then the longer log. A committed entry is stored on a majority, so a candidate that
+        lacks the entry fails this check on at least one voter of every quorum.
         """
         return (term, index) >= (self.last_term, self.last_index)
 
     def last_not_after(self, index: int, term: int) -> tuple[int, int]:
-        """The last entry at or before `index` whose term is not above `term`, as (index, term).
+        """Return (index, term) of the last entry at or before `index` whose term is at most `term`.
 
-        A follower answers a refused append with this, and the leader applies the same to the answer: in one exchange
-        each side skips whole terms in which the logs cannot agree, instead of one entry per exchange. The term is 0
-        when it is no longer known.
+        A follower sends the result as a hint when it rejects an append, and the leader repeats the search in its own
+        log. Each round trip then skips whole terms instead of a single entry. The returned term is 0 if it is no
+        longer known.
         """
         end = min(index, self.last_index) - self._before
         if end < 0:
@@ -96,7 +95,7 @@ class EntryLog:
         return self._before, self._before_term if self._before_term <= term else 0
 
     def slice(self, start: int, end: int, max_bytes: int) -> tuple[LogEntry, ...]:
-        """Entries `start`..`end`, both included, of at most `max_bytes`, but at least one."""
+        """Return the entries from `start` to `end` inclusive, up to `max_bytes`. The first entry may exceed that."""
         first, stop = start - self._before - 1, end - self._before
         if first >= stop:
             return ()
@@ -110,22 +109,22 @@ class EntryLog:
         return tuple(entries[first:stop])
 
     def has_change(self, start: int, end: int) -> bool:
-        """Whether a membership change is among the entries `start`..`end`."""
+        """True if the entries from `start` to `end` inclusive contain a membership change."""
         return any(entry.change is not None for entry in self._entries[start - self._before - 1 : end - self._before])
 
-    # ---- growing -----------------------------------------------------------------------------------------------
+    # ---- appending ---------------------------------------------------------------------------------------------
 
     def append(self, entry: LogEntry) -> None:
-        """Add the leader's own next entry. A leader never replaces anything in its own log."""
+        """Append a new entry on the leader, which never overwrites its own log."""
         self._entries.append(entry)
         self.last_index += 1
         self.bytes += len(entry.data) + ENTRY_OVERHEAD_BYTES
 
     def accept(self, index: int, term: int, entries: tuple[LogEntry, ...]) -> bool:
-        """Take the leader's `entries`, which follow its entry (`index`, `term`); False if ours there is another.
+        """Append the leader's `entries` after entry (`index`, `term`). Return False if this log lacks that entry.
 
-        Entries that are here already are left alone: a message that was delayed or doubled may be shorter than the
-        log, and cutting the log to it would forget entries that the leader counts on.
+        The log is truncated only on a conflict. A delayed or duplicated message may end before the log does, and
+        truncating there would drop entries that have already been acknowledged.
         """
         if self.term_at(index) != term:
             return False
@@ -144,7 +143,7 @@ class EntryLog:
         return True
 
     def commit_to(self, index: int) -> bool:
-        """Entries up to `index` are decided; False if that is no news."""
+        """Advance the commit index to `index`. Return False if that entry was already committed."""
         if index <= self.commit:
             return False
         if index > self.last_index:
@@ -154,7 +153,7 @@ class EntryLog:
 
     def _cut_from(self, index: int) -> None:
         if index <= self.commit:
-            raise ProtocolBroken(f"entry {index} is to be replaced, but {self.commit} is committed")
+            raise ProtocolBroken(f"cannot overwrite entry {index}: entry {self.commit} is committed")
         place = index - self._before - 1
         self.bytes -= sum(map(size_of, self._entries[place:]))
         del self._entries[place:]
@@ -162,25 +161,25 @@ class EntryLog:
         self._mark_unpersisted_from(index)
         self.unsaved = min(self.unsaved, index)
 
-    # ---- the disk ----------------------------------------------------------------------------------------------
+    # ---- persistence -------------------------------------------------------------------------------------------
 
     @property
     def awaits_disk(self) -> bool:
-        """Whether a batch that was handed out is not yet known to be durable."""
+        """True if a write batch is still in flight."""
         return bool(self._marks)
 
     def take_unsaved(self) -> tuple[LogEntry, ...]:
-        """The entries for the next batch to the disk."""
+        """Return the entries that have not been passed to the I/O layer yet, and advance `unsaved` past them."""
         place = self.unsaved - self._before - 1
         self.unsaved = self.last_index + 1
         return tuple(self._entries[place:]) if place < len(self._entries) else ()
 
     def mark(self, number: int) -> None:
-        """Batch `number`, once durable, makes everything that was taken so far durable."""
+        """Record that all entries taken so far will be durable once write batch `number` is durable."""
         self._marks.append([number, self.unsaved - 1])
 
     def persisted(self, number: int) -> None:
-        """Every batch up to `number` is durable."""
+        """Record that every write batch up to `number` is durable."""
         while self._marks and self._marks[0][0] <= number:
             self.stable = max(self.stable, self._marks.popleft()[1])
 
@@ -192,17 +191,17 @@ class EntryLog:
     # ---- snapshots ---------------------------------------------------------------------------------------------
 
     def restore(self, index: int, term: int) -> None:
-        """Start over after a snapshot that ends with (`index`, `term`); it is durable when the next mark is."""
+        """Reset the log to a snapshot at (`index`, `term`). The next write batch makes the snapshot durable."""
         self._before, self._before_term = index, term
         self._entries = []
         self.last_index = index
         self.bytes = 0
         self.commit = index
         self.unsaved = index + 1
-        self._mark_unpersisted_from(index)  # whatever older batches wrote, it makes nothing of the new log durable
+        self._mark_unpersisted_from(index)  # batches already in flight must not mark the new log as durable
 
     def compact(self, index: int) -> None:
-        """Forget entries up to `index`, which a snapshot of the state can replace from now on."""
+        """Discard the entries up to and including `index`."""
         if index <= self._before:
             return
         place = index - self._before

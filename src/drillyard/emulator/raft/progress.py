@@ -1,14 +1,14 @@
-"""A leader's knowledge of one follower's log, and how fast it may send.
+"""Replication progress and flow control for one follower.
 
-A leader does not know where a follower stands when it takes over, so it begins carefully and speeds up:
+A new leader does not know how much of its log a follower has, so it starts by probing. There are three states:
 
-- PROBE: one append at a time; the answer says whether `next` is right, or how far to go back. The next probe waits for
-  the answer or, should that be lost, for the next sign of life.
-- REPLICATE: the logs agree up to `match`. Appends are sent one after the other without waiting, and `next` runs
-  ahead of `match`; at most `window` of them may be unanswered, so that a slow follower is not overloaded.
-- SNAPSHOT: what the follower needs has been compacted; a snapshot is under way and nothing else is sent.
+- PROBE: the leader sends one append at a time. The response confirms `next` or indicates how far to go back. If the
+  response is lost, the next heartbeat response triggers another probe.
+- REPLICATE: the logs agree up to `match`, and appends are pipelined, so `next` runs ahead of `match`. At most
+  `window` appends may be in flight, to avoid overloading a slow follower.
+- SNAPSHOT: the entries that the follower needs have been compacted. A snapshot is in flight and appends are paused.
 
-`match` is knowledge (the follower has this on its disk) and never goes back; `next` is a guess.
+`match` is the last index that the follower is known to have persisted, and it never decreases. `next` is an estimate.
 """
 
 from __future__ import annotations
@@ -23,11 +23,12 @@ class ProgressState(Enum):
     SNAPSHOT = "snapshot"
 
 
-_PROBE, _REPLICATE, _SNAPSHOT = ProgressState  # Python 3.11 takes ten times as long for the member of an enum
+# aliases, because enum member lookup is ten times slower on Python 3.11
+_PROBE, _REPLICATE, _SNAPSHOT = ProgressState
 
 
 class Progress:
-    """One follower, as its leader sees it."""
+    """The leader's view of one follower's replication progress."""
 
     __slots__ = (
         "_inflight",
@@ -49,13 +50,13 @@ class Progress:
         self.match = 0
         self.next = next_index
         self.state = _PROBE
-        self.recent_active = True  # answered since the last check of the quorum; a new one gets the benefit of doubt
+        self.recent_active = True  # responded since the last quorum check; new followers count as active
         self.probe_sent = False
-        self.sent_commit = 0  # the commit index that it was last sent
-        self.acknowledged_reads = 0  # the latest batch of reads for which it has confirmed the leader
-        self.answered = False  # it owed no answer at the last regular heartbeat, or has given one since
+        self.sent_commit = 0  # the last commit index sent to the follower
+        self.acknowledged_reads = 0  # the latest read batch that the follower has acknowledged
+        self.answered = False  # false if appends have gone unacknowledged since the last periodic heartbeat
         self._window = window
-        self._inflight: deque[int] = deque()  # the last index of each unanswered append
+        self._inflight: deque[int] = deque()  # the last index of each unacknowledged append
         self._snapshot_index = 0
 
     def may_send(self) -> bool:
@@ -67,7 +68,7 @@ class Progress:
         return self.next > self.match + 1
 
     def sent(self, last: int, commit: int) -> None:
-        """An append that ends with entry `last` (an empty one: the entry before) was sent."""
+        """Record that an append ending at index `last` was sent. For an empty append, pass the preceding index."""
         self.sent_commit = commit
         if self.state is _PROBE:
             self.probe_sent = True
@@ -76,9 +77,9 @@ class Progress:
             self._inflight.append(last)
 
     def acknowledge(self, index: int, first_available: int) -> bool:
-        """The follower holds everything up to `index`; False if that is old news.
+        """Record that the follower has all entries up to `index`. Return False if the acknowledgement is stale.
 
-        `first_available` is the leader's first uncompacted index: a follower that has reached it needs no snapshot.
+        `first_available` is the leader's first uncompacted index. A follower that has reached it needs no snapshot.
         """
         self.answered = True
         has_advanced = index > self.match
@@ -91,14 +92,17 @@ class Progress:
             while inflight and inflight[0] <= index:
                 inflight.popleft()
         elif index < self.match:
-            return False  # an old answer; it says nothing about the probe or snapshot that is under way
+            return False  # a stale response, unrelated to the probe or snapshot in flight
         elif self.state is _PROBE or self.match + 1 >= first_available:
             self._enter(_REPLICATE, self.match + 1)
             return True
         return has_advanced
 
     def refuse(self, index: int, hint: int) -> bool:
-        """The follower refused an append after `index`, and can agree with us at `hint` at best; False if outdated."""
+        """Record that the follower rejected the append after `index`. Return False if the rejection is stale.
+
+        `hint` is the highest index at which the two logs may still match.
+        """
         if self.state is _REPLICATE:
             if index <= self.match:
                 return False
@@ -111,17 +115,20 @@ class Progress:
         return True
 
     def lose(self) -> None:
-        """Something that was sent did not arrive: find out where the follower is."""
+        """Go back to probing because a message to the follower was lost."""
         if self.state is _REPLICATE:
             self._enter(_PROBE, self.match + 1)
 
     def begin_snapshot(self, at_least: int) -> None:
-        """A snapshot is on its way which holds entry `at_least`, perhaps more."""
+        """Record that a snapshot is in flight whose index is `at_least` or higher."""
         self._enter(_SNAPSHOT, self.next)
         self._snapshot_index = at_least
 
     def end_snapshot(self, ok: bool) -> None:
-        """The shell is done with the snapshot. The next probe waits for a sign of life, so as not to spin."""
+        """Record that the snapshot transfer has finished or failed.
+
+        The next probe waits for a heartbeat response, to avoid a busy loop.
+        """
         if self.state is _SNAPSHOT:
             reached = max(self.match, self._snapshot_index) if ok else self.match
             self._enter(_PROBE, reached + 1)

@@ -1,8 +1,8 @@
-"""Input and output of the Raft core: entries, messages, and the `Ready` record.
+"""Data types for the Raft core: log entries, messages, options and `Ready`.
 
-All of these are plain values. The core keeps no file, socket, clock or source of chance; a shell carries out what a
-`Ready` asks for, in the order that `Ready` states, and reports back. Values that are `array_like` travel between
-members as they are, so a new field goes last and has a default.
+The core has no files, sockets, clock or random source of its own. The I/O layer performs the work in each `Ready`, in
+the documented order, and reports back. Structs marked `array_like` are serialised by position between members, so a
+new field must go last and have a default.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from typing import Annotated
 
 from msgspec import Meta, Struct
 
-Uint = Annotated[int, Meta(ge=0)]  # checked when a value arrives from another member
+Uint = Annotated[int, Meta(ge=0)]  # validated when a message from another member is decoded
 
 
 class RaftRole(Enum):
@@ -23,7 +23,7 @@ class RaftRole(Enum):
 
 
 class ChangeKind(IntEnum):
-    """The kinds of membership changes of one node; the numbers are those of eraftpb.ConfChangeType."""
+    """The type of a membership change for one node. The values match eraftpb.ConfChangeType."""
 
     ADD_VOTER = 0  # a new voter, or the promotion of a learner
     REMOVE = 1
@@ -36,13 +36,17 @@ class MemberChange(Struct, frozen=True, array_like=True):
 
 
 class ConfigurationChange(Struct, frozen=True, array_like=True):
-    """One membership change: none leaves the joint configuration, one is simple, two or more enter a joint one."""
+    """A membership change, as stored in one log entry.
+
+    One element in `changes` is a simple change. Two or more enter a joint configuration, and an empty tuple leaves
+    it.
+    """
 
     changes: tuple[MemberChange, ...] = ()
 
 
 class Configuration(Struct, frozen=True, array_like=True):
-    """The voters and learners. `outgoing` is not empty exactly while the group is in a joint configuration."""
+    """A group's voters and learners. `outgoing` is non-empty only in a joint configuration."""
 
     voters: frozenset[Uint] = frozenset()
     learners: frozenset[Uint] = frozenset()
@@ -51,7 +55,7 @@ class Configuration(Struct, frozen=True, array_like=True):
 
 
 class LogEntry(Struct, frozen=True, array_like=True):
-    """One place of the log. `change` is set for a membership change; `data` is the shell's own, in both cases."""
+    """A Raft log entry. `change` is set only for membership changes. `data` is opaque to Raft."""
 
     term: Uint
     index: Uint
@@ -61,12 +65,12 @@ class LogEntry(Struct, frozen=True, array_like=True):
 
 class HardState(Struct, frozen=True):
     term: int = 0
-    vote: int = 0  # 0: nobody
+    vote: int = 0  # 0 if the node has not voted in this term
     commit: int = 0
 
 
 class SnapshotMeta(Struct, frozen=True, array_like=True):
-    """Where a snapshot of the state stands: the last entry that it holds, and the configuration then."""
+    """The index and term of the last entry that a snapshot includes, and the configuration at that index."""
 
     index: Uint
     term: Uint
@@ -87,51 +91,52 @@ class MessageKind(IntEnum):
 
 
 class Message(Struct, frozen=True, array_like=True):
-    """One message between two nodes of a group.
+    """A message between two nodes of a Raft group.
 
-    A SNAPSHOT leaves the core with `snapshot=None`: the shell takes its view of the state at that moment, fills in
-    `Raft.snapshot_meta()`, carries the data by its own means, and reports with `Raft.report_snapshot`. The receiving
-    shell hands the message to `step` only once all the data has arrived.
+    The core emits SNAPSHOT messages with `snapshot=None`. The sender's I/O layer must then capture the current state,
+    fill in `Raft.snapshot_meta()`, transfer the data and call `Raft.report_snapshot`. The receiver passes the message
+    to `step` only after all the data has arrived.
     """
 
     kind: MessageKind
     sender: Uint
     to: Uint
     term: Uint
-    index: Uint = 0  # APPEND: the entry before `entries`; APPEND_REPLY: the last matching or refused; votes: the last
+    # APPEND: the index before `entries`. APPEND_REPLY: the matched or rejected index. Vote requests: the last index.
+    index: Uint = 0
     log_term: Uint = 0  # the term of the entry at `index`
     commit: Uint = 0
     entries: tuple[LogEntry, ...] = ()
     reject: bool = False
-    hint_index: Uint = 0  # APPEND_REPLY that rejects: where the follower's log may still agree
+    hint_index: Uint = 0  # in a rejected APPEND_REPLY, the highest index at which the logs may match
     hint_term: Uint = 0
-    context: bytes = b""  # HEARTBEAT and its reply: which batch of reads it confirms
-    forced: bool = False  # VOTE: leadership is being transferred, so the lease of the old leader does not count
+    context: bytes = b""  # in HEARTBEAT and its reply, the number of the read batch to confirm
+    forced: bool = False  # in VOTE, marks a leader transfer, which overrides the old leader's lease
     snapshot: SnapshotMeta | None = None
 
 
 class ReadState(Struct, frozen=True):
-    """A read asked for with `context` is linearizable once the shell has applied entry `index`."""
+    """A confirmed read. The request identified by `context` may be served once entry `index` has been applied."""
 
     context: bytes
     index: int
 
 
 class Ready(Struct, frozen=True):
-    """Work for the shell, in this order.
+    """A batch of work that the I/O layer must perform, in the following order.
 
-    1. Persist `hard_state`, install `snapshot` (it replaces log and state), append `entries` (entries from
-       `entries[0].index` on are replaced). All of one Ready in one atomic batch, Readys in order.
-    2. Send `messages` at once; they do not wait for the disk.
-    3. When all of 1, of this Ready and of every one before, is durable: call `Raft.persisted(number)` and send
-       `deferred`. This holds for a Ready that has nothing to persist itself, too, unless it defers nothing either.
-    4. Apply `committed` in order (for a membership change call `Raft.apply_change`, unless the state machine rejects
-       it), and call `Raft.applied_to(index)`. They are durable here already. An entry without data and change is the
-       mark that a new leader puts in its log: it only counts as applied.
-    5. Serve `reads` when their index has been applied; fail `aborted_reads`.
+    1. Persist `hard_state`, install `snapshot` (replacing the log and state) and append `entries` (overwriting from
+       `entries[0].index` onwards). Write each Ready as one atomic batch, and keep the batches in order.
+    2. Send `messages` immediately, without waiting for the disk.
+    3. When the writes of this Ready and all earlier ones are durable, call `Raft.persisted(number)` and send
+       `deferred`. Skip this step only if the Ready has neither writes nor deferred messages.
+    4. Apply `committed` in order, then call `Raft.applied_to(index)`. These entries are already durable locally. For
+       a membership change, call `Raft.apply_change` unless the state machine rejects the change. An entry with
+       neither data nor a change is a new leader's no-op, and only advances the applied index.
+    5. Serve each of `reads` once its index has been applied, and fail `aborted_reads`.
 
-    A commit index that moved is no reason to write: `hard_state` carries it when something else has to be written.
-    After a restart the core takes the larger of it and `Restored.applied`.
+    A new commit index alone does not trigger a write. It is included in `hard_state` with the next write. After a
+    restart, the core uses the larger of the persisted commit index and `Restored.applied`.
     """
 
     number: int
@@ -143,7 +148,7 @@ class Ready(Struct, frozen=True):
     committed: tuple[LogEntry, ...] = ()
     reads: tuple[ReadState, ...] = ()
     aborted_reads: tuple[bytes, ...] = ()
-    leader: int = 0  # as known now; 0: nobody
+    leader: int = 0  # 0 if the leader is unknown
     role: RaftRole = RaftRole.FOLLOWER
 
     @property
@@ -152,12 +157,12 @@ class Ready(Struct, frozen=True):
 
     @property
     def waits_for_disk(self) -> bool:
-        """Whether anything of step 3 is to be done: `persisted` would change nothing otherwise."""
+        """True if this Ready has writes or deferred messages, and therefore needs a call to `Raft.persisted`."""
         return self.must_persist or bool(self.deferred)
 
 
 class Restored(Struct, frozen=True):
-    """The state on a node's disk when it starts. A new group starts with a configuration and nothing else."""
+    """The persisted state that a node starts from. A new group needs only a configuration."""
 
     configuration: Configuration
     hard_state: HardState = HardState()
@@ -165,45 +170,44 @@ class Restored(Struct, frozen=True):
     snapshot_term: int = 0
     entries: tuple[LogEntry, ...] = ()
     applied: int = 0
-    number: int = (
-        0  # the last Ready of a node that this one replaces: what became durable of that one is not this one's
-    )
-    promised: int = 0  # for so many ticks the node may be bound by what it promised before it was restored
+    number: int = 0  # last Ready number of the previous instance, so that numbers are never reused
+    promised: int = 0  # ticks for which a lease promise from before the restart may still apply
 
 
 class RaftOptions(Struct, frozen=True):
-    """How one node behaves; all times are in ticks."""
+    """Timeouts and size limits for a Raft node. All times are in ticks."""
 
     election_ticks: int = 10
     heartbeat_ticks: int = 2
-    max_append_bytes: int = 1 << 20  # of one APPEND
-    max_inflight: int = 256  # APPENDs that a follower may have outstanding
-    max_committed_bytes: int = 4 << 20  # of one Ready's `committed`
+    max_append_bytes: int = 1 << 20  # size limit for one APPEND
+    max_inflight: int = 256  # limit on unacknowledged APPENDs per follower
+    max_committed_bytes: int = 4 << 20  # size limit for `Ready.committed`
 
     @property
     def lease_ticks(self) -> int:
-        """How long a leader may answer reads by itself after a round that confirmed it; 0: not at all."""
+        """How long a leader may serve reads locally after a quorum has confirmed it. 0 disables leases."""
         return max(0, (self.election_ticks - self.heartbeat_ticks) // 2)
 
     @property
     def promise_ticks(self) -> int:
-        """How long a node that took part in such a round elects nobody else.
+        """How long a follower refuses to vote for another node after confirming the leader's lease.
 
-        Longer than the lease, because ticks do not come evenly: up to `heartbeat_ticks` at once, and one early.
+        This is longer than the lease because ticks are uneven: up to `heartbeat_ticks` can arrive at once, and one
+        can arrive early.
         """
         return self.lease_ticks + self.heartbeat_ticks + 1 if self.lease_ticks else 0
 
 
 class ProtocolBroken(Exception):
-    """This node's log contradicts the group's decisions: data was lost or mixed up. The member must stop."""
+    """A Raft invariant was violated, which means that data was lost or corrupted. The member must stop."""
 
 
 class ProposalDropped(Exception):
-    """The proposal or read was not accepted, and nothing of it was kept."""
+    """The proposal or read was rejected and had no effect."""
 
 
 class RaftNotLeader(ProposalDropped):
-    """This node does not lead; `leader` is who does, as far as it knows (0: nobody)."""
+    """This node is not the leader. `leader` is the leader's ID, or 0 if it is unknown."""
 
     def __init__(self, leader: int) -> None:
         super().__init__(f"not leader; leader is {leader or 'unknown'}")
