@@ -1,1 +1,5 @@
-"""The emulated TiKV server around the pure `store`: its disk, its way to PD, its two listeners."""
+"""The emulated TiKV server.
+
+This package is the I/O layer around the `store` package. It adds disk storage, a PD client, the gRPC services and the
+HTTP status server.
+"""

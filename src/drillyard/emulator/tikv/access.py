@@ -1,7 +1,7 @@
-"""How requests come at a region: a view of its pairs when they may be read, and the outcome of a command.
+"""Asynchronous read and write access to regions, for use by request handlers.
 
-Rules: a view is taken when it is certain that this store led the region after the request came. The outcome of a
-command is known when it was applied. The region errors of a request are raised as `Rejected`.
+A leader read sees the data only after this store has confirmed that it still led the region after the request
+arrived. A write returns its outcome once it has been applied. Region errors are raised as `Rejected`.
 """
 
 from __future__ import annotations
@@ -30,18 +30,17 @@ from drillyard.system import environment
 from drillyard.wire import errorpb, kvrpcpb
 
 MAX_KEY_BYTES = 8 << 10
-MAX_ANSWER_BYTES = 48 << 20  # of keys and values: a message, overhead included, holds 64 MiB
+MAX_ANSWER_BYTES = 48 << 20  # limit for keys and values, leaving room for overhead in a 64 MiB message
 
 Value = TypeVar("Value")
 _APPLIED = (Written, Swapped, Transacted)
 
 
 class LiveReading:
-    """The families of a region as they are at each call.
+    """Reads a region's column families directly, without a snapshot.
 
-    Calls without an `await` between them see the same state. A reader that lets the loop run sees a later state
-    afterwards, which makes no difference to a read as of a timestamp, and gets `Rejected` when the region is no longer
-    here as it was.
+    Calls with no `await` between them see the same state. After an `await` they may see newer data, which does not
+    affect an MVCC read at a fixed timestamp. Raises `Rejected` if the region has since changed or left this store.
     """
 
     def __init__(self, engine: Engine, region: Region) -> None:
@@ -70,12 +69,12 @@ class LiveReading:
 
 
 class FrozenReading:
-    """The locks, records and values before `end` as they were when this was made. Close it."""
+    """A point-in-time view of the locks, write records and values below `end`. The caller must close it."""
 
     def __init__(self, storage: Storage, end: bytes, *, reverse: bool) -> None:
         self._views = {
             family: storage.view(data_range(Span(b"", end, family))[1], reverse=reverse, may_stop=True)
-            for family in (ColumnFamily.LOCK, ColumnFamily.WRITE)  # values are read one by one
+            for family in (ColumnFamily.LOCK, ColumnFamily.WRITE)  # values are never scanned
         }
 
     def get(self, key: bytes, family: ColumnFamily = ColumnFamily.DEFAULT) -> bytes | None:
@@ -91,7 +90,7 @@ class FrozenReading:
 
 
 class Rejected(Exception):
-    """A region error: the client has to retry elsewhere, or later."""
+    """A region error, which tells the client to retry on another store or later."""
 
     def __init__(self, error: errorpb.Error) -> None:
         super().__init__(error.message)
@@ -99,7 +98,10 @@ class Rejected(Exception):
 
     @property
     def outside_text(self) -> str | None:
-        """For a key outside the region: TiKV's final error for a command that reads the key before it writes."""
+        """The non-retryable error text for a key outside the region, or None for any other region error.
+
+        TiKV returns this text for commands that read a key before writing it.
+        """
         if not self.error.HasField("key_not_in_region"):
             return None
         found = self.error.key_not_in_region
@@ -112,7 +114,7 @@ def context_of(context: kvrpcpb.Context) -> Context:
 
 
 class ReadSet(Struct, frozen=True):
-    """The encoded keys that a transactional read covers: some keys, or a range. RawKV has no timestamps."""
+    """The timestamp and the encoded keys or key range of a transactional read. Empty for RawKV reads."""
 
     at: int = 0
     keys: tuple[bytes, ...] = ()
@@ -126,19 +128,19 @@ _ALL = Span(b"", b"", ColumnFamily.DEFAULT)
 
 class Access:
     def __init__(self, engine: Engine, metrics: RaftMetrics | None = None) -> None:
-        self.busy: Callable[[], RegionError | None] = lambda: None  # why no write is taken now
+        self.busy: Callable[[], RegionError | None] = lambda: None  # returns an error while writes are throttled
         self._engine = engine
         self._loop = asyncio.get_running_loop()
         self._metrics = metrics or RaftMetrics(Registry())
-        self._answered = 0.0  # when those were committed that were answered last
+        self._answered = 0.0  # commit time of the most recently completed writes
         self.read_index: Callable[[kvrpcpb.Context, ReadSet], Awaitable[int]] = _leaders_only
 
     # ---- reading ----
 
     async def read(self, context: kvrpcpb.Context, take: Callable[[Region], Value], reads: ReadSet = RAW) -> Value:
-        """The result of `take`, called when the state may be read.
+        """Wait until the region is safe to read, then call `take` and return its result.
 
-        `reads` matters to a follower that is read itself (`replica_read`, `stale_read`).
+        `reads` is used only when a follower serves the request (`replica_read` or `stale_read`).
         """
         future: asyncio.Future[Value] = self._loop.create_future()
         began, metrics = self._loop.time(), self._metrics.snapshot
@@ -155,7 +157,7 @@ class Access:
                 return
             try:
                 future.set_result(take(outcome.region))
-            except Exception as error:  # whatever it is, it is for whoever asked, not for the store's turn
+            except Exception as error:  # raise in the caller, not in the engine's loop
                 future.set_exception(error)
 
         outcome: Readable | RegionError | None
@@ -173,7 +175,10 @@ class Access:
         raise Rejected(pack_error(outcome))
 
     def is_readable(self, context: kvrpcpb.Context, keys: list[bytes]) -> bool:
-        """Whether this store leads the region, and these keys may be read in it at once. Each counts as a request."""
+        """True if this store leads the region and can read all of `keys` without waiting.
+
+        On success, each key is counted as one request in the metrics.
+        """
         region = self._engine.readable(context_of(context))
         if region is None or not (region.has_key(min(keys)) and region.has_key(max(keys))):
             return False
@@ -181,7 +186,7 @@ class Access:
         return True
 
     async def confirm(self, place: Context) -> int:
-        """As the leader of a region: the entry that a replica has to have applied to answer a read that came now."""
+        """Confirm leadership and return the read index, which a replica must apply before serving the read."""
         future: asyncio.Future[int] = self._loop.create_future()
 
         def ticket(outcome: Outcome) -> None:
@@ -203,8 +208,8 @@ class Access:
     async def viewing(
         self, context: kvrpcpb.Context, span: Span = _ALL, *, reverse: bool = False
     ) -> AsyncIterator[tuple[Region, StorageSnapshot]]:
-        """A view of the region's part of the span, taken when it may be read and closed at the end."""
-        taken: list[StorageSnapshot] = []  # who asked may be gone before it learns that the view was taken
+        """Yield the region and a storage snapshot for its part of `span`, once the region is safe to read."""
+        taken: list[StorageSnapshot] = []  # lets us close the view even if the caller is cancelled
 
         def take(region: Region) -> Region:
             _, end = data_range(Span(*region.clip(span.start, span.end), span.family))
@@ -228,8 +233,8 @@ class Access:
     async def frozen(
         self, context: kvrpcpb.Context, reads: ReadSet, *, reverse: bool = False
     ) -> AsyncIterator[tuple[Region, FrozenReading]]:
-        """For reads that no timestamp keeps from seeing what is committed while they last."""
-        taken: list[FrozenReading] = []  # who asked may be gone before it learns of this
+        """Yield the region and a point-in-time reader, for reads whose timestamp does not hide concurrent commits."""
+        taken: list[FrozenReading] = []  # lets us close the reader even if the caller is cancelled
 
         def take(region: Region) -> Region:
             taken.append(FrozenReading(self._engine.storage, region.clip(reads.start, reads.end)[1], reverse=reverse))
@@ -249,7 +254,10 @@ class Access:
         command: Proposal,
         on_outcome: Callable[[Outcome], None] = lambda outcome: None,
     ) -> Written | Swapped | Transacted:
-        """`on_outcome` is called in the order in which commands are applied, and also when the client has gone."""
+        """Propose a command and return its outcome once it has been applied.
+
+        `on_outcome` is called in apply order, even if the client has disconnected.
+        """
         future: asyncio.Future[Written | Swapped | Transacted] = self._loop.create_future()
 
         def ticket(outcome: Outcome) -> None:
@@ -270,7 +278,10 @@ class Access:
     def submit(
         self, context: kvrpcpb.Context, command: Proposal, ticket: Ticket, requests: int = 1
     ) -> RegionError | None:
-        """None: the ticket is called in a later turn of the store. An error: nothing was proposed, or counted."""
+        """Propose a command without waiting. The engine calls `ticket` later with the outcome.
+
+        If this returns a region error, the command was neither proposed nor counted in the metrics.
+        """
         if (busy := self.busy()) is not None:
             return self._engine.store.requests.refusal(context_of(context)) or busy
         measured = partial(self._measure, environment.monotonic(), requests, ticket)
@@ -287,14 +298,14 @@ class Access:
         ticket(outcome)
 
     def leader_epoch(self, region_id: int) -> tuple[int, int] | None:
-        """The term and the region's version while this store leads the region."""
+        """Return (term, region version), or None if this store does not lead the region."""
         replica = self._engine.store.replicas.get(region_id)
         return (replica.raft.term, replica.region.epoch.version) if replica is not None and replica.is_leader else None
 
     def check_end(self, context: kvrpcpb.Context, end: bytes) -> None:
-        """Raises `Rejected` for a range to be deleted that reaches beyond the region.
+        """Raise `Rejected` if a range deletion would extend past the end of the region.
 
-        A region that has changed since the client located it is left to the engine, which says how it is now.
+        Requests with a stale epoch pass this check, so that the engine can reject them with the current region.
         """
         replica, epoch = self._engine.store.replicas.get(context.region_id), context.region_epoch
         if replica is None or replica.region.epoch.version != epoch.version or not replica.region.end:
@@ -303,14 +314,14 @@ class Access:
             raise Rejected(pack_error(KeyNotInRegion(end, replica.region)))
 
     def check(self, context: kvrpcpb.Context) -> None:
-        """Raises what a request with this context would be rejected with now."""
+        """Raise `Rejected` if a request with this context would currently get a region error."""
         error = self._engine.store.requests.refusal(context_of(context))
         if error is not None:
             raise Rejected(pack_error(error))
 
 
 async def _leaders_only(context: kvrpcpb.Context, reads: ReadSet) -> int:
-    """In the place of `FollowerReads`, where no other store can be asked."""
+    """Reject a follower read. This is the default when no `FollowerReads` is configured."""
     raise Rejected(pack_error(NotLeader(context.region_id)))
 
 

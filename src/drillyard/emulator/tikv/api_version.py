@@ -1,12 +1,12 @@
-"""API versions: which requests a store takes, and how RawKV's keys lie on disk.
+"""TiKV API versions, which determine the requests that a store accepts and how it encodes RawKV keys.
 
-    V1     storage.api-version = 1                    RawKV and transactions, any key
-    V1ttl  the same with storage.enable-ttl           RawKV alone; values carry their expiry
-    V2     storage.api-version = 2, with enable-ttl   RawKV's keys begin with `r`, those of transactions with `x`, each
-                                                      followed by three bytes for the keyspace; clients add both
+    V1     storage.api-version = 1                    RawKV and transactions, with any key.
+    V1ttl  storage.api-version = 1, with enable-ttl   RawKV only. Values include their expiry time.
+    V2     storage.api-version = 2, with enable-ttl   Clients prefix RawKV keys with `r` and transactional keys with
+                                                      `x`, followed by a three-byte keyspace ID.
 
-A store of version 2 also takes transactions of version 1 on the keys of TiDB, which begin with `m` or `t`. Its RawKV
-keys are encoded like those of transactions, so that one order holds for all that a region may have.
+A V2 store also accepts V1 transactions on TiDB keys, which start with `m` or `t`. It encodes RawKV keys in the same way
+as transactional keys, so that all keys in a region share one sort order.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from drillyard.wire import keys as key_codec
 from drillyard.wire import kvrpcpb
 
 RAW, TXN, TIDB = b"r", b"x", b"mt"
-COMMANDS = {  # of transactions, as TiKV names them; it checks no others, as garbage collection resolves whole regions
+COMMANDS = {  # TiKV's command names. Other commands are not checked, because GC resolves locks in whole regions.
     kvrpcpb.GetRequest: "get",
     kvrpcpb.BatchGetRequest: "batch_get",
     kvrpcpb.ScanRequest: "scan",
@@ -33,7 +33,7 @@ KeyRange = tuple[bytes, bytes]
 
 
 class VersionMismatch(Exception):
-    """The text for people, and the error as Rust shows it."""
+    """A request does not match the store's API version. `shown` holds the error in Rust's Debug format."""
 
     def __init__(self, text: str, shown: str) -> None:
         super().__init__(text)
@@ -53,17 +53,17 @@ class ApiVersion(Enum):
     def has_transactions(self) -> bool:
         return self is not ApiVersion.V1_TTL
 
-    # ---- RawKV's keys ----
+    # ---- RawKV keys ----
 
     def place(self, key: bytes) -> bytes:
-        """Where a user's key lies, in the order of regions."""
+        """Convert a user key to the form in which it is stored and compared with region boundaries."""
         return key_codec.encode(key) if self is _V2 else key
 
     def key_at(self, place: bytes) -> bytes:
         return plain_of(place) if self is _V2 else place
 
     def bound(self, key: bytes) -> bytes:
-        """The end of a range; an empty one is none."""
+        """Encode a range bound. An empty key means unbounded and stays empty."""
         return self.place(key) if key else b""
 
     # ---- checks; each raises `VersionMismatch` ----
@@ -71,7 +71,7 @@ class ApiVersion(Enum):
     def check_raw(
         self, context: kvrpcpb.Context, command: str, keys: Iterable[bytes] = (), ranges: Iterable[KeyRange] = ()
     ) -> None:
-        if not context.api_version and self is not ApiVersion.V2:  # almost always
+        if not context.api_version and self is not ApiVersion.V2:  # fast path
             return
         asked = _asked(context)
         if self is not ApiVersion.V2 and asked is ApiVersion.V1:
@@ -81,7 +81,7 @@ class ApiVersion(Enum):
         self._check_keys(command, RAW, keys, ranges)
 
     def check_transaction(self, request: Any) -> None:
-        if not request.context.api_version and self is ApiVersion.V1:  # almost always
+        if not request.context.api_version and self is ApiVersion.V1:  # fast path
             return
         asked = _asked(request.context)
         if self is ApiVersion.V1 and asked is ApiVersion.V1:
@@ -124,7 +124,7 @@ def _shown_end(end: bytes) -> str:
 
 
 def _asked(context: kvrpcpb.Context) -> ApiVersion:
-    """A number that is not a version counts as the first one."""
+    """Return the request's API version. Unknown values are treated as V1."""
     if context.api_version == kvrpcpb.APIVersion.V2:
         return ApiVersion.V2
     return ApiVersion.V1_TTL if context.api_version == kvrpcpb.APIVersion.V1TTL else ApiVersion.V1
@@ -149,7 +149,10 @@ def _keys_of(request: Any) -> list[bytes]:
 
 
 def _ranges_of(request: Any) -> list[KeyRange]:
-    """Encoded, as TiKV checks them: so a range of transactions has to end within its letter."""
+    """Return the request's key ranges, encoded.
+
+    TiKV also checks the encoded form, so both bounds of a transactional range must have the same prefix byte.
+    """
     if isinstance(request, kvrpcpb.ScanRequest):
         return [(key_codec.encode(request.start_key), key_codec.encode(request.end_key) if request.end_key else b"")]
     if isinstance(request, kvrpcpb.DeleteRangeRequest):
@@ -157,4 +160,4 @@ def _ranges_of(request: Any) -> list[KeyRange]:
     return []
 
 
-_V2 = ApiVersion.V2  # Python 3.11 takes ten times as long for the member of an enum
+_V2 = ApiVersion.V2  # alias, because enum member lookup is ten times slower on Python 3.11

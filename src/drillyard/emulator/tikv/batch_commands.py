@@ -1,13 +1,12 @@
-"""One BatchCommands stream, which carries many requests of a client.
+"""Serves a BatchCommands stream, which multiplexes many requests from one client.
 
-Rules:
-- Requests are served at the same time and answered as they finish, with what else has finished by then; a slow one
-  holds nobody up.
-- At most `MAX_IN_FLIGHT` are served or wait for the client to read their answers; the stream is not read meanwhile.
-- The arm of the answer is the arm of the request. A request in an arm that this store does not know gets an answer
-  without an arm, which clients report as an error.
-- Checking a request's context, and its task, cost more than a get or a put itself. So an arm may have a `Shortcut`,
-  which serves all requests that arrived together for the same region and column family.
+- Requests run concurrently, so a slow request does not block the others. Responses are sent in batches as they become
+  ready.
+- Reading from the stream pauses while `MAX_IN_FLIGHT` requests are running or have unsent responses.
+- A response uses the same *arm* (field of the `cmd` oneof) as its request. A request with an unknown arm gets an
+  empty response, which clients report as an error.
+- Validating a request's context and creating its task cost more than a get or put itself. An arm can therefore have a
+  `Shortcut`, which serves in one call all requests that arrived together for the same region and column family.
 """
 
 from __future__ import annotations
@@ -27,15 +26,18 @@ from drillyard.wire import kvrpcpb, tikvpb
 from drillyard.wire.rpc import Handler, RpcError, ServerStream, Status
 
 MAX_IN_FLIGHT = 1024
-SEND_BYTES = 16 << 20  # after which answers wait for the next message
-FEEDBACK_S = 1.0  # between messages that carry the store's health
+SEND_BYTES = 16 << 20  # a response message takes no more responses once it reaches this size
+FEEDBACK_S = 1.0  # interval between messages that carry health feedback
 
 BatchStream = ServerStream[tikvpb.BatchCommandsRequest, tikvpb.BatchCommandsResponse]
 
 
 class Shortcut(Struct, frozen=True):
-    """`begin(requests, reply)` calls `reply` with their answers, now or later. If it returns False it has changed
-    nothing, and the arm's handler serves them one by one."""
+    """A fast path that serves several requests of the same type together.
+
+    `begin(requests, reply)` calls `reply` with the responses, immediately or later. If `begin` returns False, it had
+    no effect and the regular handler serves the requests individually.
+    """
 
     begin: Callable[[list[Any], Callable[[list[Any]], None]], bool]
     duration: Histogram
@@ -53,17 +55,17 @@ class BatchCommands:
         self._arms = arms
         self._shortcuts = shortcuts
         self._feedback = feedback
-        self._feedback_at = 0.0  # when the next message with the store's health is due
+        self._feedback_at = 0.0  # when health feedback is next due
         self._tasks: set[asyncio.Task[None]] = set()
         self._in_flight = 0
-        self._answers: deque[tuple[int, str | None, Any]] = deque()  # request id, arm, answer
+        self._answers: deque[tuple[int, str | None, Any]] = deque()  # (request ID, arm, response)
         self._has_answers = asyncio.Event()
         self._has_sent = asyncio.Event()
         self._loop = asyncio.get_running_loop()
-        self._broken: asyncio.Future[None] = self._loop.create_future()  # by a request that no answer fits
+        self._broken: asyncio.Future[None] = self._loop.create_future()  # fails when a handler raises
 
     async def run(self) -> None:
-        """Returns when everything that was asked has been answered; raises what makes that impossible."""
+        """Serve the stream until it ends and all responses are sent. Handler and stream errors propagate."""
         parts = (self._loop.create_task(self._read()), self._loop.create_task(self._send_answers()), self._broken)
         try:
             done, _ = await asyncio.wait(parts, return_when=asyncio.FIRST_COMPLETED)
@@ -76,7 +78,7 @@ class BatchCommands:
     async def _read(self) -> None:
         while (message := await self._stream.recv_merged()) is not None:
             ids, requests = message.request_ids[:], message.requests[:]
-            if len(ids) != len(requests):  # those merged behind the wrong message would get each other's answers
+            if len(ids) != len(requests):  # messages are merged, so later responses would get the wrong IDs
                 raise RpcError(Status.INVALID_ARGUMENT, f"{len(requests)} requests have {len(ids)} ids")
             asked = list(zip(ids, requests, strict=True))
             while asked:
@@ -146,7 +148,7 @@ class BatchCommands:
                 self._has_sent.set()
 
     def _take(self) -> tikvpb.BatchCommandsResponse:
-        """As many of the answers as go well into one message, but at least one."""
+        """Pack queued responses into one message until it reaches `SEND_BYTES`."""
         message, size = tikvpb.BatchCommandsResponse(), 0
         add, add_id = message.responses.add, message.request_ids.append
         while self._answers and size < SEND_BYTES:
@@ -155,7 +157,7 @@ class BatchCommands:
             response = add()
             if arm is not None:
                 size += getattr(response, arm).MergeFromString(answer.SerializeToString())
-            if arm == "get_health_feedback":  # clients take it from the message, not from the answer
+            if arm == "get_health_feedback":  # clients read the feedback from the enclosing message
                 message.health_feedback.CopyFrom(answer.health_feedback)
                 self._feedback_at = self._loop.time() + FEEDBACK_S
         if (now := self._loop.time()) >= self._feedback_at:

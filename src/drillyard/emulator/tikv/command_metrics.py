@@ -1,14 +1,14 @@
-"""Counts the messages of clients, and the commands that they are for the storage, under TiKV's names.
+"""Metrics for gRPC requests and storage commands, under TiKV's metric names.
 
-The commands are counted by the same observations as the messages, so that they cost nothing more. Two of TiKV's
-distinctions are lost by it: a RawPut for atomic writers, and a ResolveLock with keys, count as what they are without.
+Command counts are derived from the request histograms, so they add no cost per request. Unlike in TiKV, an atomic
+RawPut therefore counts as a plain RawPut, and a ResolveLock with keys as a plain ResolveLock.
 """
 
 from __future__ import annotations
 
 from drillyard.emulator.host.metrics import Counter, Histogram, Registry
 
-COMMANDS = {  # the message, and TiKV's name for its command where it is another one
+COMMANDS = {  # gRPC message type -> storage command name, where the two differ
     "kv_get": "get",
     "kv_batch_get": "batch_get",
     "kv_scan": "scan",
@@ -32,17 +32,17 @@ COMMANDS = {  # the message, and TiKV's name for its command where it is another
 class CommandMetrics:
     def __init__(self, metrics: Registry) -> None:
         self._durations = metrics.histogram(
-            "tikv_grpc_msg_duration_seconds", "How long the messages of clients took.", ("type", "priority")
+            "tikv_grpc_msg_duration_seconds", "Duration of client requests.", ("type", "priority")
         )
         self._failures = metrics.counter(
-            "tikv_grpc_msg_fail_total", "Messages of clients that got no answer.", ("type",)
+            "tikv_grpc_msg_fail_total", "Client requests that failed without a response.", ("type",)
         )
-        self._commands = metrics.counter("tikv_storage_command_total", "Commands that were carried out.", ("type",))
+        self._commands = metrics.counter("tikv_storage_command_total", "Storage commands executed.", ("type",))
         self._counted: list[tuple[Counter, Histogram]] = []
         metrics.before_render(self._count)
 
     def of(self, message: str) -> tuple[Histogram, Counter]:
-        """For one kind of message: its durations and its failures."""
+        """Return the duration histogram and the failure counter for a message type."""
         duration = self._durations.labels(message, "normal")
         command = COMMANDS.get(message, message if message.startswith("raw_") else "")
         if command:

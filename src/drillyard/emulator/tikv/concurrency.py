@@ -1,7 +1,9 @@
-"""The waits that `store.concurrency` asks for: readers wait for prewrites in flight, a new leader for PD's timestamp.
+"""The asynchronous side of `store.concurrency`.
 
-Rules: a read is registered before its view is taken, and a prewrite in the turn in which it is proposed. So each pair
-of them meets here or in the region's data.
+Readers wait for in-flight prewrites, and a new leader waits for a timestamp from PD.
+
+A read is registered before it looks at the data, and a prewrite is registered in the same event loop iteration in
+which it is proposed. A conflict between the two is therefore always detected, either here or in the region's data.
 """
 
 from __future__ import annotations
@@ -14,9 +16,9 @@ from drillyard.emulator.store.mvcc import MAX_TS
 from drillyard.emulator.tikv.access import Access, Rejected
 from drillyard.wire import errorpb, kvrpcpb
 
-SYNC_S = 1.0  # clients try again after that
+SYNC_S = 1.0  # timeout for getting a timestamp from PD; clients then retry
 
-LatestTimestamp = Callable[[], Awaitable[int]]  # from PD
+LatestTimestamp = Callable[[], Awaitable[int]]  # fetches a timestamp from PD
 
 
 class ConcurrencyManager:
@@ -28,18 +30,18 @@ class ConcurrencyManager:
     # ---- readers ----
 
     async def before_get(self, keys: Iterable[bytes], at: int) -> None:
-        """To be called before these keys (encoded) are read as of this timestamp."""
+        """Register a read of the encoded `keys` at timestamp `at`, and wait for conflicting in-flight prewrites."""
         self.state.on_read(at)
-        if at == MAX_TS:  # "the newest" need not have what is not acknowledged yet
+        if at == MAX_TS:  # a read of the latest version may miss unacknowledged writes
             return
         for key in keys:
             while (prewrite := self.state.blocking_key(key, at)) is not None:
                 await self._end_of(prewrite)
 
     async def before_scan(self, start: bytes, end: bytes, at: int) -> None:
-        """The same for a range of keys; an empty end is the end of the key space."""
+        """Register a range read and wait for conflicting in-flight prewrites. An empty `end` means unbounded."""
         self.state.on_read(at)
-        if at == MAX_TS:  # there may always be another one
+        if at == MAX_TS:  # every new prewrite would conflict, so the wait might never end
             return
         while (prewrite := self.state.blocking_range(start, end, at)) is not None:
             await self._end_of(prewrite)
@@ -52,10 +54,10 @@ class ConcurrencyManager:
     # ---- prewrites ----
 
     async def synchronize(self, context: kvrpcpb.Context) -> None:
-        """Returns when this leader knows a timestamp later than all reads under the leaders before it."""
+        """Wait until this leader's max timestamp is later than every read served by previous leaders."""
         leader_epoch = self._access.leader_epoch(context.region_id)
         if leader_epoch is None or self.state.is_synced(context.region_id, leader_epoch):
-            return  # a region that is not led here refuses the prewrite itself
+            return  # on a non-leader, the prewrite is rejected later anyway
         try:
             async with asyncio.timeout(SYNC_S):
                 self.state.sync(context.region_id, leader_epoch, await self._latest_ts())

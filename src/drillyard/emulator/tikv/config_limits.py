@@ -1,6 +1,7 @@
-"""The values that TiKV 8.1 refuses in a change of its configuration. Sizes are in bytes, durations in seconds.
+"""The limits that TiKV 8.1 enforces on online configuration changes.
 
-Only limits of changed keys are checked: an emulated store starts with some files that a real one refuses.
+Sizes are in bytes and durations in seconds. Only the changed keys are checked, because an emulated store starts with
+some configuration files that real TiKV rejects.
 """
 
 from __future__ import annotations
@@ -38,7 +39,7 @@ _RANGES: dict[str, tuple[float, float]] = {
     "raftstore.evict-cache-on-memory-ratio": (0, inf),
     "raftstore.slow-trend-network-io-factor": (0, inf),
 }
-# The lower key, the higher key, and their least distance.
+# Pairs of settings that must stay in order: (lower key, higher key, minimum difference).
 _ORDERS = (
     ("raftstore.peer-stale-state-check-interval", "raftstore.abnormal-leader-missing-duration", 0),
     ("raftstore.abnormal-leader-missing-duration", "raftstore.max-leader-missing-duration", 0),
@@ -48,7 +49,7 @@ _ORDERS = (
     ("readpool.unified.min-thread-count", "readpool.unified.max-thread-count", 0),
     ("split.sample-num", "split.qps-threshold", 1),
 )
-# By the last part of the key.
+# Allowed values, by key suffix.
 _CHOICES = {
     "-priority": ("low", "medium", "high"),
     ".blob-run-mode": ("normal", "read-only", "fallback"),
@@ -57,7 +58,7 @@ _CHOICES = {
 
 
 def check_limits(values: Mapping[str, Any], changed: Collection[str]) -> None:
-    """Raises ValueError."""
+    """Raise ValueError if any of the `changed` keys has a value that TiKV would reject."""
     tick_s, ticks = values["raftstore.raft-base-tick-interval"], values["raftstore.raft-election-timeout-ticks"]
     ranges = _RANGES | {
         "raftstore.raft-store-max-leader-lease": (0, round(tick_s * (ticks - 1), 6)),

@@ -1,4 +1,4 @@
-"""The flags and settings of an emulated tikv-server, and what they mean here."""
+"""Command-line flags and configuration file settings for the emulated tikv-server."""
 
 from __future__ import annotations
 
@@ -50,18 +50,18 @@ FLAGS = (
     Flag("advertise-addr", None, flags.address, "the address that clients and other members use"),
     Flag("status-addr", None, flags.address, "listen for HTTP on this address"),
     Flag("advertise-status-addr", None, flags.address, "the HTTP address that other programs use"),
-    Flag("data-dir", None, flags.text, "where the data is kept", short="s", aliases=("store",)),
-    Flag("capacity", None, flags.size, "the most that the store may hold"),
-    Flag("pd-endpoints", None, _addresses, "addresses of PD, with commas", aliases=("pd", "pd-endpoint"), adds=True),
-    Flag("labels", None, _labels, "labels of the store, key=value with commas", aliases=("label",), adds=True),
-    Flag("config", None, flags.text, "a TOML file", short="C"),
+    Flag("data-dir", None, flags.text, "the data directory", short="s", aliases=("store",)),
+    Flag("capacity", None, flags.size, "the store's capacity"),
+    Flag("pd-endpoints", None, _addresses, "comma-separated PD addresses", aliases=("pd", "pd-endpoint"), adds=True),
+    Flag("labels", None, _labels, "store labels, as comma-separated key=value", aliases=("label",), adds=True),
+    Flag("config", None, flags.text, "path to a TOML configuration file", short="C"),
     Flag("config-check", False, None, "check the configuration and exit"),
     Flag("print-sample-config", False, None, "print the settings that have an effect, and exit"),
-    Flag("metrics-addr", None, flags.text, "accepted, without effect as in TiKV"),
-    Flag("log-file", None, flags.text, "log into this file instead of stderr", short="f"),
-    Flag("log-level", None, flags.one_of(*LEVELS), "the least important lines to log", short="L", aliases=("log",)),
+    Flag("metrics-addr", None, flags.text, "accepted but ignored, as in TiKV"),
+    Flag("log-file", None, flags.text, "log to this file instead of stderr", short="f"),
+    Flag("log-level", None, flags.one_of(*LEVELS), "the minimum level to log", short="L", aliases=("log",)),
     Flag("version", False, None, "print the version", short="V"),
-    Flag("help", False, None, "print this", short="h"),
+    Flag("help", False, None, "print this help", short="h"),
 )
 
 
@@ -133,7 +133,7 @@ KEYS = (
 
 DEFAULTS = {key.name: key.default for key in KEYS}
 
-# A value in the file is what the flag of the same meaning would have said.
+# Configuration keys that have an equivalent flag. The flag takes precedence.
 FLAG_OF_KEY = {
     "server.addr": "addr",
     "server.advertise-addr": "advertise-addr",
@@ -159,7 +159,7 @@ class TikvConfig(Struct, frozen=True):
     log_file: str | None
     log_level: str
     keys: dict[str, Any]
-    others: Mapping[str, Any] = {}  # the file's values of keys that TiKV knows and that change nothing here
+    others: Mapping[str, Any] = {}  # valid TiKV settings from the file that the emulator ignores
 
     @property
     def without_effect(self) -> tuple[str, ...]:
@@ -217,7 +217,7 @@ class TikvConfig(Struct, frozen=True):
 
 
 def configure(arguments: list[str]) -> TikvConfig:
-    """The configuration from the command line and the file; raises `flags.BadFlag`."""
+    """Build the configuration from the command line and the configuration file. Raises `flags.BadFlag`."""
     given = flags.parse_flags(FLAGS, arguments)
     file = load_config(given["config"], KEYS, KNOWN_KEYS) if given["config"] else Configured(DEFAULTS)
     keys = dict(file.values)
@@ -227,7 +227,7 @@ def configure(arguments: list[str]) -> TikvConfig:
     try:
         check_ticks(keys)
     except ValueError as error:
-        flags.refuse(str(error), "let several heartbeats fit into an election timeout")
+        flags.refuse(str(error), "make the election timeout several times the heartbeat interval")
     if keys["storage.api-version"] == 2 and not keys["storage.enable-ttl"]:
         reason = "storage.enable_ttl must be true in API V2 because API V2 forces to enable TTL."
         flags.refuse(reason, "set storage.enable-ttl = true, or storage.api-version = 1")
@@ -253,8 +253,8 @@ def configure(arguments: list[str]) -> TikvConfig:
 
 
 def sample() -> str:
-    """A configuration file with the settings that have an effect here, at their defaults."""
-    lines = ["# The settings of TiKV that have an effect in this emulated store. The others are accepted."]
+    """Return a sample configuration file with the default of every setting that the emulator implements."""
+    lines = ["# The TiKV settings that this emulated store implements. Other TiKV settings are accepted but ignored."]
     table = ""
     for key in sorted(KEYS, key=lambda key: key.name.rpartition(".")):
         first, _, name = key.name.rpartition(".")
@@ -275,13 +275,16 @@ def _text_of(value: Any) -> str:
 
 
 def _peer_down_s(keys: Mapping[str, Any]) -> float:
-    """TiKV raises it without a word, so that a peer that hibernates is not reported."""
+    """Return the effective max-peer-down-duration.
+
+    TiKV silently increases the configured value so that hibernating peers are not reported as down.
+    """
     least_s = 2 * keys["raftstore.peer-stale-state-check-interval"] if keys["raftstore.hibernate-regions"] else 0.0
     return float(max(keys["raftstore.max-peer-down-duration"], least_s))
 
 
 def split_limits(keys: Mapping[str, Any]) -> SplitLimits:
-    """A region may grow half as large again as its parts will be, unless something else is said."""
+    """Return the region split limits. The maximum size and key count default to 1.5 times the split values."""
     size, count = keys["coprocessor.region-split-size"], keys["coprocessor.region-split-keys"]
     return SplitLimits(
         size,

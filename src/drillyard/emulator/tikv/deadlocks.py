@@ -1,9 +1,9 @@
-"""Which store keeps the graph of waiting transactions, and how the others ask it.
+"""Distributed deadlock detection for pessimistic transactions.
 
-The detector is the store that leads the region at the start of the key space, as with TiKV. When it changes, the new
-one begins with an empty graph, also when it was the detector before (it does not know which waits ended meanwhile), and
-those who still wait report again. A detector that cannot be asked says nothing: the wait then ends by its time-out at
-the latest.
+As in TiKV, the store that leads the first region is the *detector*. It holds the wait-for graph, and the other stores
+send it their waits. A store starts with an empty graph each time it becomes the detector, because it cannot know
+which waits have ended in the meantime. Transactions that are still waiting report their waits again. If the detector
+is unreachable, no deadlock is reported and the wait eventually times out.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from drillyard.wire.rpc import Channel, Handlers, RpcError, Status
 from drillyard.wire.services import DEADLOCKS
 
 ASK_S = 1.0
-FindDetector = Callable[[], Awaitable[int]]  # the store that leads the first region, by PD's word; 0: unknown
+FindDetector = Callable[[], Awaitable[int]]  # queries PD for the detector's store ID; 0 if unknown
 
 
 class Deadlocks:
@@ -29,7 +29,7 @@ class Deadlocks:
         self._transport = transport
         self._find = find
         self._graph = WaitForGraph()
-        self._leader_epoch = (0, 0)  # the region and the term of its leader in which the graph was begun
+        self._leader_epoch = (0, 0)  # the (region ID, term) in which the graph was created
         self._detector: tuple[int, Channel] | None = None
         self._tasks: set[asyncio.Task[None]] = set()
         self._loop = asyncio.get_running_loop()
@@ -43,7 +43,7 @@ class Deadlocks:
         self._forget_detector()
 
     async def detect(self, wait: Wait) -> WaitCycle | None:
-        """The circle that the wait would close."""
+        """Register the wait with the detector, and return the deadlock cycle that it would create, if any."""
         graph = self._own_graph()
         if graph is not None:
             return graph.detect(wait, self._now_ms())
@@ -51,8 +51,11 @@ class Deadlocks:
         return WaitCycle(tuple(map(_unpack, answer.circle))) if answer is not None and answer.circle else None
 
     def leave(self, wait: Wait, asked: asyncio.Task[WaitCycle | None] | None = None) -> None:
-        """The wait is over. Nobody waits for this to arrive. A question about it that is under way (`asked`) comes
-        first, or the detector would keep what it asks about."""
+        """Remove a finished wait from the detector's graph, without blocking the caller.
+
+        If a detection request for this wait is in flight (`asked`), the removal is sent after it completes. Otherwise
+        that request could add the wait back.
+        """
         graph = self._own_graph()
         if graph is not None and (asked is None or asked.done()):
             graph.leave(wait)
@@ -72,7 +75,7 @@ class Deadlocks:
             await self._ask(drillpb.DetectRequest(cluster_id=cluster_id, wait=_pack(wait), ends=True))
 
     def _own_graph(self) -> WaitForGraph | None:
-        """The graph, if this store is the detector: a new one with each time that it begins to lead."""
+        """Return the wait-for graph, or None if this store is not the detector. Each term gets a new graph."""
         for replica in self._engine.store.replicas.values():
             if replica.is_leader and replica.region.is_initialized and not replica.region.start:
                 leader_epoch = (replica.region.id, replica.raft.term)
@@ -87,7 +90,7 @@ class Deadlocks:
     async def _ask(self, request: drillpb.DetectRequest) -> drillpb.DetectResponse | None:
         with contextlib.suppress(RpcError, TimeoutError):
             async with asyncio.timeout(ASK_S):
-                for _ in range(2):  # the first may be one that led before
+                for _ in range(2):  # retry once, because the cached detector may be stale
                     channel = await self._channel()
                     if channel is None:
                         return None
@@ -107,7 +110,7 @@ class Deadlocks:
             channel = await self._transport.connect(store_id)
             if self._detector is None:
                 self._detector = (store_id, channel)
-            else:  # somebody else was faster
+            else:  # another task connected first
                 channel.close()
         return self._detector[1]
 
@@ -118,7 +121,7 @@ class Deadlocks:
 
     async def _serve(self, request: drillpb.DetectRequest) -> drillpb.DetectResponse:
         if request.cluster_id != self._engine.identity.cluster_id:
-            raise RpcError(Status.FAILED_PRECONDITION, "this store is of another cluster")
+            raise RpcError(Status.FAILED_PRECONDITION, "this store belongs to another cluster")
         graph = self._own_graph()
         if graph is None:
             return drillpb.DetectResponse()

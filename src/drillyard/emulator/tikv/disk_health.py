@@ -1,4 +1,4 @@
-"""Watches a store's disk: how long syncs take, its slow score, and TiKV's three levels of usage."""
+"""Monitors a store's disk: fsync latency, slow score and TiKV's three disk usage levels."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ class DiskHealth:
         self._usage = "Normal"
         self._score = SlowScore()
         self._syncs = metrics.histogram(
-            "tikv_raftstore_append_log_duration_seconds", "How long the log took to be durable."
+            "tikv_raftstore_append_log_duration_seconds", "Time taken to persist the Raft log."
         ).labels()
         score = metrics.gauge("tikv_raftstore_slow_score", "How slow the disk is, from 1 to 100.").labels()
         score.read_from(lambda: self._score.value)
@@ -43,7 +43,10 @@ class DiskHealth:
         self._score.on_sync(took_s)
 
     def _check_usage(self) -> None:
-        """Snapshots and the Raft log have no files of their own here. The spelling is TiKV's."""
+        """Log a warning when the disk usage level changes.
+
+        The snapshot and Raft log sizes are 0 because neither has separate files here. The typo "seperated" is TiKV's.
+        """
         storage = self._storage
         try:
             usage = "AlreadyFull" if storage.is_full() else "AlmostFull" if storage.is_almost_full() else "Normal"

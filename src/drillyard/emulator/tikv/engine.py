@@ -1,11 +1,12 @@
-"""Carries out what the pure store asks for: disk, peers, snapshots and answers.
+"""Drives the `Store` state machine and performs its I/O: disk writes, peer messages, snapshots and responses.
 
-Rules:
-- One turn takes the work of each region that has some; `store.execution` has the order in which it is carried out.
-- The writes of a turn are visible to reads when the ticket is answered; a ticket reads at once or takes a view.
-- Nothing here takes longer than a few milliseconds at a time: a long tail of entries is applied over several turns of
-  the loop, snapshots are made and installed in parts.
-- A failure of the storage, or a broken promise of the group, ends the member; nothing goes on after it.
+- The engine works in *turns*. Each turn processes the regions that have pending work, in the order that
+  `store.execution` defines.
+- A request's completion callback is its *ticket*. A turn's writes are visible by the time a ticket is called. The
+  ticket must read immediately or take a storage snapshot.
+- The event loop is never blocked for more than a few milliseconds. A large backlog of entries is applied over several
+  turns, and snapshots are generated and installed in chunks.
+- A storage failure or a violated Raft invariant stops the engine and makes the member exit.
 """
 
 from __future__ import annotations
@@ -59,11 +60,11 @@ from drillyard.wire.rpc import RpcError, Status
 Ticket = Callable[[Outcome], None]
 
 TURN_S = 0.004
-SNAPSHOTS_IN_LINE = 16  # to be sent; each holds a view, which keeps files from being removed
-RECORDS_AT_ONCE = 64  # read at the start
+SNAPSHOTS_IN_LINE = 16  # limit on outgoing snapshots, because each one prevents storage files from being deleted
+RECORDS_AT_ONCE = 64  # replica records per scan at start-up
 KEPT_REFUSALS = 64
-NO_ROOM_EVERY_S = 20.0  # how often it is logged that snapshots find no room
-APPEND_FLOOR_BYTES = 16 << 20  # with less free space a follower takes no more entries, so as not to break its storage
+NO_ROOM_EVERY_S = 20.0  # minimum interval between warnings about snapshots rejected for lack of space
+APPEND_FLOOR_BYTES = 16 << 20  # a follower with less free space drops appends, to avoid a storage failure
 
 
 class StoreIds(Struct, frozen=True):
@@ -84,7 +85,7 @@ class Engine:
         self.on_tick: Callable[[float], None] = lambda late_s: None
         self.on_ticked: Callable[[float], None] = lambda took_s: None
         self.on_turn: Callable[[float], None] = lambda took_s: None
-        self.on_applied: Callable[[float], None] = lambda took_s: None  # the committed entries of one turn
+        self.on_applied: Callable[[float], None] = lambda took_s: None  # called after a turn that applied entries
         self.turn_began = 0.0
         self._log = log
         self._transport = transport
@@ -96,15 +97,15 @@ class Engine:
         self._installing: dict[int, asyncio.Task[None]] = {}
         self._sending = 0
         self._no_room_logged_at = -NO_ROOM_EVERY_S
-        self._refused: dict[int, str] = {}  # why a peer took no snapshot the last time, the latest last
+        self._refused: dict[int, str] = {}  # peer ID -> last snapshot send error, oldest first
         self._loop = asyncio.get_running_loop()
         self._snapshots = Snapshots(storage)
         self.store: Store
 
-    # ---- start ----
+    # ---- start-up ----
 
     async def load(self, random_below: Callable[[int], int], read_s: float = 0.0) -> None:
-        """Takes up everything that is on disk. Reading the log of each region takes `read_s` longer."""
+        """Restore all replicas from disk. `read_s` is an artificial delay for loading each region's log."""
         tombstones: dict[int, int] = {}
         living: list[tuple[Region, int, Merging | None]] = []
         async for record in self._replica_records():
@@ -118,7 +119,8 @@ class Engine:
         leftover = Batch()
         leftover.delete_range(ARRIVING_PREFIX, _after(ARRIVING_PREFIX))
         self.storage.write(leftover)
-        # Not the loop's clock: that stands still during a turn, also when the process was stopped in the middle of it.
+        # The event loop's clock is unsuitable: it does not advance within an iteration, even if the process is
+        # paused.
         self.store = Store(self.identity.store_id, self._settings, random_below, tombstones, environment.monotonic)
         self.store.on_election = RegionElectionLog(self._log).write
         self._execution = Execution(self.store, self._batch, self)
@@ -138,7 +140,7 @@ class Engine:
         self.wake()
 
     async def _replica_records(self) -> AsyncIterator[drillpb.ReplicaRecord]:
-        """All replicas' records, a few at a time."""
+        """Yield the stored record of every replica, letting other tasks run between batches."""
         cursor, end = REPLICA_PREFIX, _after(REPLICA_PREFIX)
         while found := self.storage.scan(cursor, end, RECORDS_AT_ONCE):
             for _, packed in found:
@@ -147,7 +149,7 @@ class Engine:
             await asyncio.sleep(0)
 
     async def write_first_region(self, region: Region) -> None:
-        """Writes the first region down, durably, before it is reported to PD."""
+        """Persist the cluster's first region. This must happen before the bootstrap request is sent to PD."""
         mine = region.peer_on(self.identity.store_id)
         assert mine is not None
         begin_region(self._batch, NewReplica(region, mine.id, FIRST_STATE))
@@ -156,12 +158,15 @@ class Engine:
         await self.storage.durable()
 
     def unconfirmed_first_region(self) -> Region | None:
-        """The first region that was written down and of which it is not yet known whether PD took it."""
+        """Return the persisted first region if PD has not yet accepted or rejected it."""
         packed = self.storage.get(FOUNDED_KEY)
         return unpack_region(metapb.Region.FromString(packed)) if packed is not None else None
 
     async def settle_first_region(self, region: Region, taken: bool) -> None:
-        """PD has taken the founded region, or has another one: then ours is dropped. It was never served."""
+        """Finish bootstrapping: keep the first region if PD accepted it (`taken`), and delete it otherwise.
+
+        Deleting the region is safe because it has never served requests.
+        """
         self._batch.batch.delete(FOUNDED_KEY)
         if not taken:
             self._batch.forget(region.id)
@@ -172,19 +177,19 @@ class Engine:
         packed = self.storage.get(applied_key(region_id))
         return drillpb.AppliedRecord.FromString(packed).index if packed is not None else 0
 
-    # ---- requests and steps ----
+    # ---- client requests and scheduling steps ----
 
     def write(self, ticket: Ticket, context: Context, command: Proposal) -> RegionError | None:
-        """None: the ticket is called later. An error: nothing was proposed."""
+        """Propose a write. Return a region error if it is rejected, or None if `ticket` will be called later."""
         if self.storage.is_almost_full() and (self.storage.is_full() or needs_space(command)):
             full = DiskFull(self.identity.store_id, f"{self.storage.available >> 20} MiB are left on the disk")
-            return self.store.requests.refusal(context) or full  # a client that is wrong here has to learn where to go
+            return self.store.requests.refusal(context) or full  # routing errors take precedence
         error = self.store.requests.write(ticket, context, command)
         self.wake()
         return error
 
     def read(self, ticket: Ticket, context: Context) -> Readable | RegionError | None:
-        """A `Readable` may be read at once. None: the ticket is called later."""
+        """Start a read. Return `Readable` if it can be served now, an error, or None if `ticket` is called later."""
         outcome = self.store.requests.read(ticket, context)
         if self.store.has_ready:
             self.wake()
@@ -211,7 +216,7 @@ class Engine:
         return reason
 
     def reconfigure(self, settings: StoreSettings) -> None:
-        """Other timings and limits, from the next tick on."""
+        """Apply new settings, which take effect from the next tick."""
         self._settings = settings
         self.store.reconfigure(settings)
 
@@ -223,15 +228,16 @@ class Engine:
         return verdict
 
     def snapshot_counts(self) -> tuple[int, int, int]:
-        """Being sent, received and installed."""
+        """Return the numbers of snapshots being sent, received and installed."""
         return self._sending, self._snapshots.count, len(self._installing)
 
     # ---- running ----
 
     async def tick_forever(self) -> None:
-        """A member that was paused goes on where it was: missed ticks are not made up for.
+        """Tick the store at the configured interval. Ticks that were missed during a pause are skipped.
 
-        While all regions here sleep, those between two heartbeats come together: nothing is due but the pulses.
+        While every region is hibernating, only store-level heartbeats are due, so the ticks for one heartbeat
+        interval run together.
         """
         ticks, due = 1, self._loop.time() + self._settings.tick_ms / 1000
         while True:
@@ -245,7 +251,7 @@ class Engine:
             due = max(due + ticks * self._settings.tick_ms / 1000, self._loop.time())
 
     def wake(self) -> None:
-        """Some replica has something to do; it is done in the loop's next turn, together with what else comes up."""
+        """Schedule processing of pending work for the next event loop iteration. Repeated calls are coalesced."""
         if not self._is_woken and not self._is_stopped:
             self._is_woken = True
             self._loop.call_soon(self._turn)
@@ -256,7 +262,7 @@ class Engine:
             task.cancel()
 
     def deliver(self, packed: bytes) -> None:
-        """A message from another store. Raises `MalformedRecord`."""
+        """Decode and process a message from another store. Raises `MalformedRecord`."""
         envelope = unpack_envelope(packed)
         if not isinstance(envelope, Envelope):
             self._guard(self._on_message, envelope)
@@ -264,10 +270,10 @@ class Engine:
             self._guard(self._step, envelope)
 
     async def receive_snapshot(self, packed: bytes, chunks: AsyncIterator[bytes]) -> None:
-        """A snapshot from another store; returns when the replica has taken it up or refused it."""
+        """Receive a snapshot from another store, and wait until the replica has accepted or rejected it."""
         envelope = unpack_envelope(packed)
         if not isinstance(envelope, Envelope):
-            raise RpcError(Status.INVALID_ARGUMENT, "only a message for one region brings a snapshot")
+            raise RpcError(Status.INVALID_ARGUMENT, "a snapshot must be attached to a single-region message")
         region_id = envelope.region_id
         if region_id in self._installing or self.store.has_new_snapshot(region_id):
             raise RpcError(Status.ABORTED, f"a snapshot of region {region_id} is being installed")
@@ -281,14 +287,14 @@ class Engine:
         region = await self._snapshots.receive(region_id, chunks)
         if not _brings(envelope, region):
             self._snapshots.drop(region_id)
-            raise RpcError(Status.INVALID_ARGUMENT, "the message does not bring the snapshot that came with it")
+            raise RpcError(Status.INVALID_ARGUMENT, "the message does not match the attached snapshot")
         self._guard(self._step, replace(envelope, region=region))
         self._turn()
-        # A turn that has too much to do ends before it comes to this region; one of the next does.
+        # A busy turn may run out of time before it reaches this region, so wait for a later turn.
         while self.store.has_new_snapshot(region_id) and not self._is_stopped:  # noqa: ASYNC110
             await asyncio.sleep(0)
         if region_id not in self._installing:
-            self._snapshots.drop(region_id)  # the replica had no use for it
+            self._snapshots.drop(region_id)  # the replica did not need the snapshot
 
     def unreachable(self, store_id: int) -> None:
         self._guard(lambda: self.store.report_unreachable(store_id))
@@ -302,7 +308,7 @@ class Engine:
             self.send(answer)
 
     def _guard(self, call: Callable[..., object], *arguments: object) -> None:
-        """Runs one call into the store; what it cannot survive ends the member."""
+        """Call into the store, and stop the member if the call raises a fatal error."""
         if self._is_stopped:
             return
         try:
@@ -317,7 +323,7 @@ class Engine:
         self.stop()
         self.on_broken(error)
 
-    # ---- one turn ----
+    # ---- processing pending work ----
 
     def _turn(self) -> None:
         self._is_woken = False
@@ -329,7 +335,7 @@ class Engine:
             for store_ready in self.store.ready(self._batch):
                 self._execution.stage(store_ready)
                 applied |= store_ready.work.applied
-                if environment.monotonic() >= began + TURN_S:  # many regions at once: others want the loop, too
+                if environment.monotonic() >= began + TURN_S:  # time is up, so let other tasks run
                     break
             self._execution.finish()
         except (ProtocolBroken, StorageFailed, AssertionError, ValueError) as error:
@@ -347,7 +353,7 @@ class Engine:
         if self.store.has_ready:
             self.wake()
 
-    # ---- what the execution asks for ----
+    # ---- callbacks for `Execution` ----
 
     def written(self, store_ready: StoreReady) -> None:
         work = store_ready.work
@@ -365,7 +371,7 @@ class Engine:
         self._transport.send(envelope.to.store_id, pack_message(envelope))
 
     def send_snapshot(self, envelope: Envelope) -> None:
-        """Raft asks again for what is not taken into the line."""
+        """Send a snapshot in the background. If too many are in flight, report a failure so that Raft retries."""
         if self._sending >= SNAPSHOTS_IN_LINE:
             region_id, peer_id = envelope.region_id, envelope.to.id
             self._loop.call_soon(lambda: self._guard(lambda: self.store.report_snapshot(region_id, peer_id, ok=False)))
@@ -392,10 +398,10 @@ class Engine:
             self._refused.pop(peer.id, None)
             self._log.info("snapshot sent", region_id=region_id, to_peer_id=peer.id)
         except RpcError as error:
-            if self._refused.get(peer.id) != str(error):  # Raft tries again soon: one line for each reason
+            if self._refused.get(peer.id) != str(error):  # Raft retries often, so log each error only once
                 self._refused.pop(peer.id, None)
                 self._refused[peer.id] = str(error)
-                if len(self._refused) > KEPT_REFUSALS:  # a forgotten one costs a line of the log
+                if len(self._refused) > KEPT_REFUSALS:  # evicting an entry only risks a duplicate log line
                     del self._refused[next(iter(self._refused))]
                 self._log.warn("failed to send snapshot", region_id=region_id, to_peer_id=peer.id, err=error)
         finally:
@@ -420,7 +426,10 @@ class Engine:
         self._installing[work.region.id] = self._keep(install())
 
     async def _install(self, region: Region, peer_id: int) -> None:
-        """Moves what has arrived into place. It can be begun again: the record says so until all of it is there."""
+        """Move a received snapshot from the staging area into the region's key range.
+
+        The replica record stays INSTALLING until the move is complete, so a crash causes the move to be repeated.
+        """
         await move_into_place(self.storage, region)
         batch = Batch()
         batch.delete_range(*arriving_range(region.id))
@@ -428,7 +437,7 @@ class Engine:
         self.storage.write(batch)
         await self.storage.durable()
 
-    # ---- pieces ----
+    # ---- utilities ----
 
     def _keep(self, work: Coroutine[None, None, None]) -> asyncio.Task[None]:
         task = self._loop.create_task(work)
@@ -438,11 +447,11 @@ class Engine:
 
 
 def _brings(envelope: Envelope, region: Region) -> bool:
-    """Whether the message says where the snapshot of the region stands, and agrees with it on who votes."""
+    """True if the message has snapshot metadata whose Raft configuration matches the region's peers."""
     snapshot = envelope.message.snapshot if envelope.message is not None else None
     return snapshot is not None and snapshot.configuration == configuration_of(region)
 
 
 def _after(prefix: bytes) -> bytes:
-    """The first key behind all that begin with the prefix."""
+    """Return the smallest key that sorts after every key with this prefix."""
     return prefix[:-1] + bytes([prefix[-1] + 1])

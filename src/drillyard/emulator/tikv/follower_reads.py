@@ -1,11 +1,9 @@
-"""Reads that clients send to a follower (`replica_read`): the leader says from which entry on the follower may answer.
+"""Follower reads (`replica_read`), served with a read index from the leader.
 
-Rules:
-- The leader does for the read what it does for its own: the timestamp and the keys are registered with its concurrency
-  manager, it waits for the prewrites in flight that the read meets, and its place is confirmed. Then it names the last
-  entry that was committed by that time.
-- The follower answers when it has applied that entry, from its own data.
-- A leader that cannot be asked, or does not answer in time, is a region error: the client tries again, or elsewhere.
+- The leader treats the request like a local read. It registers the timestamp and keys with its concurrency manager,
+  waits for conflicting in-flight prewrites and confirms its leadership. It then returns its commit index.
+- The follower serves the read from its own data once it has applied that index.
+- If the leader is unreachable or times out, the client gets a region error and retries.
 """
 
 from __future__ import annotations
@@ -50,7 +48,7 @@ class FollowerReads:
     # ---- as a follower ----
 
     async def index(self, context: kvrpcpb.Context, reads: ReadSet) -> int:
-        """The entry that this store has to have applied before it reads. Raises `Rejected`."""
+        """Fetch the read index from the region's leader. Raises `Rejected`."""
         return int((await self.ask(REGIONREADS.Index, context_of(context), reads)).index)
 
     async def ask(self, method: Question, context: Context, reads: ReadSet) -> drillpb.RegionReadResponse:
@@ -72,7 +70,7 @@ class FollowerReads:
                 answer = await channel.unary(method, request, timeout_s=ASK_S)
         except (RpcError, TimeoutError):
             self._forget(leader.store_id)
-            reason = f"store {leader.store_id}, which leads the region, does not answer"
+            reason = f"store {leader.store_id}, which leads the region, is not responding"
             raise Rejected(pack_error(ReadIndexNotReady(context.region_id, reason))) from None
         if answer.region_error:
             raise Rejected(errorpb.Error.FromString(answer.region_error))
@@ -82,7 +80,7 @@ class FollowerReads:
         channel = self._channels.get(store_id)
         if channel is None:
             channel = await self._transport.connect(store_id)
-            if store_id in self._channels:  # another read was faster
+            if store_id in self._channels:  # another read connected first
                 channel.close()
             channel = self._channels.setdefault(store_id, channel)
         return channel
@@ -96,7 +94,7 @@ class FollowerReads:
 
     async def _serve(self, request: drillpb.RegionReadRequest) -> drillpb.RegionReadResponse:
         if request.cluster_id != self._engine.identity.cluster_id:
-            raise RpcError(Status.FAILED_PRECONDITION, "this store is of another cluster")
+            raise RpcError(Status.FAILED_PRECONDITION, "this store belongs to another cluster")
         if request.keys:
             await self._concurrency.before_get(request.keys, request.at)
         elif request.at:

@@ -1,7 +1,7 @@
-"""Requests for another store, from clients that cannot reach it themselves.
+"""Proxies requests to another store for clients that cannot reach that store directly.
 
-Such a client names the other store's address in the metadata of its request to this one. The answer, or the status of
-the failure, is the other store's. client-java does so by default, and takes any answer as proof that the way is open.
+The client puts the target's address in the request metadata, and receives the target's response or error status
+unchanged. client-java enables forwarding by default, and treats any response as proof that the route works.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ class Forwarding:
         self._channels: dict[str, Channel] = {}
 
     def handler(self, method: Method[Any, Any], metadata: Mapping[str, str]) -> Handler | None:
-        """The handler that forwards the request to another store; None when it is for this store."""
+        """Return a handler that forwards the request, or None if the request is meant for this store."""
         address = metadata.get(ADDRESS)
         if not address:
             return None

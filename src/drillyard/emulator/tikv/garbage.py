@@ -1,8 +1,8 @@
-"""The store's own garbage collection: when PD's safe point has moved, old versions of the regions led here are dropped.
+"""MVCC garbage collection for the regions that this store leads, triggered when PD's safe point advances.
 
-Rules: whoever moves the safe point has resolved the locks before it. Deletions go through the region's log, so that all
-replicas drop the same. A region that changes its range or its leader meanwhile is left to the next round, and a round
-goes on at its own pace: it hurries nobody.
+The client that advances the safe point must have resolved all older locks first. Deletions go through the Raft log,
+so all replicas remove the same versions. If a region's range or leader changes during collection, the region is
+retried in the next round. Collection runs in the background, one region at a time.
 """
 
 from __future__ import annotations
@@ -28,9 +28,9 @@ class GarbageCollector:
         self._pd = pd
         self._txn = txn
         self._log = log
-        self.on_region: Callable[[], None] = lambda: None  # its garbage was collected
+        self.on_region: Callable[[], None] = lambda: None  # called after each region is collected
         self.safe_point = 0
-        self._done: dict[int, tuple[int, int]] = {}  # region -> its version and the safe point of its last round
+        self._done: dict[int, tuple[int, int]] = {}  # region ID -> (version, safe point) at its last collection
 
     async def run_forever(self) -> None:
         while True:
@@ -38,7 +38,7 @@ class GarbageCollector:
             request = pdpb.GetGCSafePointRequest(header=pdpb.RequestHeader())
             try:
                 safe_point = (await self._pd.call(services.PD.GetGCSafePoint, request)).safe_point
-            except RpcError as error:  # a PD that knows no safe point: nothing is ever garbage then
+            except RpcError as error:  # this PD does not support safe points, so GC never runs
                 self._log.warn("failed to get safe point", err=error)
                 return
             if safe_point:
@@ -58,12 +58,12 @@ class GarbageCollector:
                 self._done[region_id] = mark
                 self.on_region()
             except Rejected as rejected:
-                self._log.info("a region is collected later", region_id=region_id, reason=rejected)
+                self._log.info("garbage collection postponed", region_id=region_id, reason=rejected)
         if count:
             self._log.info("garbage collected", safe_point=safe_point, keys=count)
 
     def _led(self) -> dict[int, kvrpcpb.Context]:
-        """How to address the regions that are led here."""
+        """Return a request context for each region that this store leads, by region ID."""
         contexts: dict[int, kvrpcpb.Context] = {}
         for region_id, replica in self._engine.store.replicas.items():
             if replica.is_leader and replica.region.is_initialized:

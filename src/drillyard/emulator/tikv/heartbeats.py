@@ -1,10 +1,12 @@
-"""The heartbeats that a store sends to PD, and the steps that PD answers with.
+"""Sends store and region heartbeats to PD, and executes the scheduling steps in PD's responses.
 
-Rules: a region is reported by its leader, at once when anything changes that PD decides by, and otherwise each period;
-while it sleeps, once a minute. The parts of a split are reported by the store that led the whole, as in TiKV: PD has no
-region for their keys until somebody reports them, and an election takes time.
-The stream belongs to PD's leader: when that changes, the stream moves and every region is reported anew. The store is
-reported each period on a call of its own. A step that the store declines is logged once, not at each repetition.
+A region's leader sends a heartbeat periodically, and immediately after any change that affects scheduling. For
+hibernating regions, the interval is at least a minute. After a split, the store that led the original region reports
+the new regions, as in TiKV. Otherwise PD would have no region for their keys until they had elected leaders.
+
+Region heartbeats share one stream to the PD leader. When the PD leader changes, the stream is reopened and every
+region is reported again. Store heartbeats are separate unary calls. A rejected scheduling step is logged only once,
+however often PD repeats it.
 """
 
 from __future__ import annotations
@@ -33,13 +35,13 @@ from drillyard.wire.rpc import ClientStream, RpcError
 RegionStream = ClientStream[pdpb.RegionHeartbeatRequest, pdpb.RegionHeartbeatResponse]
 
 
-SLEEPERS_S = 60.0  # the period of regions that sleep, unless that of the others is longer
-SLEEPERS_STEP_S = 2.0  # few at a time would wake both ends for each of them
-STUCK_S = 300.0  # so long TiKV goes on reporting a store whose disk hangs
-UNKNOWN_STORE_S = 1.0  # between two tries at a PD that does not know this store
+SLEEPERS_S = 60.0  # minimum heartbeat interval for hibernating regions
+SLEEPERS_STEP_S = 2.0  # hibernating regions are reported in batches, to wake the store and PD less often
+STUCK_S = 300.0  # as in TiKV, store heartbeats stop when the disk has hung for this long
+UNKNOWN_STORE_S = 1.0  # retry delay when PD does not know this store's ID
 SHORTEST_STEP_S = 0.5
 REPORTS_AT_ONCE = 10
-MOST_STEPS = 60  # of a period
+MOST_STEPS = 60  # maximum number of time slots per heartbeat interval
 
 
 class Periods(Struct, frozen=True):
@@ -48,7 +50,7 @@ class Periods(Struct, frozen=True):
 
 
 class Traffic(Struct):
-    """Reads and writes of the store since the last report."""
+    """The store's read and write counters since the last store heartbeat."""
 
     bytes_read: int = 0
     keys_read: int = 0
@@ -65,14 +67,14 @@ class Heartbeats:
     def __init__(self, pd: PdLeaderClient, engine: Engine, splitting: Splitting, periods: Periods, log: Logger) -> None:
         self.traffic = Traffic()
         self.on_step: Callable[[str], None] = lambda kind: None
-        self.on_region: Callable[[int], None] = lambda region_id: None  # it was reported
+        self.on_region: Callable[[int], None] = lambda region_id: None  # called after each region heartbeat
         self.slow_score: Callable[[], int] = lambda: 1
         self._pd = pd
         self._engine = engine
         self.periods = periods
         self._log = log
         self._due: set[int] = set()
-        self._new: set[int] = set()  # parts of a split that may have no leader yet
+        self._new: set[int] = set()  # newly split regions, which may have no leader yet
         self._something_due = asyncio.Event()
         self._reported_at: dict[int, int] = {}
         self._declined: dict[int, tuple[RegionStep, str]] = {}
@@ -81,7 +83,7 @@ class Heartbeats:
         engine.on_reports_due = self.report_soon
         splitting.on_led_split = self._report_parts
 
-    # ---- the store ----
+    # ---- store heartbeats ----
 
     async def report_store_forever(self) -> None:
         since = int(environment.now())
@@ -98,7 +100,7 @@ class Heartbeats:
                 async with asyncio.timeout(max(self.periods.store_s, CALL_TIMEOUT_S + 1)):
                     answer = await self._pd.call(services.PD.StoreHeartbeat, request, self._log_failure)
             except TimeoutError:
-                self._log_failure("DEADLINE_EXCEEDED: no leader of PD answered")
+                self._log_failure("DEADLINE_EXCEEDED: no PD leader responded")
                 continue
             if (error := error_of(answer)) is not None:
                 self._log_failure(error.message)
@@ -132,7 +134,7 @@ class Heartbeats:
         )
         return pdpb.StoreHeartbeatRequest(header=pdpb.RequestHeader(), stats=stats)
 
-    # ---- regions ----
+    # ---- region heartbeats ----
 
     def report_soon(self, regions: Set[int]) -> None:
         if regions:
@@ -155,7 +157,7 @@ class Heartbeats:
             await asyncio.sleep(RETRY_S)
 
     async def _serve_stream(self, leader: Endpoint) -> None:
-        """Returns when PD has another leader, or when the stream ends."""
+        """Run the region heartbeat stream until it ends or the PD leader changes."""
         self.report_soon(self._led())
         async with self._pd.channel(leader).open(services.PD.RegionHeartbeat) as stream:
             parts = [
@@ -185,7 +187,7 @@ class Heartbeats:
         return {region_id for region_id, replica in self._engine.store.replicas.items() if replica.is_leader}
 
     async def _report_the_awake(self) -> None:
-        """Each region once a period, not all at the same moment."""
+        """Schedule one heartbeat per interval for each active region, spread across the interval."""
         moment = 0
         while True:
             step_s = max(SHORTEST_STEP_S, self.periods.region_s / MOST_STEPS)
@@ -198,7 +200,7 @@ class Heartbeats:
             )
 
     async def _report_sleepers(self) -> None:
-        """One that sleeps has nothing new to report for long. They take turns in the order in which they came here."""
+        """Schedule infrequent heartbeats for hibernating regions, round-robin in the order they were added."""
         moment = 0
         while True:
             await asyncio.sleep(SLEEPERS_STEP_S)
@@ -221,7 +223,7 @@ class Heartbeats:
                     self.on_region(region_id)
                     sent += 1
                     if sent % REPORTS_AT_ONCE == 0:
-                        await asyncio.sleep(0)  # many may be due at once: others want the loop, too
+                        await asyncio.sleep(0)  # let other tasks run during a large batch
 
     def _region_request(self, report: RegionReport) -> pdpb.RegionHeartbeatRequest:
         now = int(environment.now())
@@ -242,7 +244,7 @@ class Heartbeats:
             interval=pdpb.TimeInterval(start_timestamp=since, end_timestamp=now),
         )
 
-    # ---- steps ----
+    # ---- scheduling steps ----
 
     async def _take_steps(self, stream: RegionStream) -> None:
         async for answer in stream:
@@ -265,4 +267,4 @@ class Heartbeats:
             return
         if self._declined.get(step.region_id) != (step, reason):
             self._declined[step.region_id] = (step, reason)
-            self._log.info("declining a step of PD", region_id=step.region_id, step=step.action, reason=reason)
+            self._log.info("rejecting a PD scheduling step", region_id=step.region_id, step=step.action, reason=reason)

@@ -1,9 +1,11 @@
-"""The waits for locks on this store while they last: futures, time-outs, and word to the detector of deadlocks.
+"""Manages pessimistic lock waits: wake-ups, timeouts and reports to the deadlock detector.
 
-Rules: a wait begins in the same turn in which the lock was met, so that no release can fall in between. It ends by the
-first of: the release of the lock, its time-out, a deadlock, a region that is not led here any more under the epoch of
-the request. The detector is notified of a wait when it begins, again now and then, and of its end; a wait goes on while
-the detector is asked, and ends no later for one that does not answer.
+A wait is registered in the same engine turn that finds the lock, so it cannot miss the release. The wait ends when
+the lock is released, the timeout expires, a deadlock is detected, or this store no longer leads the region at the
+request's epoch.
+
+The detector is notified when a wait starts, periodically while it lasts, and when it ends. Detection runs
+concurrently, so an unresponsive detector never prolongs a wait.
 """
 
 from __future__ import annotations
@@ -22,14 +24,14 @@ from drillyard.emulator.tikv.access import Access
 from drillyard.emulator.tikv.deadlocks import Deadlocks
 from drillyard.wire import kvrpcpb
 
-CHECK_S = 0.1  # between checks whether the region is still led here
+CHECK_S = 0.1  # interval for checking that this store still leads the region
 REPORT_AGAIN_S = 1.0
 
 End = Released | WaitCycle | None  # None: timed out
 
 
 class LockWait(Struct, frozen=True):
-    """One wait that has begun."""
+    """A registered lock wait, with the future that the lock's release resolves."""
 
     waiter: LockWaiter
     ended: asyncio.Future[End]
@@ -40,8 +42,8 @@ class WaitLimits(Struct, frozen=True):
     """The `pessimistic-txn` section of the configuration."""
 
     timeout_s: float = 1.0  # wait-for-lock-timeout
-    wake_later_s: float = 0.02  # wake-up-delay-duration: the lead that the oldest waiting transaction gets
-    in_memory: bool = True  # `in-memory` and `pipelined`: see `store.memory_locks`
+    wake_later_s: float = 0.02  # wake-up-delay-duration: the head start for the oldest waiting transaction
+    in_memory: bool = True  # true if both `in-memory` and `pipelined` are set; see `store.memory_locks`
 
 
 class LockWaits:
@@ -63,7 +65,10 @@ class LockWaits:
         return self._queue.waiters()
 
     def timeout_s(self, asked_ms: int) -> float:
-        """How long a request may wait that asks for so many milliseconds: 0 is the default, less than 0 is no wait."""
+        """Convert a request's wait timeout to seconds, capped at the configured limit.
+
+        0 selects the configured limit, and a negative value means that the request does not wait.
+        """
         return min(asked_ms / 1000, self.limits.timeout_s) if asked_ms else self.limits.timeout_s
 
     def begin(self, start_ts: int, blocked: KeyIsLocked, deadline_s: float, tag: bytes = b"") -> LockWait:
@@ -75,7 +80,7 @@ class LockWaits:
         return LockWait(waiter, ended, deadline_s)
 
     def give_up(self, waiting: LockWait) -> None:
-        """Nobody waits any more."""
+        """Remove a wait from the queue."""
         self._queue.leave(waiting.waiter)
         del self._futures[waiting.waiter.number]
 
@@ -92,7 +97,10 @@ class LockWaits:
             ended.set_result(released)
 
     async def end(self, waiting: LockWait, context: kvrpcpb.Context, *, may_deadlock: bool) -> End:
-        """Returns what ended the wait; raises `Rejected` if the region is not served here any more."""
+        """Wait for the lock and return the release, the deadlock cycle, or None on timeout.
+
+        Raises `Rejected` if this store stops serving the region.
+        """
         waiter = waiting.waiter
         wait = Wait(waiter.start_ts, waiter.holder_ts, plain_of(waiter.key), waiter.tag)
         began = self._loop.time()

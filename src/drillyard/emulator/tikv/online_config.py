@@ -1,8 +1,8 @@
-"""The configuration while the store runs: what POST /config may change, and how a change is refused.
+"""Online configuration changes through POST /config.
 
-Rules: a change is taken whole or not at all, and is in effect when it is answered. TiKV's keys may change
-(`shown_keys.txt`), within TiKV's limits (`config_limits`). Those without an effect here are kept and shown. A change is
-not written to the file: the next start has what the file says.
+A change is atomic and takes effect before the response is sent. The same keys can be changed as in TiKV
+(`shown_keys.txt`), within the same limits (`config_limits`). Keys that the emulator ignores are still stored and
+shown by GET /config. Changes are not written to the configuration file, so a restart reverts them.
 """
 
 from __future__ import annotations
@@ -19,15 +19,15 @@ from drillyard.emulator.tikv.configuration import KEYS, KNOWN_KEYS, TikvConfig
 from drillyard.emulator.tikv.shown_config import all_values, config_document, shown_keys
 from drillyard.inputs.documents import checked
 
-_PARSERS = {key.name: key.parse for key in KEYS}  # of the keys that have an effect
+_PARSERS = {key.name: key.parse for key in KEYS}  # only for the keys that the emulator implements
 
 
 class ConfigRefused(Exception):
-    """Why nothing was changed, as Rust shows it."""
+    """A configuration change was rejected. The message is in Rust's Debug format."""
 
 
 class OnlineConfig:
-    """`apply` puts a changed configuration into effect."""
+    """The configuration of a running store. `apply` is called with the new configuration after each change."""
 
     def __init__(self, configuration: TikvConfig, apply: Callable[[TikvConfig], None]) -> None:
         self._at_start = self._now = configuration
@@ -36,7 +36,7 @@ class OnlineConfig:
 
     @property
     def values(self) -> Mapping[str, Any]:
-        """Of the keys that have an effect."""
+        """The current values of the keys that the emulator implements."""
         return self._now.keys
 
     def document(self, *, is_full: bool) -> dict[str, Any]:
@@ -44,7 +44,7 @@ class OnlineConfig:
         return config_document(all_values(self._now) | kept, is_full=is_full)
 
     def change(self, asked: Mapping[str, str]) -> list[str]:
-        """Returns the changed keys that have no effect here."""
+        """Validate and apply a change. Return the changed keys that the emulator ignores."""
         named = {_online_key(name): text for name, text in asked.items()}
         changes = {name: _parsed(name, text) for name, text in named.items()}
         try:
@@ -59,7 +59,10 @@ class OnlineConfig:
 
 
 def _online_key(asked: str) -> str:
-    """The key in its usual spelling. A refusal names the first part of it that is unknown or fixed."""
+    """Return the canonical spelling of a key that can be changed online.
+
+    For any other key, raise `ConfigRefused` with the first component that is unknown or immutable.
+    """
     parts = asked.replace("_", "-").split(".")
     parts[0] = parts[0].replace("raft-store", "raftstore")
     online = [name for name, key in shown_keys().items() if key.is_online]
@@ -72,7 +75,7 @@ def _online_key(asked: str) -> str:
             raise ConfigRefused(
                 _shown(f"config {field} can not be changed" if is_known else f"unexpect fields: {field}")
             )
-    raise ConfigRefused(_shown(f"{asked} is a table: name one of its keys"))
+    raise ConfigRefused(_shown(f"{asked} is a table: specify one of its keys"))
 
 
 def _parsed(name: str, text: str) -> Any:
@@ -90,10 +93,10 @@ def _parsed(name: str, text: str) -> Any:
 
 
 def decode(body: bytes) -> dict[str, str]:
-    """The names and values of a request's body; raises ConfigRefused for what is none."""
+    """Parse a JSON request body into keys and string values. Raises `ConfigRefused` if it is malformed."""
     try:
         document = checked(json.loads(body), "the body")
-    except (RecursionError, ValueError) as error:  # broken UTF-8 is one too
+    except (RecursionError, ValueError) as error:  # ValueError also covers invalid UTF-8
         raise ConfigRefused(f'Error("{error}")') from error
     if not isinstance(document, dict):
         raise ConfigRefused(_shown("wrong format"))
@@ -109,5 +112,5 @@ def _text(value: Any) -> str:
 
 
 def _shown(text: str) -> str:
-    """As Rust shows an error that is a text."""
+    """Quote an error message in the way that Rust's Debug format quotes a string."""
     return json.dumps(text, ensure_ascii=False)

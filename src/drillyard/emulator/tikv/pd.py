@@ -1,9 +1,12 @@
-"""A store's line to PD: finds the leader, follows it, and asks again until PD answers.
+"""The store's PD client, which tracks the PD leader and retries requests until they get a response.
 
-Rules: a request goes to the PD member that leads, as PD itself names it. When that member does not answer, does not
-lead, or failed at its own storage, all known members are asked at once who does, again and again, as long as it takes;
-only a PD of another cluster ends the attempts. What PD answers, other errors in the header included, is the caller's to
-judge. `watch` notices a new leader even while the old one only hangs, because every open stream has to move to it.
+Requests go to the member that PD reports as its leader. If that member is unresponsive or no longer leads, the client
+queries all known members in parallel until it finds the leader. Transient errors from PD's own storage are also
+retried. The client gives up if PD belongs to a different cluster. Other errors in the response header are left to the
+caller.
+
+`watch` detects a leader change even when the old leader merely hangs, so that open streams can move to the new
+leader.
 """
 
 from __future__ import annotations
@@ -29,7 +32,7 @@ SLOW_RETRY_S = 0.3
 DISCOVER_TIMEOUT_S = 1.0
 CALL_TIMEOUT_S = 3.0
 WATCH_S = 1.0
-LOG_EVERY_S = 2.0  # while no leader is found
+LOG_EVERY_S = 2.0  # minimum interval between warnings that no leader was found
 GRPC_ERROR = "KV:Pd:Grpc"
 
 Request = TypeVar("Request", bound=Message)
@@ -37,7 +40,7 @@ Response = TypeVar("Response", bound=Message)
 
 
 class PdRefused(Exception):
-    """PD will not talk to this store: it is of another cluster."""
+    """PD belongs to a different cluster than this store."""
 
 
 class Endpoint(Struct, frozen=True):
@@ -53,7 +56,7 @@ class Endpoint(Struct, frozen=True):
 
 
 def endpoint_of(text: str) -> Endpoint:
-    """From `host:port` or a URL; raises ValueError for anything else."""
+    """Parse `host:port` or a URL. Raises ValueError for anything else."""
     parts = urlsplit(text if "//" in text else f"//{text}")
     if not parts.hostname or parts.port is None:
         raise ValueError(f"{text!r} is not host:port")
@@ -64,26 +67,30 @@ class PdLeaderClient:
     def __init__(self, endpoints: Iterable[Endpoint], log: Logger) -> None:
         self.cluster_id = 0
         self.leader: Endpoint | None = None
-        self.leader_changed = asyncio.Event()  # set on each change; who waits for it clears it
+        self.leader_changed = asyncio.Event()  # set on each change and cleared by the waiter
         self._endpoints = list(endpoints)
         self._channels: dict[Endpoint, Channel] = {}
         self._log = log
         self.on_answer: Callable[[str, float], None] = lambda method, took_s: None
-        self._suspect: Endpoint | None = None  # the leader that did not answer
-        self._errors: dict[Endpoint, RpcError] = {}  # of the members that did not say who leads
+        self._suspect: Endpoint | None = None  # the previous leader, if a request to it failed
+        self._errors: dict[Endpoint, RpcError] = {}  # errors from the latest leader discovery
         self._logged_at = -LOG_EVERY_S
         self._answered_at = -WATCH_S
         self._leaderless_since = math.inf
         self._searched_at = 0.0
-        self._foreign_ids: dict[Endpoint, int] = {}  # of the members of other clusters that answered last time
+        self._foreign_ids: dict[Endpoint, int] = {}  # cluster IDs of endpoints that belong to other clusters
 
     async def connect(self) -> None:
-        """Returns when a leader is known."""
+        """Wait until the PD leader is known."""
         while self.leader is None and not (self._may_search() and await self.discover()):  # noqa: ASYNC110  # no event
             await asyncio.sleep(RETRY_S)
 
     def _may_search(self) -> bool:
-        """When PD has had no leader for long, all who wait share one search, at the pace of a real store."""
+        """Rate-limit leader discovery, returning True if the caller may run it now.
+
+        Once PD has had no leader for `EAGER_S`, all callers share one attempt per `SLOW_RETRY_S`, which is real
+        TiKV's retry rate.
+        """
         now = asyncio.get_running_loop().time()
         if now - self._leaderless_since > EAGER_S and now - self._searched_at < SLOW_RETRY_S:
             return False
@@ -93,7 +100,7 @@ class PdLeaderClient:
     async def call(
         self, method: Method[Request, Response], request: Request, on_error: Callable[[RpcError], None] | None = None
     ) -> Response:
-        """Asks the leader until it answers. The first error is logged, and goes to `on_error`."""
+        """Call the PD leader, retrying until it responds. The first error is logged and passed to `on_error`."""
         has_failed = False
         while True:
             await self.connect()
@@ -128,14 +135,15 @@ class PdLeaderClient:
     async def attempt(
         self, method: Method[Request, Response], request: Request, on_error: Callable[[str], None] | None = None
     ) -> Response | None:
-        """Asks once; None if PD does not answer, or answers with an error: for what comes up again if it fails.
+        """Call the PD leader once. Return None if the call fails or the response contains an error.
 
-        `on_error` logs a failure in the caller's words.
+        Use this for requests that will be repeated anyway. If `on_error` is given, it replaces the default error
+        logging.
         """
         leader = self.leader
         if leader is None:
             if on_error is not None:
-                on_error("no leader of PD is known")
+                on_error("no PD leader is known")
             return None
         header: pdpb.RequestHeader = getattr(request, "header")  # noqa: B009  # every request to PD has one
         header.cluster_id = self.cluster_id
@@ -154,7 +162,7 @@ class PdLeaderClient:
         return None if reason else answer
 
     async def latest_ts(self) -> int:
-        """A timestamp that is later than all that PD gave away before. Asks until PD answers."""
+        """Fetch a new timestamp from PD's TSO service, retrying until it succeeds."""
         while True:
             await self.connect()
             leader = self.leader
@@ -177,17 +185,17 @@ class PdLeaderClient:
         return self._channels[endpoint]
 
     def suspect(self, leader: Endpoint) -> None:
-        """This leader did not answer, or said that it does not lead."""
+        """Forget a cached leader that failed a request, so that the next call runs leader discovery."""
         if self.leader == leader:
             self.leader = None
             self._suspect = leader
 
     async def watch(self) -> None:
-        """Follows the leader for ever.
+        """Poll for PD leader changes until cancelled.
 
-        A leader that has just answered as such is one. Else one of the others is asked, each in its turn: it knows when
-        another leads, and it answers when the leader is what stands still. Only if it does not say what is believed
-        already, all are asked.
+        A poll is skipped if the leader has just served a request. Otherwise one follower is queried, round-robin,
+        because followers still respond when the leader hangs. All members are queried only if that follower does not
+        confirm the cached leader.
         """
         for turn in count():
             await asyncio.sleep(WATCH_S)
@@ -198,7 +206,7 @@ class PdLeaderClient:
                 await self.discover()
 
     async def discover(self) -> bool:
-        """Asks every known member who leads; True if one of them knew."""
+        """Query every known PD member for the leader. Return True if a leader was found."""
         asked = [asyncio.create_task(self._ask(endpoint)) for endpoint in self._endpoints]
         leaders: list[Endpoint] = []
         self._foreign_ids.clear()
@@ -225,7 +233,7 @@ class PdLeaderClient:
         return True
 
     def _foreign(self, endpoint: Endpoint) -> str:
-        """The last words of a real store."""
+        """Return the message that real TiKV exits with when PD's cluster ID has changed."""
         return f"{endpoint.url} no longer belongs to cluster {self.cluster_id}, it is in {self._foreign_ids[endpoint]}"
 
     def _log_no_leader(self) -> None:
@@ -269,7 +277,7 @@ class PdLeaderClient:
         if not answer.header.cluster_id or not answer.leader.client_urls:
             return None
         if self.cluster_id and answer.header.cluster_id != self.cluster_id:
-            self._foreign_ids[asked] = answer.header.cluster_id  # perhaps one that took over a port
+            self._foreign_ids[asked] = answer.header.cluster_id  # another cluster may have reused the port
             return None
         if not self.cluster_id:
             self.cluster_id = answer.header.cluster_id
@@ -287,12 +295,12 @@ class PdLeaderClient:
 
 
 def _is_passing(answer: Message) -> bool:
-    """Whether PD's own storage was in the way, as when two stores bootstrap at once: nothing was decided."""
+    """True if the response is a retryable error from PD's etcd, such as a conflict between two bootstraps."""
     error = error_of(answer)
     return error is not None and error.type == pdpb.ErrorType.UNKNOWN and error.message.startswith("[PD:etcd:")
 
 
 def error_of(answer: Message) -> pdpb.Error | None:
-    """The error in the header of PD's answer, if there is one."""
-    header = cast(pdpb.ResponseHeader, getattr(answer, "header"))  # noqa: B009  # every answer of PD has one
+    """Return the error in a PD response header, or None if there is no error."""
+    header = cast(pdpb.ResponseHeader, getattr(answer, "header"))  # noqa: B009  # all PD responses have one
     return header.error if header.HasField("error") and header.error.type != pdpb.ErrorType.OK else None

@@ -1,4 +1,4 @@
-"""How long PD takes to answer this store, under TiKV's names."""
+"""Latency metrics for this store's requests to PD, under TiKV's metric names."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from collections.abc import Callable
 
 from drillyard.emulator.host.metrics import Registry
 
-REQUESTS = {  # the methods that a store calls
+REQUESTS = {  # gRPC method -> metric label
     "AllocID": "alloc_id",
     "AskBatchSplit": "ask_batch_split",
     "Bootstrap": "bootstrap_cluster",
@@ -22,8 +22,8 @@ REQUESTS = {  # the methods that a store calls
 
 
 def answers_of_pd(metrics: Registry) -> Callable[[str, float], None]:
-    """To be called with the method and the seconds of each answer."""
-    durations = metrics.histogram("tikv_pd_request_duration_seconds", "How long PD took to answer.", ("type",))
+    """Register the PD latency histogram, and return a callback that records (method, seconds)."""
+    durations = metrics.histogram("tikv_pd_request_duration_seconds", "Duration of requests to PD.", ("type",))
     for name in REQUESTS.values():
         durations.labels(name)
     return lambda method, took_s: durations.labels(REQUESTS.get(method, method)).observe(took_s)

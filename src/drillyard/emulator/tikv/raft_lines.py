@@ -1,4 +1,4 @@
-"""Log lines of elections and of connections to other stores, with TiKV's messages, levels and fields."""
+"""Logs Raft elections and store-to-store connections with TiKV's messages, levels and fields."""
 
 from __future__ import annotations
 
@@ -94,14 +94,14 @@ def _vote(event: ElectionEvent, request: Message) -> TextAndFields:
 
 class _Connecting(Struct):
     began: float
-    logged_at: float  # the last timeout
+    logged_at: float  # when a connection timeout was last logged
     address: str = ""
-    failure: str = ""  # the last one that was logged
+    failure: str = ""  # the most recently logged error
     tries: int = 1
 
 
 class StoreConnectionLog(PeerObserver):
-    """Connections are tried more often than TiKV tries them. The lines come as often as TiKV's."""
+    """Logs connection events at TiKV's rate, although the emulator retries connections more often."""
 
     def __init__(self, log: Logger, store_id: int, now: Callable[[], float] = environment.monotonic) -> None:
         self._log = log

@@ -1,8 +1,8 @@
-"""Metrics of requests on their way through Raft, under TiKV's names.
+"""Raftstore request and region metrics, under TiKV's metric names.
 
-Cheap where each request passes: one observation for each; totals are added up when somebody asks for the metrics. An
-entry is proposed in the moment in which its request comes, and applied in the turn that finds it committed, so there
-are no times of waiting before either.
+To keep the hot path cheap, each request records one observation, and totals are computed at scrape time. There are no
+propose-wait or apply-wait metrics, because an entry is proposed as soon as its request arrives and applied as soon as
+it is committed.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ STATUSES: dict[type[object], str] = {
 
 
 class RequestOutcomes:
-    """One kind of request: how long those took that succeeded, and what became of the others."""
+    """The latency of successful requests and the failure counts by region error, for one request type."""
 
     def __init__(self, done: Histogram) -> None:
         self.done = done.observe
@@ -61,7 +61,7 @@ class RaftMetrics:
         self.committed = (
             metrics.histogram(
                 "tikv_raftstore_commit_log_duration_seconds",
-                "From the first proposal of those that are applied together until they were committed.",
+                "Time from proposal to commit, for the first entry of each applied batch.",
                 (),
                 SHORT,
             )
@@ -69,7 +69,7 @@ class RaftMetrics:
             .observe
         )
         self._metrics = metrics
-        self.overflows: Callable[[], int] = lambda: 0  # Raft messages for which the way to another store was full
+        self.overflows: Callable[[], int] = lambda: 0  # counts Raft messages that hit a full send queue
         metrics.before_render(self._add_up)
 
     def _add_up(self) -> None:
@@ -80,35 +80,35 @@ class RaftMetrics:
         self._full.value = self.write.failures["err_server_is_busy"] + self.overflows()
 
     def watch(self, engine: Engine) -> None:
-        """Measures the turns and the ticks of the store."""
+        """Install engine callbacks that record how long Ready processing, applying and ticks take."""
         metrics = self._metrics
         process = metrics.histogram(
-            "tikv_raftstore_raft_process_duration_secs", "How long the store's turns and ticks took.", ("type",), SHORT
+            "tikv_raftstore_raft_process_duration_secs", "Duration of Ready processing and ticks.", ("type",), SHORT
         )
         engine.on_turn, engine.on_ticked = process.labels("ready").observe, process.labels("tick").observe
         applied = metrics.histogram(
-            "tikv_raftstore_apply_log_duration_seconds", "How long a turn with committed entries took.", (), SHORT
+            "tikv_raftstore_apply_log_duration_seconds", "Time taken to apply committed entries.", (), SHORT
         )
         engine.on_applied = applied.labels().observe
 
 
 class RegionMetrics:
-    """Metrics of the regions that are led here, updated whenever one is measured or reported to PD."""
+    """Metrics for the regions that this store leads, updated on each split check and region heartbeat."""
 
     def __init__(self, metrics: Registry, engine: Engine) -> None:
         self._engine = engine
         self._sizes = metrics.histogram(
-            "tikv_raftstore_region_size", "Bytes of a region when it was measured.", (), REGION_SIZES
+            "tikv_raftstore_region_size", "Region size in bytes at each split check.", (), REGION_SIZES
         ).labels()
         self._keys = metrics.histogram(
-            "tikv_raftstore_region_keys", "Keys of a region when it was measured.", (), tuple(2.0**n for n in range(30))
+            "tikv_raftstore_region_keys", "Region key count at each split check.", (), tuple(2.0**n for n in range(30))
         ).labels()
         self._lags = metrics.histogram(
-            "tikv_raftstore_log_lag", "Entries that the slowest peer lacked when its region was reported.", (), LAGS
+            "tikv_raftstore_log_lag", "Log lag of the slowest peer at each region heartbeat, in entries.", (), LAGS
         ).labels()
 
         self._messages = metrics.counter(
-            "tikv_pd_heartbeat_message_total", "Reports of regions to PD, and the steps that PD asked for.", ("type",)
+            "tikv_pd_heartbeat_message_total", "Region heartbeats sent and PD scheduling steps received.", ("type",)
         )
         for kind in ("send", "change peer", "transfer leader", "split region", "merge"):
             self._messages.labels(kind)
@@ -126,5 +126,5 @@ class RegionMetrics:
         if replica is None:
             return
         matches = [progress.match for progress in replica.raft.progress().values()]
-        if matches and min(matches) > 0:  # a new peer, or a new leader, is not known yet
+        if matches and min(matches) > 0:  # 0 means unknown, as with a new peer or a new leader
             self._lags.observe(max(matches) - min(matches))

@@ -1,17 +1,15 @@
-"""RawKV: keys and values without transactions. The rules of API versions are in `api_version`.
+"""The RawKV API: key-value operations without transactions. See `api_version` for the API version rules.
 
-Rules:
-- Every answer is confined to the region that the request names, and to the range that the client believes it has. A
-  scan begins in the region or at its edge and is cut off at its other end. A key outside is refused, and so is a range
-  to be deleted that reaches beyond the region. As in TiKV, the error is final where the key would be read.
-- A write is answered when it has been applied after being committed on a quorum; a read when the leader's place was
-  confirmed after the read arrived.
-- Keys are at most 8 KiB, and a command at most what one log entry may hold. A client may name the column family `lock`
-  or `write` instead of `default`, as it may of a TiKV; transactions keep their records there.
-- With `storage.enable-ttl` every value carries its expiry, and what has expired is nowhere shown, deleted or not. What
-  time it is is asked once for each request. Without it a time to live is refused.
-- Refusals have TiKV's words, in the field that TiKV uses.
-- A long scan reads a view in slices, and the loop runs between two slices.
+- Every request is limited to one region, at the epoch that the client specifies. A scan must start within the region
+  or on its boundary, and stops at the opposite boundary. Keys outside the region are rejected, as are range deletions
+  that extend beyond it. As in TiKV, this error is not retryable for commands that read the key.
+- A write returns after it has been committed and applied. A read returns after leadership has been confirmed.
+- Keys are limited to 8 KiB, and a command must fit in one log entry. As in TiKV, a client may use the `lock` or
+  `write` column family instead of `default`, although transactions keep their records there.
+- With `storage.enable-ttl`, every value includes its expiry time, and expired values are hidden even before they are
+  deleted. Each read request checks the clock once. Without this setting, requests with a TTL are rejected.
+- Errors use the same text and response field as in TiKV.
+- Long scans read a storage snapshot in batches, and let other tasks run between batches.
 """
 
 from __future__ import annotations
@@ -60,9 +58,10 @@ Reply = Callable[[list[Any]], None]
 
 
 class InvalidRequest(Exception):
-    """The request itself cannot be served, wherever it is sent: what the answer's `error` says.
+    """A request that no store could serve. The message goes in the response's `error` field.
 
-    Answers that hold pairs have no such field; the error stands in place of a pair, in the form that Rust shows.
+    Responses that list key-value pairs have no such field. They carry `shown`, the error in Rust's Debug format, in
+    place of a pair.
     """
 
     def __init__(self, text: str, shown: str = "") -> None:
@@ -71,7 +70,7 @@ class InvalidRequest(Exception):
 
 
 class _HasErrors(Protocol):
-    """An answer with an error text."""
+    """A response that has `error` and `region_error` fields."""
 
     error: str
 
@@ -80,7 +79,7 @@ class _HasErrors(Protocol):
 
 
 class _Placed(Protocol):
-    """A request that names a column family."""
+    """A request that specifies a column family."""
 
     @property
     def context(self) -> kvrpcpb.Context: ...
@@ -89,7 +88,7 @@ class _Placed(Protocol):
 
 
 class _RefusalsIn:
-    """Writes a rejection or refusal inside the block into the answer."""
+    """Context manager that catches `Rejected` and `InvalidRequest` and stores the error in the response."""
 
     __slots__ = ("_answer",)
 
@@ -110,7 +109,7 @@ class _RefusalsIn:
 
 
 class _Scan(Struct, frozen=True):
-    """The part of a region to read, and how."""
+    """The key range and options of a raw scan."""
 
     start: bytes
     end: bytes
@@ -122,7 +121,7 @@ class _Scan(Struct, frozen=True):
 
 
 class _Checksum:
-    """Of the pairs so far; their order does not matter."""
+    """A running checksum over key-value pairs, independent of their order."""
 
     def __init__(self) -> None:
         self.value = self.pairs = self.size = 0
@@ -134,7 +133,11 @@ class _Checksum:
 
 
 class RawKv:
-    """`clock` gives the Unix second and makes values carry their expiry; without it they are bare."""
+    """Handlers for RawKV requests.
+
+    `clock` returns the Unix time in seconds and enables TTL support. Without it, values are stored with no expiry
+    time.
+    """
 
     def __init__(
         self,
@@ -196,12 +199,12 @@ class RawKv:
         try:
             family = self._admit(request, "raw_scan", ranges=[(request.start_key, request.end_key)])
             start, end = self._version.bound(request.start_key), self._version.bound(request.end_key)
-            if request.reverse:  # the request's start is where the scan begins: the upper end, itself not included
+            if request.reverse:  # in a reverse scan, start_key is the exclusive upper bound
                 start, end = end, start
             wanted = _Scan(start, end, request.limit, request.reverse, request.key_only, family, self._now_s())
             span = Span(start, end, family)
             async with self._access.viewing(request.context, span, reverse=request.reverse) as (region, view):
-                add = answer.kvs.add  # looked up once, for protobuf takes as long for that as for a third of a pair
+                add = answer.kvs.add  # cached, because the lookup costs a third as much as adding a pair
                 for key, value in await self._scan(view, region, wanted):
                     add(key=key, value=value)
         except Rejected as rejected:
@@ -315,7 +318,7 @@ class RawKv:
         return 0 if self._clock is None else self._clock()
 
     def _unexpired(self, packed: bytes | None, now_s: int) -> bytes | None:
-        """The value as clients know it, unless it is not there or has expired."""
+        """Return the user value without its expiry time, or None if the value is missing or expired."""
         if self._clock is None:
             return packed
         try:
@@ -333,14 +336,14 @@ class RawKv:
     async def _scan(self, view: StorageSnapshot, region: Region, wanted: _Scan) -> Pairs:
         check_beginning(wanted.end if wanted.reverse else wanted.start, region)
         if wanted.reverse and not wanted.end:
-            return []  # no key comes before the first one
+            return []  # no key sorts before the empty key
         start, end = region.clip(wanted.start, wanted.end)
         if end and start >= end:
             return []
         low, high = data_range(Span(start, end, wanted.family))
         found: Pairs = []
         total = 0
-        slice_pairs = FIRST_SLICE_PAIRS  # before it is known how large they are
+        slice_pairs = FIRST_SLICE_PAIRS  # start small, until the size of the pairs is known
         while len(found) < wanted.limit:
             asked = min(slice_pairs, wanted.limit - len(found))
             is_bare = wanted.key_only and self._clock is None
@@ -453,7 +456,7 @@ class RawKv:
                 if (text := rejected.outside_text) is not None:
                     raise _unreadable(text) from None
             elif rejected.error.HasField("store_not_match") and context.region_id not in self._engine.store.replicas:
-                raise Rejected(pack_error(RegionNotFound(context.region_id))) from None  # TiKV checks that first
+                raise Rejected(pack_error(RegionNotFound(context.region_id))) from None  # TiKV checks regions first
             raise
         assert isinstance(outcome, Written | Swapped)
         mutations = command.mutations if isinstance(command, Write) else (Put(command.key, command.value),)
@@ -463,10 +466,10 @@ class RawKv:
         )
         return outcome
 
-    # ---- shortcuts of BatchCommands, for requests with the same context and family ----
+    # ---- BatchCommands fast paths, for requests with the same context and column family ----
 
     def get_together(self, requests: list[kvrpcpb.RawGetRequest], reply: Reply) -> bool:
-        """False unless all can be read at once."""
+        """Serve several gets together. Return False, without replying, unless all can be served immediately."""
         context, keys = requests[0].context, [request.key for request in requests]
         try:
             prefix = data_place(b"", self._admit(requests[0], "raw_get", keys))
@@ -487,7 +490,7 @@ class RawKv:
         return True
 
     def put_together(self, requests: list[kvrpcpb.RawPutRequest], reply: Reply) -> bool:
-        """False unless all can be proposed as one write."""
+        """Propose several puts as a single write. Return False if they must be served individually."""
         context, keys = requests[0].context, [request.key for request in requests]
         values, ttls = [request.value for request in requests], [request.ttl for request in requests]
         try:
@@ -496,7 +499,7 @@ class RawKv:
             self._check_ttl(*ttls)
         except InvalidRequest:
             return False
-        if self._clock is not None:  # API V2 has one, too
+        if self._clock is not None:  # also covers API V2, which always has TTL enabled
             keys, values = list(map(self._version.place, keys)), list(map(self._packed, values, ttls))
 
         def ticket(outcome: Outcome) -> None:
@@ -530,7 +533,7 @@ def family_of(cf: str) -> ColumnFamily:
 
 
 def ranges_of(request: kvrpcpb.RawBatchScanRequest) -> list[tuple[bytes, bytes]]:
-    """From where to where, the lower end first. A range without an end ends where the next one begins."""
+    """Return the request's ranges as (lower, upper). A range with no end key stops where the next range starts."""
     starts = [part.start_key for part in request.ranges]
     following = (*starts[1:], b"")[: len(starts)]
     ends = [part.end_key or start for part, start in zip(request.ranges, following, strict=True)]
@@ -541,7 +544,7 @@ def ranges_of(request: kvrpcpb.RawBatchScanRequest) -> list[tuple[bytes, bytes]]
 
 
 def ttls_of(request: kvrpcpb.RawBatchPutRequest) -> list[int]:
-    """One for each pair. One for all of them may be given once, and none at all is none."""
+    """Return one TTL per pair. A single TTL applies to all pairs, and an empty list means no expiry."""
     ttls, count = list(request.ttls), len(request.pairs)
     if len(ttls) <= 1:
         return (ttls or [0]) * count
@@ -555,15 +558,18 @@ def _shown_range(request: kvrpcpb.RawDeleteRangeRequest) -> str:
 
 
 def check_beginning(key: bytes, region: Region) -> None:
-    """Where a scan begins; the end of the region will do, also for one that goes forwards and finds nothing there."""
+    """Raise `Rejected` if a scan starts outside the region. The region's end key is allowed in both directions."""
     if key < region.start or (region.end and key > region.end):
         raise Rejected(pack_error(KeyNotInRegion(key, region)))
 
 
 def check_answer(size: int) -> None:
-    """Before it has been gathered: it could not be sent, and would take the memory of the member first."""
+    """Raise `InvalidRequest` if a response is too large to send.
+
+    Call this while building the response, so that it cannot exhaust the member's memory first.
+    """
     if size > MAX_ANSWER_BYTES:
-        raise InvalidRequest(f"the answer would have more than {MAX_ANSWER_BYTES >> 20} MiB: ask for less at once")
+        raise InvalidRequest(f"the response would exceed {MAX_ANSWER_BYTES >> 20} MiB: ask for less data at once")
 
 
 def check_keys(*keys: bytes) -> None:

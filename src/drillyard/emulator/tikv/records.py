@@ -1,9 +1,14 @@
-"""Records that a store keeps on disk besides its Raft logs, and its values as wire messages.
+"""The store's on-disk key layout, and conversions between store types and wire messages.
 
-The keys of the storage: `2i` the store's identity, `2f` the first region until PD has taken it, `2r` + region id a
-replica's record, `2a` + region id the index applied, `2s` + region id + number the parts of a snapshot that is
-arriving; `z`, `x` or `y` + key the users' pairs of the families default, lock and write. Keys that begin with 0x01 are
-the Raft logs'. Everything here translates; nothing decides.
+Storage keys:
+
+- `2i`: the store's identity
+- `2f`: the first region, until PD has accepted it
+- `2r` + region ID: a replica record
+- `2a` + region ID: the applied index
+- `2s` + region ID + sequence number: a chunk of an incoming snapshot
+- `z`, `x` or `y` + key: user data in the default, lock or write column family
+- keys that start with 0x01: the Raft logs
 """
 
 from __future__ import annotations
@@ -77,12 +82,12 @@ def data_place(key: bytes, family: ColumnFamily = ColumnFamily.DEFAULT) -> bytes
 
 
 def key_at(place: bytes) -> bytes:
-    """The user's key whose pair is there."""
+    """Strip the column family prefix from a storage key."""
     return place[1:]
 
 
 def data_range(span: Span) -> tuple[bytes, bytes]:
-    """Where the pairs of the span are."""
+    """Return the range of storage keys that holds the span's data."""
     return _PREFIXES[span.family] + span.start, _PREFIXES[span.family] + span.end if span.end else _ENDS[span.family]
 
 
@@ -107,18 +112,18 @@ def merging_in(record: drillpb.ReplicaRecord) -> Merging | None:
 
 
 def unpack_envelope(packed: bytes) -> Envelope | StoreMessage:
-    """Raises `raft_codec.MalformedRecord` for what no peer of ours would send."""
+    """Decode and validate a message from another store. Raises `raft_codec.MalformedRecord` if it is invalid."""
     try:
         envelope = _ENVELOPES.decode(packed)
         if isinstance(envelope, Envelope) and envelope.message is not None:
             if envelope.region is not None:
-                raise ValueError("a region comes only with the data of its snapshot")
+                raise ValueError("region metadata is only allowed with snapshot data")
             for entry in envelope.message.entries:
-                drillpb.Command.FromString(entry.data)  # once it is committed it is too late to refuse it
+                drillpb.Command.FromString(entry.data)  # validate now, because a committed entry cannot be rejected
         elif isinstance(envelope, SharedHeartbeats):
             kinds = {each.message and each.message.kind for each in envelope.envelopes}
             if kinds != {MessageKind.HEARTBEAT}:
-                raise ValueError("only heartbeats are shared")
+                raise ValueError("a heartbeat batch may contain only heartbeats")
     except (ValueError, DecodeError, msgspec.DecodeError) as error:
         raise raft_codec.MalformedRecord(str(error)) from error
     return envelope
@@ -129,7 +134,7 @@ def _span(region: Region) -> str:
 
 
 def pack_error(error: RegionError) -> errorpb.Error:
-    """The region error as clients know it. The message is for people; clients read the field that is set."""
+    """Convert a region error to its protobuf form. Clients act on the typed field, not on the message text."""
     match error:
         case NotLeader(region_id, leader):
             packed = errorpb.Error(message=f"peer is not leader for region {region_id}")
@@ -211,4 +216,4 @@ def _pack_other(error: RegionError) -> errorpb.Error:
                 disk_full=errorpb.DiskFull(store_id=[store_id], reason=reason),
             )
         case _:
-            raise AssertionError(f"no wire form for {error}")
+            raise AssertionError(f"no protobuf encoding for {error}")

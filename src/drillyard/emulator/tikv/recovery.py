@@ -1,4 +1,7 @@
-"""Unsafe recovery in a store's heartbeats: PD's plan comes with an answer, and the report goes with the next one."""
+"""Exchanges unsafe recovery plans and reports with PD.
+
+PD sends a plan in a store heartbeat response, and the store sends its report with the next heartbeat.
+"""
 
 from __future__ import annotations
 
@@ -33,7 +36,7 @@ class RecoveryExchange:
 
     @property
     def may_have_ended(self) -> bool:
-        """Whether a recovery may just have ended. PD then forgets regions, and does not tell the stores."""
+        """True if a recovery may have just finished, at which point PD drops cached regions without notice."""
         return self._rounds_left > 0 and not self._is_working
 
     def take_report(self) -> pdpb.StoreReport | None:
@@ -42,7 +45,7 @@ class RecoveryExchange:
         return report
 
     async def pause(self, seconds: float) -> None:
-        """Until the next heartbeat is due. A report is due at once."""
+        """Sleep until the next store heartbeat is due, waking early if a recovery report is ready."""
         if not self._is_working and self._report is None:
             await asyncio.sleep(seconds)
             return

@@ -1,7 +1,7 @@
-"""One replica as the status server shows it under /region/{id}, in TiKV's shape.
+"""Builds the status server's /region/{id} response, in TiKV's format.
 
-What TiKV keeps and this store does not is shown as absent or as TiKV's zero: the merge, the tablet, the buckets. Keys
-are lists of numbers, as Rust writes bytes.
+The merge state, tablet index and buckets are always null, zero or empty. Keys are lists of numbers, which is how Rust
+serialises bytes.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ def region_meta(replica: Replica) -> dict[str, Any]:
     raft = replica.raft
     truncated = raft.first_index - 1
     return {
-        "group_state": "Ordered",  # no replica sleeps here
+        "group_state": "Ordered",  # hibernation is not reported
         "raft_status": _raft_status(replica),
         "raft_apply": {
             "applied_index": raft.applied,

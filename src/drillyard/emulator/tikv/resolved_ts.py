@@ -1,7 +1,10 @@
-"""A store's resolved timestamp: all that will ever be committed by then is in its replicas. It is reported to PD.
+"""Advances the store's resolved timestamp and reports it to PD.
 
-Rules: a round costs one request to each other store (`store.resolved`) and one pass over the locks here. The timestamp
-never goes back. It stays behind the oldest lock, and stands still while any region here has no confirmed leader.
+Every transaction that can commit at or before the resolved timestamp has already been applied to this store's
+replicas. The timestamp never decreases and never advances past the oldest lock. It stalls while any local region has
+no confirmed leader.
+
+Each round sends one request to every other store (see `store.resolved`) and scans the local locks once.
 """
 
 from __future__ import annotations
@@ -24,11 +27,11 @@ from drillyard.wire import drillpb
 from drillyard.wire.rpc import Handlers, RpcError, Status
 from drillyard.wire.services import REGIONREADS
 
-REPORT_S = 5.0  # also the pause after a round that failed
+REPORT_S = 5.0  # also the retry delay after a failed round
 ROUND_S = 10.0
 ASK_S = 2.0
 POLL_S = 0.1
-SLICE = 256  # locks or replicas in one turn of the loop
+SLICE = 256  # locks or replicas to process before letting other tasks run
 CHANGES = frozenset({LockKind.PUT, LockKind.DELETE})
 
 
@@ -42,13 +45,13 @@ class ResolvedTs:
         self._pd = pd
         self._concurrency = concurrency
         self._log = log
-        self._versions: dict[int, int] = {}  # of the replicas that the last round covered, by peer
+        self._versions: dict[int, int] = {}  # peer ID -> region version, for replicas in the last round
 
     def handlers(self) -> Handlers:
         return {REGIONREADS.Positions: self._positions}
 
     def of(self, replica: Replica) -> int:
-        """0 for a replica that came, or changed its range, after the last round."""
+        """Return the replica's resolved timestamp, or 0 if it was added or its range changed since the last round."""
         return self.ts if self._versions.get(replica.me.id) == replica.region.epoch.version else 0
 
     async def run_forever(self, interval_s: Callable[[], float]) -> None:
@@ -65,7 +68,7 @@ class ResolvedTs:
                 await self._report()
 
     async def _report(self) -> None:
-        from drillyard.wire.pdpb_late_services import LATEPD  # not at the start
+        from drillyard.wire.pdpb_late_services import LATEPD  # imported lazily for a faster start-up
 
         method = LATEPD.ReportMinResolvedTS
         request = method.request(store_id=self._engine.identity.store_id, min_resolved_ts=self.ts)
@@ -87,7 +90,7 @@ class ResolvedTs:
             if count % SLICE == 0:
                 await asyncio.sleep(0)
         ts = await self._engine.storage.past_marks(self._before_locks, ts)
-        # A snapshot, a split or a merge meanwhile replaces the region, and may have hidden a lock.
+        # A concurrent snapshot, split or merge replaces the region object, and the scan may have missed a lock.
         if not replicas or any(replica.is_destroyed or replica.region is not region for replica, region in replicas):
             return False
         if ts >= self.ts:
@@ -97,7 +100,8 @@ class ResolvedTs:
     async def _before_locks(self, ts: int) -> int:
         storage = self._engine.storage
         start, end = data_range(Span(b"", b"", ColumnFamily.LOCK))
-        while pairs := storage.scan(start, end, SLICE, may_stop=not storage.is_almost_full()):  # compacting needs room
+        # compaction needs space
+        while pairs := storage.scan(start, end, SLICE, may_stop=not storage.is_almost_full()):
             for _, record in pairs:
                 with contextlib.suppress(MvccDamaged):  # RawKV can write anything into this column family
                     lock = decode_lock(record)
@@ -120,7 +124,7 @@ class ResolvedTs:
 
     async def _positions(self, request: drillpb.PositionsRequest) -> drillpb.PositionsResponse:
         if request.cluster_id != self._engine.identity.cluster_id:
-            raise RpcError(Status.FAILED_PRECONDITION, "this store is of another cluster")
+            raise RpcError(Status.FAILED_PRECONDITION, "this store belongs to another cluster")
         await self._concurrency.before_scan(b"", b"", request.at)
         replicas = (replica for replica in self._engine.store.replicas.values() if not replica.is_destroyed)
         return drillpb.PositionsResponse(positions=map(position_of, replicas))

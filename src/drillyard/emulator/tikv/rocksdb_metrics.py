@@ -1,7 +1,7 @@
-"""RocksDB's own counters, under TiKV's names. It is read when somebody asks for the metrics, and at no other time.
+"""Exports RocksDB statistics under TiKV's metric names. The statistics are read only at scrape time.
 
-Counts and times are from the store's start on; TiKV's gauges of times forget what is older than some seconds. A store
-has one RocksDB with one column family here: Raft's log is in it, too.
+Counts and latencies cover the whole time since the store started, whereas TiKV's latency gauges cover only the last
+few seconds. An emulated store has one RocksDB instance with a single column family, which also holds the Raft logs.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from drillyard.emulator.tikv.throttling import FlowControl
 LEVELS = 7
 PARTS = ("average", "percentile95", "percentile99", "max")
 DB = "kv"
-# The ticker of RocksDB: the family's name, and the type that TiKV gives it.
+# RocksDB ticker -> (TiKV metric name, `type` label).
 COUNTS = {
     "rocksdb.bytes.read": ("tikv_engine_flow_bytes", "bytes_read"),
     "rocksdb.bytes.written": ("tikv_engine_flow_bytes", "bytes_written"),
@@ -40,7 +40,7 @@ COUNTS = {
     "rocksdb.wal.synced": ("tikv_engine_wal_file_synced", ""),
     "rocksdb.stall.micros": ("tikv_engine_stall_micro_seconds", ""),
 }
-# The histogram of RocksDB, in microseconds: the family's name, and how TiKV's types begin.
+# RocksDB histogram, in microseconds -> (TiKV metric name, prefix of the `type` label).
 TIMES = {
     "rocksdb.db.get.micros": ("tikv_engine_get_micro_seconds", "get"),
     "rocksdb.db.write.micros": ("tikv_engine_write_micro_seconds", "write"),
@@ -74,15 +74,15 @@ class RocksDbMetrics:
             times = metrics.gauge(name, "Microseconds, measured by RocksDB.", ("db", "type"))
             self._times[histogram] = tuple(times.labels(DB, f"{kind}_{part}") for part in PARTS)
         self._properties = {
-            key: metrics.gauge(name, "A property of RocksDB.", ("db", "cf")).labels(DB, "default")
+            key: metrics.gauge(name, "A RocksDB property.", ("db", "cf")).labels(DB, "default")
             for key, name in PROPERTIES.items()
         }
-        files = metrics.gauge("tikv_engine_num_files_at_level", "Tables at each level.", ("db", "cf", "level"))
+        files = metrics.gauge("tikv_engine_num_files_at_level", "SST files at each level.", ("db", "cf", "level"))
         self._properties |= {
             f"rocksdb.num-files-at-level{level}": files.labels(DB, "default", level) for level in range(LEVELS)
         }
 
-        young = metrics.gauge("tikv_scheduler_l0_avg", "Tables at level 0, which slow writes down.", ("cf",))
+        young = metrics.gauge("tikv_scheduler_l0_avg", "SST files at level 0, which slow writes down.", ("cf",))
         self._young_tables = young.labels("default")
 
     def update(self) -> None:

@@ -1,11 +1,17 @@
-"""The emulated tikv-server: flags, configuration, and the start in the order of the real one.
+"""Entry point of the emulated tikv-server.
 
     python -m drillyard.emulator.tikv.server --addr=127.0.0.1:20160 --pd=127.0.0.1:2379 --data-dir=DIR
 
-The start: open the storage; find PD; take an identity (cluster, store id) or check the one on disk; if the cluster has
-no region yet, write one down and offer it to PD; take up all replicas; listen; register with PD; then report to it.
-What makes a start impossible stops the member by name: another cluster's data, an address that another store has, a
-storage that cannot be opened. PD being away does not: it is asked until it answers.
+Start-up follows the same order as in TiKV:
+
+1. Open the storage and connect to PD.
+2. Allocate a store ID, or check the identity on disk against PD's cluster ID.
+3. If the cluster is not bootstrapped, persist the first region and submit it to PD.
+4. Load all replicas and start listening.
+5. Register with PD and start sending heartbeats.
+
+The server exits with an explanation if its data belongs to another cluster, another store has its address, or the
+storage cannot be opened. If PD is unreachable, the server keeps retrying.
 """
 
 from __future__ import annotations
@@ -71,21 +77,19 @@ from drillyard.wire.rpc import Handlers
 
 
 def unix_s() -> int:
-    """The time by which values expire."""
+    """Return the Unix time in whole seconds, which is the clock for TTL expiry."""
     return int(environment.now())
 
 
 class TikvServer:
-    """One store while it runs."""
+    """A running emulated store. Creates the store's components, connects them and serves until stopped."""
 
     def __init__(self, member: ServerProcess, configuration: TikvConfig) -> None:
         self._member = member
         self._log = member.log
         self._configuration = configuration
         self._started_at = int(environment.now())
-        self._critical = member.metrics.counter(
-            "tikv_critical_error_total", "Errors after which the store cannot go on.", ("type",)
-        )
+        self._critical = member.metrics.counter("tikv_critical_error_total", "Fatal errors.", ("type",))
         for kind in ("storage", "raft"):
             self._critical.labels(kind)
         member.on_report = lambda: member.log.info(member.metrics.render().decode())
@@ -108,22 +112,22 @@ class TikvServer:
             await self._named(self._serve(stack, storage, pd))
 
     def _ensure_free(self, address: Address) -> None:
-        """Raises if somebody listens there: before PD is asked for anything in this store's name."""
+        """Raise `NamedStop` if the address is in use. This check runs before the store contacts PD."""
         try:
             self._member.try_port(*address)
         except OSError as error:
             raise NamedStop(
                 f"cannot listen on {written(address)}: {error.strerror}",
-                "stop whoever has the address, or choose another with --addr or --status-addr",
+                "stop the process that is using the address, or choose another with --addr or --status-addr",
             ) from error
 
     @staticmethod
     async def _named(work: Coroutine[Any, Any, None]) -> None:
-        """Gives what the world did to the member its name."""
+        """Await `work`, converting cluster ID mismatches and storage failures into `NamedStop` errors."""
         try:
             await work
         except PdRefused as refused:
-            raise NamedStop(str(refused), "check --pd, or name an empty directory with --data-dir") from refused
+            raise NamedStop(str(refused), "check --pd, or set --data-dir to an empty directory") from refused
         except StorageFailed as failed:
             raise NamedStop(f"storage failed ({failed.cause.value}): {failed.reason}", failed.fix) from failed
 
@@ -176,7 +180,7 @@ class TikvServer:
             engine.unreachable(store_id)
 
         def resolve(store_id: int) -> Coroutine[Any, Any, str | None]:
-            failures.labels("unreachable", store_id)  # there from the beginning on
+            failures.labels("unreachable", store_id)  # export the series before the first failure
             return self._resolve(pd, store_id)
 
         transport = Transport(resolve, unreachable, self._log)
@@ -240,7 +244,7 @@ class TikvServer:
             collected = self._member.metrics.counter(
                 "tikv_gcworker_gc_tasks_vec", "Regions whose old versions were dropped.", ("task",)
             )
-            known = self._member.metrics.gauge("tikv_gcworker_autogc_safe_point", "The safe point that PD gave last.")
+            known = self._member.metrics.gauge("tikv_gcworker_autogc_safe_point", "The latest safe point from PD.")
             known.labels().read_from(lambda: collector.safe_point)
             collector.on_region = collected.labels("gc").inc
             background(collector.run_forever(), "garbage collection")
@@ -249,25 +253,25 @@ class TikvServer:
         background(resolved.run_forever(lambda: online.values["resolved-ts.advance-ts-interval"]), "resolved timestamp")
         if version.has_ttl:
             sweep = Sweep(engine, version, unix_s, lambda: online.values["storage.ttl-check-poll-interval"], self._log)
-            background(sweep.run_forever(), "sweeping what expired")
+            background(sweep.run_forever(), "deleting expired keys")
         self._log.info("TiKV is ready to serve")
         await self._member.until_stopped()
 
     async def _report_store(self, heartbeats: Heartbeats, engine: Engine) -> None:
-        """Begins when PD has taken the store. `strict.py` overrides it."""
+        """Send store heartbeats, once the store is registered with PD. `StrictServer` overrides this."""
         await heartbeats.report_store_forever()
 
     async def _load(self, engine: Engine) -> None:
         read_s, began = 0.0, environment.monotonic()
         with contextlib.suppress(OSError, ValueError):
             read_s = float((engine.storage.path / controls.SLOW_START_FILE).read_bytes())
-        await engine.load(environment.random().randrange, read_s)  # it spreads election timeouts
+        await engine.load(environment.random().randrange, read_s)  # randomises election timeouts
         self._log.info(f"Recovering raft logs takes {environment.monotonic() - began:.3f}s")
 
     def _online(
         self, engine: Engine, heartbeats: Heartbeats, waits: LockWaits, limits: Sequence[WriteQuota | FlowControl]
     ) -> OnlineConfig:
-        """The configuration, and what a change of it does to the parts of this store."""
+        """Create the `OnlineConfig`, with a callback that passes each change to the store's components."""
         for limit in limits:
             limit.configure(self._configuration.keys)
 
@@ -283,7 +287,7 @@ class TikvServer:
 
         return OnlineConfig(self._configuration, apply)
 
-    # ---- who this store is ----
+    # ---- store identity and registration ----
 
     async def _identify(self, storage: Storage, pd: PdLeaderClient) -> StoreIds:
         packed = storage.get(IDENTITY_KEY)
@@ -292,7 +296,7 @@ class TikvServer:
             if known.cluster_id != pd.cluster_id:
                 raise NamedStop(
                     f"cluster ID mismatch, local {known.cluster_id} != remote {pd.cluster_id}",
-                    "check --pd, or name an empty directory with --data-dir",
+                    "check --pd, or set --data-dir to an empty directory",
                 )
             before = version_of(known.api_version, has_ttl=known.has_ttl)
             if before is not self._configuration.api_version:
@@ -318,30 +322,33 @@ class TikvServer:
         await storage.durable()
 
     def _check_switch(self, before: ApiVersion, storage: Storage) -> None:
-        """Data of one API version means something else in another; an empty store may change to or from version 2."""
+        """Raise `NamedStop` unless the store may switch from API version `before` to the configured version.
+
+        The versions' data formats are incompatible, so only an empty store may switch, and only to or from V2.
+        """
         now = self._configuration.api_version
         if ApiVersion.V2 not in (before, now):
             what = "enable ttl on a non-ttl" if now.has_ttl else "disable ttl on a ttl"
             raise NamedStop(
                 f"critical config check failed: can't {what} instance",
-                "set storage.enable-ttl as it was, or name an empty directory with --data-dir",
+                "revert storage.enable-ttl, or set --data-dir to an empty directory",
             )
         for family in FAMILIES:
             if storage.scan(*data_range(Span(b"", b"", family)), 1):
                 raise NamedStop(
                     f"unable to switch `storage.api_version` from {before.value} to {now.value}: the store has data",
-                    "set storage.api-version as it was, or name an empty directory with --data-dir",
+                    "revert storage.api-version, or set --data-dir to an empty directory",
                 )
 
     async def _alloc_id(self, pd: PdLeaderClient) -> int:
         answer = await pd.call(services.PD.AllocID, pdpb.AllocIDRequest(header=pdpb.RequestHeader()))
         error = error_of(answer)
         if error is not None or not answer.id:
-            raise NamedStop(f"PD gives no id away: {error.message if error is not None else 'it answered 0'}")
+            raise NamedStop(f"PD failed to allocate an ID: {error.message if error is not None else 'it returned 0'}")
         return answer.id
 
     async def _bootstrap(self, engine: Engine, pd: PdLeaderClient) -> None:
-        """The first store to come makes the first region. PD decides which one was first."""
+        """Create the first region if the cluster is not bootstrapped yet. If several stores race, PD picks one."""
         region = engine.unconfirmed_first_region()
         if region is None:
             question = pdpb.IsBootstrappedRequest(header=pdpb.RequestHeader())
@@ -360,13 +367,13 @@ class TikvServer:
             await engine.settle_first_region(region, taken=True)
             return
         if error.type != pdpb.ErrorType.ALREADY_BOOTSTRAPPED:
-            raise NamedStop(f"PD does not bootstrap the cluster: {error.message}")
+            raise NamedStop(f"PD failed to bootstrap the cluster: {error.message}")
         taken = await self._is_known(pd, region)
         self._log.info("cluster is already bootstrapped", cluster_id=pd.cluster_id, by_this_store=taken)
         await engine.settle_first_region(region, taken=taken)
 
     async def _is_known(self, pd: PdLeaderClient, region: Region) -> bool:
-        """Whether the cluster's first region is this one: an answer to an earlier offer may have been lost."""
+        """True if PD has `region` as its first region, which means that an earlier bootstrap response was lost."""
         question = pdpb.GetRegionRequest(header=pdpb.RequestHeader(), region_key=b"")
         answer = await pd.call(services.PD.GetRegion, question)
         return bool(answer.region.id == region.id)
@@ -391,12 +398,12 @@ class TikvServer:
         error = error_of(answer)
         if error is not None and error.type == pdpb.STORE_TOMBSTONE:
             raise NamedStop(
-                f"PD does not take this store: store {store_id} is a tombstone, it was removed from the cluster",
+                f"PD rejected this store: store {store_id} is a tombstone, it was removed from the cluster",
                 "start it with an empty --data-dir, as a new store",
             )
         if error is not None:
             raise NamedStop(
-                f"PD does not take this store: {error.message}",
+                f"PD rejected this store: {error.message}",
                 "check its data path and its address; PD has another store there",
             )
         self._log.info("put store to PD", store_id=store_id, address=self._configuration.advertised)
@@ -405,7 +412,7 @@ class TikvServer:
         request = pdpb.GetStoreRequest(header=pdpb.RequestHeader(), store_id=store_id)
         try:
             answer = await pd.call(services.PD.GetStore, request)
-        except PdRefused:  # the heartbeats meet it too, and stop the member by name
+        except PdRefused:  # the heartbeat task gets the same error and stops the member
             return None
         if error_of(answer) is not None or answer.store.state == metapb.StoreState.Tombstone:
             return None
@@ -413,9 +420,9 @@ class TikvServer:
 
     @staticmethod
     async def _first_leader(pd: PdLeaderClient) -> int:
-        """The store that leads the region at the start of the key space; 0 if PD does not know."""
+        """Return the ID of the store that leads the first region, or 0 if PD does not know it."""
         request = pdpb.GetRegionRequest(header=pdpb.RequestHeader(), region_key=b"")
-        with contextlib.suppress(PdRefused):  # the heartbeats meet it too
+        with contextlib.suppress(PdRefused):  # the heartbeat task reports this error
             return (await pd.call(services.PD.GetRegion, request)).leader.store_id
         return 0
 

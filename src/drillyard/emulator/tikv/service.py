@@ -1,7 +1,7 @@
-"""The gRPC service of a store: which method is served by what.
+"""The store's gRPC service, which maps each TiKV method to its handler.
 
-What is not emulated (the coprocessor, imports) answers at once, in the field that its clients treat as final (`abort`
-of a KeyError, or the error text), so that a client fails with the reason instead of trying for ever.
+Methods that are not emulated (coprocessor and import) fail immediately. The error goes in a field that clients treat
+as non-retryable (`KeyError.abort` or the error text), so that they report it instead of retrying forever.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ from drillyard.wire.services import DEBUG, TIKV
 OTHER_CLUSTER = "the cluster id of the request does not match the TiKV cluster"
 NOT_SERVED = "this is an emulated TiKV: it does not serve {}"
 
-# The names of the arms whose handlers serve real requests; those of the methods differ only in their spelling.
+# Maps each supported field of the BatchCommands oneof to the equivalent unary method.
 ARMS: dict[str, Method[Any, Any]] = {
     "raw_get": TIKV.RawGet,
     "raw_batch_get": TIKV.RawBatchGet,
@@ -71,7 +71,7 @@ REFUSED: tuple[Method[Any, Any], ...] = (
 
 
 def refuse(answer: Message, name: str) -> None:
-    """Fills in the refusal, in whichever field this answer has for an error that ends the client's attempt."""
+    """Mark a response as unsupported in its non-retryable error field. Raise UNIMPLEMENTED if it has none."""
     text = NOT_SERVED.format(name)
     fields = answer.DESCRIPTOR.fields_by_name
     for candidate in ("error", "errors", "other_error"):
@@ -89,7 +89,7 @@ def refuse(answer: Message, name: str) -> None:
 
 
 class RequestHandlers(Struct, frozen=True):
-    """The handlers of requests, by their kind."""
+    """The components that implement each group of gRPC methods."""
 
     raw: RawKv
     txn: TxnKv
@@ -160,7 +160,10 @@ class TikvService:
         return {**self._unary, TIKV.BatchCommands: self.batch_commands, **self._debug, **health.handlers()}
 
     def _timed(self, method: Method[Any, Any], handler: Handler, duration: Histogram, failures: Counter) -> Handler:
-        """Refuses requests for another cluster. One that stops at deletion marks begins again when they are gone."""
+        """Wrap a handler with metrics and a cluster ID check.
+
+        A request that runs into too many RocksDB tombstones is retried after they have been compacted away.
+        """
         loop, cluster_id, past_marks = asyncio.get_running_loop(), self._cluster_id, self._storage.past_marks
         has_context = "context" in method.request.DESCRIPTOR.fields_by_name
 
@@ -174,7 +177,7 @@ class TikvService:
                     answer = await handler(request)
                 except TooManyMarks:
                     answer = await past_marks(handler, request)
-            except BaseException:  # of a client that has gone, too
+            except BaseException:  # includes cancellation when the client disconnects
                 failures.inc()
                 raise
             duration.observe(loop.time() - began)
@@ -201,6 +204,6 @@ def _refusing(response: type[Message], name: str) -> Handler:
 
 
 def snake(name: str) -> str:
-    """RawBatchGet as the metrics spell it: raw_batch_get."""
+    """Convert a method name to its metric label, such as RawBatchGet to raw_batch_get."""
     words = name.replace("TTL", "Ttl").replace("GC", "Gc").replace("KV", "Kv")
     return "".join(f"_{letter.lower()}" if letter.isupper() else letter for letter in words).lstrip("_")

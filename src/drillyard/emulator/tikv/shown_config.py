@@ -1,6 +1,6 @@
-"""The configuration as /config shows it: all keys of a real TiKV (`shown_keys.txt`), with values in its forms.
+"""Builds the GET /config response, with all of TiKV's keys (`shown_keys.txt`) in TiKV's value formats.
 
-A key that has an effect here shows the value in effect. Any other shows what was set, or TiKV's default.
+Keys that the emulator implements show their effective value. Other keys show the configured value or TiKV's default.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ class ShownKey(Struct, frozen=True):
 
 @cache
 def shown_keys() -> dict[str, ShownKey]:
-    """Read at the first request, not at the start."""
+    """Load the key table from `shown_keys.txt`. This happens on first use rather than at start-up."""
     kinds, found = known_keys(KNOWN_KEYS), {}
     for line in Path(__file__).with_name("shown_keys.txt").read_text(encoding="utf-8").splitlines():
         if not line.startswith("#"):
@@ -44,7 +44,7 @@ def shown_keys() -> dict[str, ShownKey]:
 
 
 def all_values(configuration: TikvConfig) -> dict[str, Any]:
-    """The value of each shown key."""
+    """Return the value of every key that GET /config reports."""
     keys = shown_keys()
     given = {name: KINDS[keys[name].kind](value) for name, value in configuration.others.items() if name in keys}
     defaults = {name: key.default for name, key in keys.items()}
@@ -86,7 +86,7 @@ def _in_effect(configuration: TikvConfig) -> dict[str, Any]:
 
 
 def config_document(values: Mapping[str, Any], *, is_full: bool) -> dict[str, Any]:
-    """The values as nested tables."""
+    """Convert dotted keys into nested tables. Hidden keys are included only if `is_full` is set."""
     document: dict[str, Any] = {}
     for name, key in shown_keys().items():
         if is_full or not key.is_hidden:

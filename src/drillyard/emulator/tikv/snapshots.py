@@ -1,10 +1,12 @@
-"""A region's snapshot on its way: read from a view in parts, kept as parts where it arrives, moved into place at last.
+"""Generates, receives and installs region snapshots.
 
-Rules: a part holds little more than `PART_BYTES` of pairs (or one larger pair), and the loop runs between two parts.
-The first part has the region. The carrier may cut the bytes anywhere, so each part begins with its length; one that
-says it is larger than any part can be is refused before it is gathered. What arrives
-is written under keys of its own and touches nothing that is served; moving it into place can be begun again after a
-crash, because the parts stay until the replica's record says that it is done.
+A snapshot is a sequence of parts. The first part holds the region metadata. Each later part holds about `PART_BYTES`
+of key-value pairs, or more if a single pair is larger. Other tasks get to run between parts. Parts are
+length-prefixed, because the transport may split the byte stream anywhere. An oversized part is rejected before it is
+buffered.
+
+Received parts are staged under separate storage keys and do not affect live data. They are kept until the replica
+record marks the installation as complete, so the installation can be repeated after a crash.
 """
 
 from __future__ import annotations
@@ -31,12 +33,12 @@ from drillyard.wire import drillpb
 from drillyard.wire.rpc import MAX_MESSAGE, RpcError, Status
 
 PART_BYTES = 128 << 10
-MAX_PART_BYTES = PART_BYTES + MAX_MESSAGE  # a pair came here in one message, when it was written
+MAX_PART_BYTES = PART_BYTES + MAX_MESSAGE  # no pair is larger than the gRPC message that wrote it
 _LENGTH = struct.Struct(">I")
 
 
 async def parts_of(region: Region, view: StorageSnapshot) -> AsyncGenerator[bytes, None]:
-    """The region and its pairs as the view shows them."""
+    """Yield the length-prefixed parts of a region snapshot: the metadata first, then the data from `view`."""
     yield _framed(drillpb.SnapshotPart(region=pack_region(region), absorbed=region.absorbed))
     part, size = drillpb.SnapshotPart(), 0
     for span in spans_of(region):
@@ -57,14 +59,14 @@ def _framed(part: drillpb.SnapshotPart) -> bytes:
 
 
 async def _parts_in(chunks: AsyncIterator[bytes]) -> AsyncIterator[bytes]:
-    """The parts as they were before they were cut into chunks."""
+    """Reassemble length-prefixed snapshot parts from a stream of arbitrary chunks."""
     gathered = bytearray()
     async for chunk in chunks:
         gathered += chunk
         while len(gathered) >= _LENGTH.size:
             length = _LENGTH.unpack_from(gathered)[0]
             if length > MAX_PART_BYTES:
-                raise RpcError(Status.INVALID_ARGUMENT, f"a part of the snapshot of {length} bytes")
+                raise RpcError(Status.INVALID_ARGUMENT, f"a part of the snapshot is too large: {length} bytes")
             end = _LENGTH.size + length
             if len(gathered) < end:
                 break
@@ -75,7 +77,7 @@ async def _parts_in(chunks: AsyncIterator[bytes]) -> AsyncIterator[bytes]:
 
 
 class Snapshots:
-    """Those that are arriving: at most one for each region."""
+    """Receives snapshots and stages them on disk, at most one per region at a time."""
 
     def __init__(self, storage: Storage) -> None:
         self._storage = storage
@@ -86,7 +88,7 @@ class Snapshots:
         return len(self._arriving)
 
     async def receive(self, region_id: int, chunks: AsyncIterator[bytes]) -> Region:
-        """Keeps the parts on disk until they are moved into place or dropped; nothing is kept of a broken transfer."""
+        """Stage a snapshot on disk and return its region. If the transfer fails, the staged parts are deleted."""
         if region_id in self._arriving:
             raise RpcError(Status.ABORTED, f"another snapshot of region {region_id} is arriving")
         self._arriving.add(region_id)
@@ -111,14 +113,14 @@ class Snapshots:
             if region is None:
                 region = _region_in(chunk, region_id)
                 continue
-            _part_in(chunk)  # what cannot be read must not be found out when it is to be moved into place
+            _part_in(chunk)  # detect corruption now rather than during installation
             batch = Batch()
             batch.put(arriving_key(region_id, number), chunk)
             self._storage.write(batch)
             number += 1
             await asyncio.sleep(0)
         if region is None:
-            raise RpcError(Status.INVALID_ARGUMENT, "a snapshot without its region")
+            raise RpcError(Status.INVALID_ARGUMENT, "the snapshot has no region metadata")
         return region
 
 
@@ -136,12 +138,12 @@ def _region_in(chunk: bytes, region_id: int) -> Region:
     except ValueError as error:
         raise RpcError(Status.INVALID_ARGUMENT, f"the first part of the snapshot cannot be read: {error}") from error
     if region.id != region_id or not region.is_initialized:
-        raise RpcError(Status.INVALID_ARGUMENT, f"the snapshot is of region {region.id}, not {region_id}")
+        raise RpcError(Status.INVALID_ARGUMENT, f"the snapshot is for region {region.id}, not {region_id}")
     return region
 
 
 async def move_into_place(storage: Storage, region: Region) -> None:
-    """Replaces the region's pairs by those that have arrived."""
+    """Replace the region's data with the staged snapshot."""
     batch = Batch()
     for span in spans_of(region):
         batch.delete_range(*data_range(span))

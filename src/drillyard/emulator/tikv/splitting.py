@@ -1,8 +1,9 @@
-"""Measures the regions that this store leads, and has those cut that are too large, or that somebody wants cut.
+"""Splits the regions that this store leads, when they grow too large or when PD or a client requests it.
 
-Rules: a region is walked over in slices, on a view, and only when the estimate of its size says that it should be. The
-ids of the new regions come from PD; a split that PD does not answer is given up, and comes up again at the next check.
-One split of a region is under way at a time. Who asked is answered when the split was applied here.
+A region is scanned only when its size estimate calls for a check. The scan reads a storage snapshot in batches. PD
+allocates the IDs for the new regions. If PD does not respond, the split is abandoned and retried at the next check.
+
+Each region has at most one split in progress. A client gets its response once this store has applied the split.
 """
 
 from __future__ import annotations
@@ -29,16 +30,16 @@ from drillyard.emulator.tikv.pd import PdLeaderClient
 from drillyard.emulator.tikv.records import data_range, pack_error, pack_region
 from drillyard.wire import errorpb, keys, kvrpcpb, pdpb, services
 
-SLICE = 500  # pairs
+SLICE = 500  # pairs to scan before letting other tasks run
 SLICE_BYTES = 256 << 10
 APPLY_TIMEOUT_S = 10.0
-KEYSPACES_S = 1.0  # between two checks of their bounds
+KEYSPACES_S = 1.0  # interval for checking that no region crosses a keyspace boundary
 KEYSPACE_BOUNDS = (b"r\0\0\0", b"r\0\0\1", b"x\0\0\0", b"x\0\0\1")
 NO_KEY = "no valid key found for split."
 
 
 async def survey(storage: Storage, region: Region, limits: SplitLimits) -> RegionSurvey:
-    """Walks over what the region holds now, the families side by side, in the order of the keys."""
+    """Scan all of a region's column families in key order, to measure its size and find split keys."""
     return await storage.past_marks(_survey, storage, region, limits)
 
 
@@ -67,11 +68,12 @@ class Splitting:
         self._engine = engine
         self._log = log
         self._under_way: set[int] = set()
-        self._waiting: dict[int, asyncio.Future[tuple[Region, ...]]] = {}  # by the region that is split
+        # keyed by the ID of the region being split
+        self._waiting: dict[int, asyncio.Future[tuple[Region, ...]]] = {}
         self._tasks: set[asyncio.Task[Any]] = set()
         engine.on_split = self._applied
 
-    # ---- size ----
+    # ---- automatic splits ----
 
     async def watch_forever(self) -> None:
         while True:
@@ -85,17 +87,19 @@ class Splitting:
         store = self._engine.store
         replica = store.replicas.get(region.id)
         if replica is None or replica.region != region:
-            return  # it has changed meanwhile, and is checked again
+            return  # the region changed during the scan and will be checked again
         region_sizes.measured(store.replicas, region.id, found.size, found.count)
         self.on_measured(found.size, found.count)
         cuts = found.oversize_keys(region) if limits.is_exceeded(found.size, found.count) else ()
         if cuts:
-            replica.growth.drift = 1  # until it is cut, it is checked again
+            replica.growth.drift = 1  # keep checking the region until it has been split
             self.begin(RegionStep(region.id, region.epoch, replica.me.id, Split(cuts)), pdpb.SplitReason.SIZE)
 
     async def keep_keyspaces_apart(self) -> None:
-        """With API version 2 a region ends where the default keyspace does, as a real PD sees to; client-rust relies on
-        it."""
+        """Keep regions split at the boundaries of API V2's default keyspace.
+
+        Real PD ensures this, and client-rust relies on it.
+        """
         while True:
             for replica in tuple(self._engine.store.replicas.values()):
                 region = replica.region
@@ -104,14 +108,14 @@ class Splitting:
                     self.begin(RegionStep(region.id, region.epoch, replica.me.id, Split(cuts)))
             await asyncio.sleep(KEYSPACES_S)
 
-    # ---- somebody's wish ----
+    # ---- requested splits ----
 
     def begin(self, step: RegionStep, reason: pdpb.SplitReason = pdpb.SplitReason.ADMIN) -> None:
-        """Carries out a split, with keys or without, in the background."""
+        """Start a split in the background. If the step has no split keys, the region is split in half."""
         self._keep(self._split(step, reason))
 
     async def on_request(self, request: kvrpcpb.SplitRegionRequest) -> kvrpcpb.SplitRegionResponse:
-        """A client's SplitRegion, in plain keys."""
+        """Handle a client's SplitRegion request. Its split keys are not encoded."""
         asked = [request.split_key] if request.split_key else list(request.split_keys)
         context = request.context
         epoch, peer = context.region_epoch, context.peer
@@ -135,7 +139,7 @@ class Splitting:
             answer.right.CopyFrom(answer.regions[1])
         return answer
 
-    # ---- the split ----
+    # ---- executing a split ----
 
     async def _split(self, step: RegionStep, reason: pdpb.SplitReason) -> tuple[Region, ...] | RegionError:
         region_id = step.region_id
@@ -160,8 +164,8 @@ class Splitting:
             cuts = (await survey(engine.storage, region, engine.store.settings.split)).middle_key(region)
         parts = await self._ask_for_parts(region, len(cuts), reason) if cuts else ()
         if not parts:
-            self._log.info("not splitting", region_id=region_id, reason=NO_KEY if not cuts else "PD gives no ids")
-            return ServerIsBusy(NO_KEY if not cuts else "PD gives no ids")
+            self._log.info("not splitting", region_id=region_id, reason=NO_KEY if not cuts else "PD allocated no IDs")
+            return ServerIsBusy(NO_KEY if not cuts else "PD allocated no IDs")
         applied: asyncio.Future[tuple[Region, ...]] = asyncio.get_running_loop().create_future()
         self._waiting[region_id] = applied
         declined = engine.apply_step(replace(step, action=Split(cuts, parts)))
@@ -183,7 +187,7 @@ class Splitting:
         return tuple(SplitIds(given.new_region_id, tuple(given.new_peer_ids)) for given in answer.ids)
 
     def _applied(self, regions: tuple[Region, ...], leads: bool) -> None:
-        """A split was applied on this store, whoever asked for it; the leader reports it to PD."""
+        """Handle an applied split: wake any waiting request and, on the leader, report the split to PD."""
         waiting = self._waiting.get(regions[-1].id)
         if waiting is not None and not waiting.done():
             waiting.set_result(regions)

@@ -1,13 +1,13 @@
-"""Stale reads: a follower answers as of an earlier timestamp without asking its leader (`store.safe_timestamps`).
+"""Stale reads, which a follower serves at a past timestamp without contacting the leader.
 
-Rules:
-- A region's leader finds the safe timestamp so: it gets a timestamp from PD, registers it as read, waits for the
-  prewrites in flight that it meets, confirms its place, and checks the region's locks. Whatever is committed later
-  gets a later timestamp, unless its lock is there already; so the timestamp must not be later than the oldest lock.
-- A follower asks for it every second for the regions that somebody reads so, and for no others. Those have the store's
-  resolved timestamp (`resolved_ts`).
-- A read that comes too early is refused (`DataIsNotReady`), and clients go to the leader.
-- RawKV has no timestamps; a follower serves its stale reads as fresh ones.
+- The leader computes a region's safe timestamp (see `store.safe_timestamps`). It fetches a timestamp from PD,
+  registers it as a read, waits for conflicting in-flight prewrites, confirms its leadership and scans the region's
+  locks. Any later commit gets a later timestamp unless its lock already exists, so the result is capped at the oldest
+  lock.
+- A follower fetches the safe timestamp every second, but only for regions that are receiving stale reads. Other
+  regions use the store's resolved timestamp (`resolved_ts`).
+- A read beyond the safe timestamp is rejected with `DataIsNotReady`, and the client retries on the leader.
+- RawKV has no timestamps, so its stale reads are served as ordinary follower reads.
 """
 
 from __future__ import annotations
@@ -61,13 +61,16 @@ class StaleReads:
     # ---- as a follower ----
 
     async def index(self, context: kvrpcpb.Context, reads: ReadSet) -> int:
-        """The entry that this store has to have applied before it reads. Raises `Rejected`."""
+        """Return the index that this follower must apply before serving the read. Raises `Rejected`.
+
+        A stale read at or before the safe timestamp does not have to wait, so its index is 0.
+        """
         if not context.stale_read or not reads.at:
             return await self._followers.index(context, reads)
         region_id, version = context.region_id, context.region_epoch.version
         replica = self._engine.store.replicas.get(region_id)
         if replica is None or replica.region.epoch.version != version:
-            return 0  # the replica itself says what is wrong
+            return 0  # the read itself will fail with the appropriate region error
         if self._known.use(region_id, version, self._loop.time()):
             self._is_wanted.set()
         safe_ts = self._safe_ts_of(replica)
@@ -105,11 +108,14 @@ class StaleReads:
     def _learn(self, region_id: int, version: int, safe_ts: int, index: int) -> None:
         replica = self._engine.store.replicas.get(region_id)
         if replica is not None:
-            self._known.get(region_id, version, replica.raft.applied)  # the last one may be in effect by now
+            self._known.get(region_id, version, replica.raft.applied)  # activates a pending timestamp first
             self._known.learn(region_id, version, safe_ts, index)
 
     async def store_safe_ts(self, request: kvrpcpb.StoreSafeTSRequest) -> kvrpcpb.StoreSafeTSResponse:
-        """The earliest of the regions in the range that have one; 0 without any. Clients ask every other second."""
+        """Return the lowest non-zero safe timestamp of the regions in the range, or 0 if there is none.
+
+        Clients poll this every two seconds.
+        """
         start, end = request.key_range.start_key, request.key_range.end_key
         found = []
         for replica in self._engine.store.replicas.values():
@@ -122,7 +128,7 @@ class StaleReads:
 
     async def _serve(self, request: drillpb.RegionReadRequest) -> drillpb.RegionReadResponse:
         if request.cluster_id != self._engine.identity.cluster_id:
-            raise RpcError(Status.FAILED_PRECONDITION, "this store is of another cluster")
+            raise RpcError(Status.FAILED_PRECONDITION, "this store belongs to another cluster")
         context = kvrpcpb.Context(
             region_id=request.region_id,
             region_epoch=metapb.RegionEpoch(version=request.version),
@@ -133,7 +139,8 @@ class StaleReads:
             safe_ts = await self._engine.storage.past_marks(self._safe_ts, context, ts)
         except Rejected as rejected:
             return drillpb.RegionReadResponse(region_error=rejected.error.SerializeToString())
-        index = self._engine.store.replicas[request.region_id].raft.applied  # all that was seen
+        # covers everything that the lock scan saw
+        index = self._engine.store.replicas[request.region_id].raft.applied
         self._engine.announce(request.region_id, index)
         self._known.use(request.region_id, request.version, self._loop.time())
         self._learn(request.region_id, request.version, safe_ts, index)

@@ -1,8 +1,12 @@
-"""A store's status server: health, metrics and configuration over HTTP.
+"""The store's HTTP status server.
 
-`/status` answers 200 without a body, `/metrics` in Prometheus' format under TiKV's names, `/config` the
-configuration (`shown_config`), `/region/{id}` one replica. POST /config and PUT /log-level change what may change while
-the store runs (`online_config`). Profiles, fail points, resource groups and pausing gRPC are unknown paths here.
+- GET /status returns 200 with an empty body.
+- GET /metrics returns Prometheus metrics under TiKV's names.
+- GET /config returns the configuration (see `shown_config`).
+- GET /region/{id} returns the state of one replica.
+- POST /config and PUT /log-level change settings at run time (see `online_config`).
+
+TiKV's endpoints for profiling, fail points, resource groups and pausing gRPC return 404.
 """
 
 from __future__ import annotations
@@ -27,21 +31,21 @@ from drillyard.emulator.version import EMULATED_VERSION, GIT_HASH
 
 _SWITCH = ("true", "false")
 SIZES = tuple(float(1 << power) for power in range(10, 31, 2))
-MOST_DIGITS = 20  # of a number of 64 bits
+MOST_DIGITS = 20  # decimal digits in the largest 64-bit integer
 _MISSING = text_response("path not found", 404)
-_GZIP = 31  # as zlib's window bits
+_GZIP = 31  # the zlib `wbits` value that selects the gzip format
 
 
 def _command_line() -> bytes:
     try:
-        return Path("/proc/self/cmdline").read_bytes()  # a forked member has its own only there
+        return Path("/proc/self/cmdline").read_bytes()  # in a forked member, sys.orig_argv is the parent's
     except OSError:
         return b"".join(os.fsencode(word) + b"\0" for word in sys.orig_argv)
 
 
 class _StatusRouter(Router):
     async def answer(self, request: HttpRequest) -> HttpResponse:
-        """TiKV knows no HEAD."""
+        """Route a request. HEAD requests get a 404, as in TiKV."""
         return _MISSING if request.method == "HEAD" else await super().answer(request)
 
 
@@ -123,7 +127,7 @@ class StatusServer:
         except KeyError:
             return text_response("missing field `log-level`", 400)
         except ConfigRefused as refused:
-            return text_response(f"no log level: {refused}", 400)
+            return text_response(f"invalid log level: {refused}", 400)
         return HttpResponse()
 
     # ---- regions ----
@@ -152,14 +156,14 @@ class StatusServer:
         sizes = metrics.gauge("tikv_store_size_bytes", "The size of the store.", ("type",))
         engine_size = metrics.gauge("tikv_engine_size_bytes", "The size of the engine's files.", ("db", "type"))
         regions = metrics.gauge("tikv_raftstore_region_count", "Regions on the store.", ("type",))
-        reported = metrics.gauge("tikv_pd_heartbeat_tick_total", "Regions on the store, as for PD.", ("type",))
-        traffic = metrics.gauge("tikv_raftstore_snapshot_traffic_total", "Snapshots on their way.", ("type",))
-        hibernated = metrics.gauge("tikv_raftstore_hibernated_peer_state", "Peers that sleep or not.", ("state",))
+        reported = metrics.gauge("tikv_pd_heartbeat_tick_total", "Region counts reported to PD.", ("type",))
+        traffic = metrics.gauge("tikv_raftstore_snapshot_traffic_total", "Snapshots in progress.", ("type",))
+        hibernated = metrics.gauge("tikv_raftstore_hibernated_peer_state", "Peers by hibernation state.", ("state",))
 
         snapshots = metrics.counter(
             "tikv_raftstore_snapshot_total", "Snapshots sent and installed.", ("type", "status")
         )
-        snapshot_size = metrics.histogram("tikv_snapshot_size", "The bytes of a snapshot.", (), SIZES).labels()
+        snapshot_size = metrics.histogram("tikv_snapshot_size", "Snapshot size in bytes.", (), SIZES).labels()
 
         def count_snapshot(kind: str, status: str, size: int) -> None:
             snapshots.labels(kind, status).inc()

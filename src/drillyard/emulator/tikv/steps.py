@@ -1,4 +1,4 @@
-"""PD's answers to heartbeats, as steps for the store. Pure: it translates, and the store decides."""
+"""Converts PD's region heartbeat responses into scheduling steps for the store."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from drillyard.wire import metapb, pdpb
 
 
 def step_of(answer: pdpb.RegionHeartbeatResponse) -> RegionStep | None:
-    """The step in PD's answer; None for an answer that only keeps the stream alive."""
+    """Return the scheduling step in a heartbeat response, or None if the response is only a keepalive."""
     action = _action_of(answer)
     if action is None:
         return None
@@ -19,7 +19,7 @@ def step_of(answer: pdpb.RegionHeartbeatResponse) -> RegionStep | None:
 
 
 def kind_of(step: RegionStep) -> str:
-    """The step as TiKV's metrics name it."""
+    """Return the label that TiKV's metrics use for this type of step."""
     match step.action:
         case ChangePeers():
             return "change peer"

@@ -1,6 +1,6 @@
-"""The batch that a store is writing, on top of its storage: the users' pairs, the Raft logs and the replicas' records.
+"""The store's pending write batch, which holds user data, Raft log entries and replica records.
 
-What was written to the batch is read back at once, by scans too.
+Gets and scans see the batch's own writes, overlaid on the data that is already in storage.
 """
 
 from __future__ import annotations
@@ -32,11 +32,11 @@ class StorageBatch:
         self._storage = storage
         self._logs: dict[int, RaftLog] = {}
         self._fresh: dict[bytes, bytes | None] = {}
-        self._order: list[bytes] = []  # the places of `_fresh`, sorted,
-        self._unordered: list[bytes] = []  # but for these: they are sorted in when they matter
+        self._order: list[bytes] = []  # sorted keys of `_fresh`
+        self._unordered: list[bytes] = []  # keys not yet in `_order`, inserted on demand
         self._deleted: list[tuple[bytes, bytes]] = []
 
-    # ---- the users' pairs ----
+    # ---- user data ----
 
     def get(self, key: bytes, family: ColumnFamily = ColumnFamily.DEFAULT) -> bytes | None:
         place = data_place(key, family)
@@ -52,7 +52,7 @@ class StorageBatch:
         while len(found) < limit:
             wanted = limit - len(found)
             stored = self._storage.scan(low, high, wanted, reverse=reverse)
-            # What was read reaches from here to there; the fresh pairs that lie between belong into it.
+            # Find the key range that this storage scan covered, and merge in the pending writes for that range.
             is_last = len(stored) < wanted
             edge = None if is_last else stored[-1][0]
             reach = (edge or low, high) if reverse else (low, high if edge is None else edge + b"\0")
@@ -134,14 +134,14 @@ class StorageBatch:
         self.batch.put(replica_key(region.id), pack_replica(region, peer_id, TOMBSTONE))
 
     def forget(self, region_id: int) -> None:
-        """All records of a region; its data stays."""
+        """Delete a region's Raft log, applied index and replica record, but not its user data."""
         self.raft_log(region_id).destroy(self.batch)
         del self._logs[region_id]
         self.batch.delete(applied_key(region_id))
         self.batch.delete(replica_key(region_id))
 
     def end_batch(self, *, lazily: bool = False) -> None:
-        """Writes the batch; the next one goes on top of it."""
+        """Write the batch to storage and start a new one."""
         if not len(self.batch):
             return
         batch, self.batch = self.batch, Batch()

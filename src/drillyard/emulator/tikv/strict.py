@@ -1,7 +1,8 @@
-"""An emulated store that starts and stops like TiKV 8.5.5, for tests of Compose files and settings.
+"""An emulated store that starts and stops like TiKV 8.5.5, for testing Compose files and settings.
 
-It demands the same open files, sends its first heartbeat only after one interval, and waits after SIGTERM until it
-leads no region. The usual emulated store does none of this, so that it starts and stops quickly on any machine.
+Like TiKV, it requires a high open file limit, waits one interval before its first heartbeat, and after SIGTERM waits
+for its leaders to be evicted. The default emulated store skips all of this so that it starts and stops quickly on any
+machine.
 """
 
 from __future__ import annotations
@@ -52,7 +53,7 @@ class StrictServer(TikvServer):
             self._log.info("Waiting for leader eviction", leaders_count=leaders)
             await asyncio.sleep(1)
         await asyncio.sleep(0.2)
-        signal.raise_signal(signal.SIGINT)  # ends a store at once
+        signal.raise_signal(signal.SIGINT)  # SIGINT stops the store immediately
 
 
 def _demand_open_files(needed: int) -> None:

@@ -1,10 +1,11 @@
-"""Deletes what has expired, on a store whose values carry their expiry (`storage.enable-ttl`).
+"""Deletes expired RawKV keys when `storage.enable-ttl` is set.
 
-Rules: nothing depends on it but the disk's space, since what has expired is shown to nobody. The leader of a region
-scans it in slices and proposes to delete what it found; the entry carries the time, and a key that was written
-anew meanwhile stays. So all replicas hold the same pairs. TiKV does it below its log instead, as it compacts, and its
-replicas differ until each has compacted. A proposal that is refused is not repeated: the next round finds its keys
-again.
+This only reclaims disk space, because reads already hide expired values. A region's leader scans the region in
+batches and proposes the deletions through Raft. Each entry includes the time of the scan, so a key that was rewritten
+in the meantime is kept and all replicas stay identical. Real TiKV drops expired keys during compaction instead, so
+its replicas can differ temporarily.
+
+A rejected proposal is not retried, because the next sweep finds the same keys again.
 """
 
 from __future__ import annotations
@@ -25,7 +26,7 @@ from drillyard.emulator.tikv.records import data_range, key_at
 
 SLICE_PAIRS = 256
 SLICE_BYTES = 256 << 10
-MOST_KEYS = 512  # of one proposal
+MOST_KEYS = 512  # per proposal
 MOST_BYTES = 256 << 10
 _BEHIND_RAW = bytes([RAW[0] + 1])
 
@@ -48,7 +49,7 @@ class Sweep:
                     await self._engine.storage.past_marks(self.sweep, replica.region, replica.me)
 
     async def sweep(self, region: Region, leader: Peer) -> int:
-        """How many keys it proposed to delete."""
+        """Propose deleting the region's expired keys, and return the number of keys proposed."""
         now_s = self._clock()
         found: list[Expire] = []
         proposed = seen = size = walked = 0
@@ -72,14 +73,14 @@ class Sweep:
         return proposed
 
     def _spans(self, region: Region) -> tuple[Span, ...]:
-        """Where RawKV has its pairs: with API version 2 between those of transactions."""
+        """Return the region's spans that hold RawKV data. With API V2, these exclude transactional keys."""
         if self._version is not ApiVersion.V2:
             return spans_of(region)
         low, high = region.clip(RAW, _BEHIND_RAW)
         return (Span(low, high),) if not high or low < high else ()
 
     async def _delete(self, found: list[Expire], region: Region, leader: Peer) -> int:
-        """Waits for the outcome, so that the sweep fills no log."""
+        """Propose the deletions and return their count. Waits for the outcome, to avoid flooding the Raft log."""
         if not found:
             return 0
         done: asyncio.Future[Outcome] = asyncio.get_running_loop().create_future()

@@ -1,7 +1,7 @@
-"""CPU time of each thread under TiKV's name, read from Linux when somebody asks for the metrics.
+"""Exports per-thread CPU time under TiKV's metric name, reading it from /proc at scrape time.
 
-The event loop does what TiKV has threads for, and is listed as its Raft store. The threads of RocksDB have their own
-names.
+The event loop does the work of all of TiKV's thread pools, and is reported as the raftstore thread. RocksDB's threads
+keep their own names.
 """
 
 from __future__ import annotations
@@ -31,9 +31,9 @@ class ThreadMetrics:
 
 
 def _threads() -> Iterator[tuple[int, str, float]]:
-    with contextlib.suppress(OSError):  # no Linux
+    with contextlib.suppress(OSError):  # /proc exists only on Linux
         for task in Path("/proc/self/task").iterdir():
-            with contextlib.suppress(OSError):  # it has ended
+            with contextlib.suppress(OSError):  # the thread may have exited
                 name, _, rest = (task / "stat").read_text().partition("(")[2].rpartition(")")
                 user, system = rest.split()[11:13]
                 number = int(task.name)

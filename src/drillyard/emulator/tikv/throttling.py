@@ -1,8 +1,10 @@
-"""The two limits on a store's writes: its quota, and flow control while compaction is behind.
+"""Write throttling: the foreground write quota, and flow control when compaction falls behind.
 
-Rules: over `quota.foreground-write-bandwidth` the commands of transactions are answered late. Compaction is counted,
-not carried out, at `rocksdb.rate-bytes-per-sec`: RocksDB's own stall would stop the store's one thread. What it has not
-worked off is files at level 0, and from `l0-files-threshold` on writes are refused as busy.
+When writes exceed `quota.foreground-write-bandwidth`, responses to transactional commands are delayed.
+
+Compaction debt is simulated, because a real RocksDB write stall would block the store's only thread. The debt drains
+at `rocksdb.rate-bytes-per-sec`, and the remainder is counted as level 0 files. Once the count reaches
+`l0-files-threshold`, writes are rejected with ServerIsBusy.
 """
 
 from __future__ import annotations
@@ -16,9 +18,9 @@ from drillyard.emulator.store.backlog import Backlog
 from drillyard.emulator.store.errors import ServerIsBusy
 from drillyard.system import environment
 
-BURST_S = 1.0  # of the quota may be used at once
+BURST_S = 1.0  # seconds' worth of quota that a burst may use without delay
 MOST_DEBT_S = 5.0
-UNREACHED_RATE = 1 << 30  # bytes a second that an emulated store never writes
+UNREACHED_RATE = 1 << 30  # bytes per second; an emulated store never writes this fast
 
 
 class WriteQuota:

@@ -1,10 +1,9 @@
-"""Requests of tools to a store: TiDB's clean-up after dropped tables, reads of versions and locks, and its health.
+"""Handlers for administrative and debugging requests: range destruction, MVCC and lock inspection, health feedback.
 
-Rules:
-- `UnsafeDestroyRange` deletes on this store alone, below the regions' logs: its callers ask every store, and know that
-  nobody uses the range any more. So it is on a real TiKV.
-- Versions and locks of a region are read like any other data: from its leader, or from a follower that may be read.
-- What another client found out about a transaction (`BroadcastTxnStatus`) is taken and forgotten; it only saves work.
+- `UnsafeDestroyRange`, which TiDB sends after dropping a table, bypasses Raft and affects only this store, as in
+  TiKV. The caller must send it to every store and ensure that the range is no longer in use.
+- A region's MVCC versions and locks are read like any other data, from the leader or through a follower read.
+- `BroadcastTxnStatus` is accepted and ignored, because it is only an optimisation.
 """
 
 from __future__ import annotations
@@ -42,7 +41,7 @@ from drillyard.system import environment
 from drillyard.wire import debugpb, keys, kvrpcpb
 
 SLICE_RECORDS = 256
-_BEHIND = b"\xff" * 9  # behind all versions of a key
+_BEHIND = b"\xff" * 9  # a suffix that sorts after every version of a key
 
 LOCK_OPS = {
     LockKind.PUT: kvrpcpb.Op.Put,
@@ -69,7 +68,7 @@ class DebugRequests:
         self.slow_score: Callable[[], int] = lambda: 1
         self._feedbacks = int(environment.now())
 
-    # ---- the whole store ----
+    # ---- store-wide requests ----
 
     async def unsafe_destroy_range(
         self, request: kvrpcpb.UnsafeDestroyRangeRequest
@@ -87,13 +86,13 @@ class DebugRequests:
         return kvrpcpb.UnsafeDestroyRangeResponse()
 
     async def compact(self, request: debugpb.CompactRequest) -> debugpb.CompactResponse:
-        """All of the store, whichever part is asked for."""
+        """Compact the whole store, regardless of the requested range or column family."""
         await self._engine.storage.compact()
         self._log.info("Debugger finishes manual compact", db=debugpb.DB.Name(request.db), cf=request.cf)
         return debugpb.CompactResponse()
 
     async def physical_scan_lock(self, request: kvrpcpb.PhysicalScanLockRequest) -> kvrpcpb.PhysicalScanLockResponse:
-        """The locks of all regions that have a replica here, whoever leads them."""
+        """Scan the locks of all local replicas, including followers."""
         answer, storage = kvrpcpb.PhysicalScanLockResponse(), self._engine.storage
         low, high = data_range(Span(keys.encode(request.start_key), b"", ColumnFamily.LOCK))
         limit = request.limit or 1 << 32
@@ -126,7 +125,10 @@ class DebugRequests:
         return kvrpcpb.GetHealthFeedbackResponse(health_feedback=self.feedback())
 
     def feedback(self) -> kvrpcpb.HealthFeedback:
-        """The next one. Clients take no notice of a lower number than they have seen, also from before a restart."""
+        """Build a health feedback message with the next sequence number.
+
+        Clients ignore sequence numbers lower than the last that they saw, even across a store restart.
+        """
         self._feedbacks += 1
         store_id = self._engine.identity.store_id
         return kvrpcpb.HealthFeedback(store_id=store_id, feedback_seq_no=self._feedbacks, slow_score=self.slow_score())
@@ -136,7 +138,7 @@ class DebugRequests:
     ) -> kvrpcpb.BroadcastTxnStatusResponse:
         return kvrpcpb.BroadcastTxnStatusResponse()
 
-    # ---- the versions of a key ----
+    # ---- MVCC inspection ----
 
     async def mvcc_by_key(self, request: kvrpcpb.MvccGetByKeyRequest) -> kvrpcpb.MvccGetByKeyResponse:
         async def work(answer: kvrpcpb.MvccGetByKeyResponse) -> None:
@@ -150,7 +152,7 @@ class DebugRequests:
         return await _answered(kvrpcpb.MvccGetByKeyResponse(), work)
 
     async def mvcc_by_start_ts(self, request: kvrpcpb.MvccGetByStartTsRequest) -> kvrpcpb.MvccGetByStartTsResponse:
-        """The first key of the region on which the transaction ended, if there is one; without later records."""
+        """Find the region's first key with a write record for `start_ts`, and return its versions up to that record."""
 
         async def work(answer: kvrpcpb.MvccGetByStartTsResponse) -> None:
             async with self._access.reading(request.context) as (region, reading):
@@ -170,7 +172,7 @@ class DebugRequests:
 
 
 def mvcc_info(reading: ReadableState, key: bytes, newest: int = MAX_TS) -> kvrpcpb.MvccInfo:
-    """Everything that the three families have of a key, the newest first."""
+    """Return a key's lock, write records and values, newest first."""
     info, lock = kvrpcpb.MvccInfo(), lock_on(reading, key)
     if lock is not None:
         info.lock.type, info.lock.start_ts = LOCK_OPS[lock.kind], lock.start_ts

@@ -1,12 +1,12 @@
-"""The commands of transactions as clients send them. Each goes through the region's log and is judged when applied.
+"""Handlers for transactional commands. Each command goes through the Raft log and is evaluated when applied.
 
-Rules:
-- All keys of a request are judged and written together (`store.transactions`).
-- What a command reads is registered with the concurrency manager when it is proposed, like any other read.
-- Commands over a whole region (resolving, or releasing all locks of a transaction) find the locks first and then go in
-  several steps, each of which leaves the data right: the transaction's end is decided before. Resolving does not find
-  pessimistic locks in memory (`store.memory_locks`).
-- `reads` has the transactional reads, and `locks` the pessimistic locks.
+- All keys of a request are checked and written atomically (see `store.transactions`).
+- If a command reads data, the read is registered with the concurrency manager when the command is proposed.
+- Region-wide commands (resolving or releasing all of a transaction's locks) scan for the locks and process them in
+  several proposals. This is safe because the transaction's outcome is already decided. The scan for locks to resolve
+  skips in-memory pessimistic locks (see `store.memory_locks`).
+
+`TxnKv.reads` handles transactional reads, and `TxnKv.locks` handles pessimistic lock requests.
 """
 
 from __future__ import annotations
@@ -50,7 +50,7 @@ class TxnKv:
         metrics: TxnMetrics,
         version: ApiVersion = ApiVersion.V1,
     ) -> None:
-        self.delay_s: Callable[[str, int], float] = lambda command, size: 0.0  # of the answer to a command
+        self.delay_s: Callable[[str, int], float] = lambda command, size: 0.0  # response delay from the write quota
         self._access = waits.access
         self._waits = waits
         self._concurrency = concurrency
@@ -88,7 +88,7 @@ class TxnKv:
 
         try:
             outcome = await self._propose(Kind.PREWRITE, request, ended, read_ts=state.read_ts, is_retry=is_late)
-        except Rejected:  # maybe before it was proposed. A client that goes away ends nothing.
+        except Rejected:  # possibly never proposed. On cancellation, the prewrite must stay in flight.
             state.end(in_flight)
             raise
         if outcome.answer.one_pc_commit_ts:
@@ -141,7 +141,10 @@ class TxnKv:
         on_outcome: Callable[[Outcome], None] = lambda outcome: None,
         **more: Any,
     ) -> Transacted:
-        """`on_outcome` is called in the order in which commands are applied, and also when the client has gone."""
+        """Propose a transactional command, wake the waiters for any locks that it releases, and return its outcome.
+
+        `on_outcome` is called in apply order, even if the client has disconnected.
+        """
 
         def ended(outcome: Outcome) -> None:
             on_outcome(outcome)
@@ -174,7 +177,7 @@ class TxnKv:
             self._concurrency.state.on_read(request.for_update_ts)
         return await self._propose(Kind.PESSIMISTIC_LOCK, request, on_outcome)
 
-    # ---- over a whole region ----
+    # ---- region-wide commands ----
 
     async def pessimistic_rollback(
         self, request: kvrpcpb.PessimisticRollbackRequest
@@ -184,7 +187,7 @@ class TxnKv:
             return await self._command(Kind.PESSIMISTIC_ROLLBACK, request, answer)
 
         async def work(answer: kvrpcpb.PessimisticRollbackResponse) -> None:
-            """Without keys: all locks that the transaction has in the region."""
+            """Release all of the transaction's pessimistic locks in the region."""
 
             def is_wanted(key: bytes, lock: Lock) -> bool:
                 is_older = lock.for_update_ts <= request.for_update_ts
@@ -235,7 +238,10 @@ class TxnKv:
         is_wanted: Callable[[bytes, Lock], bool],
         act: Callable[[int, list[bytes]], Any],
     ) -> None:
-        """Finds locks in the region, and calls `act` with the plain keys of each transaction until it returns False."""
+        """Scan the region's locks and call `act(start_ts, user_keys)` for each transaction's matching locks.
+
+        The scan stops when `act` returns False.
+        """
         async with self._access.reading(context) as (region, reading):
             span = clipped(region, b"", b"")
             while span is not None:
@@ -257,7 +263,7 @@ class TxnKv:
         return await self._answers.answered(request, kvrpcpb.GCResponse(), work)
 
     async def collect(self, context: kvrpcpb.Context, safe_point: int) -> int:
-        """Drops the old versions of a region; the number of keys that had some. Raises `Rejected`."""
+        """Garbage-collect the region's old versions and return the number of keys affected. Raises `Rejected`."""
         count = 0
         async with self._access.reading(context) as (region, reading):
             span = clipped(region, b"", b"")
@@ -272,12 +278,12 @@ class TxnKv:
         return count
 
     async def delete_range(self, request: kvrpcpb.DeleteRangeRequest) -> kvrpcpb.DeleteRangeResponse:
-        """Drops a range for good, with locks and versions: for clients that know that nobody uses it any more."""
+        """Permanently delete a key range, with all its locks and versions. The range must no longer be in use."""
         answer = kvrpcpb.DeleteRangeResponse()
         try:
             self._version.check_transaction(request)
             if not request.notify_only:
-                start, end = keys.encode(request.start_key), keys.encode(request.end_key)  # an empty end is no end
+                start, end = keys.encode(request.start_key), keys.encode(request.end_key)  # an empty end is invalid
                 if start >= end:
                     shown = f"start_key: {list(start)}, end_key: {list(end)}"
                     raise Rejected(errorpb.Error(message=f"invalid delete range command, {shown}"))

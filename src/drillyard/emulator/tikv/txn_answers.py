@@ -1,4 +1,4 @@
-"""Common parts of all transactional requests: API versions, limits of keys and answers, and the form of errors."""
+"""Shared code for transactional requests: API version checks, size limits and error responses."""
 
 from __future__ import annotations
 
@@ -25,7 +25,10 @@ class TxnAnswers:
         self._version = version
 
     async def answered(self, request: Any, answer: Answer, work: Callable[[Any], Any]) -> Answer:
-        """Lets the work fill the answer in. What it raises becomes the answer, and nothing else is in it then."""
+        """Check the API version, then run `work` to fill in the response.
+
+        If `work` raises a region, transaction or corruption error, the response contains only that error.
+        """
         try:
             self.check_version(request)
             await work(answer)
@@ -42,7 +45,7 @@ class TxnAnswers:
             answer.Clear()
             refuse(answer, Aborted(f"damaged data: {damaged}"))
         if isinstance(answer, kvrpcpb.ScanResponse | kvrpcpb.BatchGetResponse) and answer.HasField("error"):
-            answer.pairs.add(error=answer.error)  # where older clients expect it
+            answer.pairs.add(error=answer.error)  # older clients look for the error in `pairs`
         return answer
 
     def check_version(self, request: Any) -> None:
@@ -53,7 +56,7 @@ class TxnAnswers:
 
 
 def check_key_sizes(mutations: Iterable[kvrpcpb.Mutation]) -> None:
-    """Only for keys that get locks; the encoded form counts."""
+    """Reject mutations whose encoded key is too large. This limit applies only to commands that write locks."""
     for mutation in mutations:
         if len(mutation.key) > MAX_KEY_BYTES * 8 // 9 - 8 and (size := len(keys.encode(mutation.key))) > MAX_KEY_BYTES:
             raise TxnRefused(Aborted(storage_error("KeyTooLarge", size=str(size), limit=str(MAX_KEY_BYTES))))
@@ -61,7 +64,7 @@ def check_key_sizes(mutations: Iterable[kvrpcpb.Mutation]) -> None:
 
 def check_answer_size(size: int) -> int:
     if size > MAX_ANSWER_BYTES:
-        raise TxnRefused(Aborted(f"the answer would have more than {MAX_ANSWER_BYTES >> 20} MiB: ask for less at once"))
+        raise TxnRefused(Aborted(f"the response would exceed {MAX_ANSWER_BYTES >> 20} MiB: ask for less data at once"))
     return size
 
 
@@ -75,6 +78,9 @@ def _unreadable(text: str) -> Aborted:
 
 
 def clipped(region: Region, start: bytes, end: bytes) -> Span | None:
-    """The part of the plain range that is this region's; an empty bound is none."""
+    """Encode a user key range and intersect it with the region. Return None if they do not overlap.
+
+    An empty `start` or `end` means unbounded.
+    """
     low, high = region.clip(keys.encode(start) if start else b"", keys.encode(end) if end else b"")
     return None if high and low >= high else Span(low, high)

@@ -1,8 +1,8 @@
-"""Pessimistic locks as clients ask for them: a request that meets another transaction's lock waits on the leader.
+"""Handles pessimistic lock requests. A request that is blocked by another transaction waits on the leader.
 
-Rules: it waits as long as the client allows, and never longer than `pessimistic-txn.wait-for-lock-timeout`: then the
-client gets the lock that is in the way, and can find out whether its owner is alive. When the lock is released, a
-client that forces its locks gets them at once; others get a conflict, because what they have read may be old.
+The wait lasts up to the client's timeout, capped by `pessimistic-txn.wait-for-lock-timeout`. On timeout, the client
+receives the blocking lock and can check whether its owner is alive. If the lock is released in time, a request in
+force-lock mode acquires it immediately. Other requests get a write conflict, because their reads may be stale.
 """
 
 from __future__ import annotations
@@ -42,7 +42,7 @@ class TxnLocks:
                     break
                 has_waited = True
             if is_forced(request) and answer.errors and (has_waited or outcome.blocked is not None):
-                # The errors of waiting, and all that come after it, belong to a key; others to the request.
+                # Once the request has been blocked, errors are reported per key rather than for the whole request.
                 answer.results.add(type=kvrpcpb.PessimisticLockKeyResultType.LockResultFailed)
 
         return await self._answers.answered(request, kvrpcpb.PessimisticLockResponse(), work)
@@ -51,7 +51,7 @@ class TxnLocks:
         self, request: kvrpcpb.PessimisticLockRequest, deadline_s: float
     ) -> tuple[Transacted, LockWait | None]:
         waiting: list[LockWait] = []
-        is_connected = True  # the client
+        is_connected = True  # false once the client has disconnected
 
         def ended(outcome: Outcome) -> None:
             blocked = outcome.blocked if isinstance(outcome, Transacted) else None
@@ -61,7 +61,7 @@ class TxnLocks:
 
         try:
             outcome = await self._propose(request, ended)
-        except BaseException:  # the client has gone: nothing is going to end the wait
+        except BaseException:  # the client disconnected, so nothing else would remove the wait
             is_connected = False
             for begun in waiting:
                 self._waits.give_up(begun)
@@ -71,10 +71,14 @@ class TxnLocks:
     async def _wait(
         self, request: kvrpcpb.PessimisticLockRequest, answer: kvrpcpb.PessimisticLockResponse, waiting: LockWait
     ) -> bool:
-        """Whether to try again. A client that does not force its locks decides that itself."""
+        """Wait for the blocking lock, and return True if the request should be proposed again.
+
+        Only force-lock requests are retried here. Other requests get an error, and the client decides whether to
+        retry.
+        """
         end = await self._waits.end(waiting, request.context, may_deadlock=not request.is_first_lock)
         if end is None:
-            return False  # the lock that is still in the way is the answer
+            return False  # timed out; the response already contains the blocking lock
         if isinstance(end, WaitCycle):
             answer.Clear()
             answer.errors.append(_deadlock_error(end, waiting))

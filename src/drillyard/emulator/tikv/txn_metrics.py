@@ -1,4 +1,7 @@
-"""Metrics of transactions, under TiKV's names. Its scheduler is here the region's log: there are no latches."""
+"""Transaction metrics, under TiKV's metric names.
+
+The Raft log takes the place of TiKV's scheduler in ordering commands, so there are no latch metrics.
+"""
 
 from __future__ import annotations
 
@@ -30,10 +33,10 @@ class TxnMetrics:
     def __init__(self, metrics: Registry) -> None:
         self._loop = asyncio.get_running_loop()
         durations = metrics.histogram(
-            "tikv_scheduler_command_duration_seconds", "From a command's arrival to its outcome.", ("type",)
+            "tikv_scheduler_command_duration_seconds", "Duration of transactional commands.", ("type",)
         )
         stages = metrics.counter("tikv_scheduler_stage_total", "Commands by stage.", ("type", "stage"))
-        self._running = metrics.gauge("tikv_scheduler_contex_total", "Commands that are under way.").labels()
+        self._running = metrics.gauge("tikv_scheduler_contex_total", "Commands in progress.").labels()
         self.lifetime = metrics.histogram(
             "tikv_lock_manager_waiter_lifetime_duration", "How long requests waited for locks.", (), SHORT
         ).labels()
@@ -44,7 +47,7 @@ class TxnMetrics:
             )
             for command, kind in KINDS.items()
         }
-        entries = metrics.gauge("tikv_lock_wait_queue_entries_gauge_vec", "Who waits for locks.", ("type",))
+        entries = metrics.gauge("tikv_lock_wait_queue_entries_gauge_vec", "Requests waiting for locks.", ("type",))
         self.waiters = entries.labels("waiters")
 
     @contextmanager

@@ -1,11 +1,10 @@
-"""Transactional reads: one key, many keys, a range, and the locks of a range.
+"""Handlers for transactional reads: Get, BatchGet, Scan and ScanLock.
 
-Rules:
-- Keys travel plain, and are encoded before they are compared with the bounds of regions or searched on disk.
-- A key outside of the region gets a final error, as from TiKV. So does a scan that begins or ends outside of it.
-- A read is registered with the concurrency manager first, and then gets its view.
-- Long reads run in slices, and the loop runs between two slices. Those of the newest version, and those that check no
-  locks, have one view for all slices: otherwise they could see half of a transaction.
+- Requests carry user keys, which are encoded before they are compared with region boundaries or looked up on disk.
+- As in TiKV, a key or scan range outside the region gets a non-retryable error.
+- A read is registered with the concurrency manager before it looks at the data.
+- Long reads run in batches and let other tasks run in between. Reads of the latest version and reads that ignore
+  locks use one storage snapshot for all batches, because they could otherwise see half of a transaction.
 """
 
 from __future__ import annotations
@@ -65,7 +64,7 @@ class TxnReads:
                         check_inside(region, key)
                         found = get(reader, key)
                     except TxnRefused as refused:
-                        answer.pairs.add(error=key_error(refused.reason))  # which names the key
+                        answer.pairs.add(error=key_error(refused.reason))  # the error includes the key
                         continue
                     if found is not None:
                         pair = answer.pairs.add(key=plain, value=found.value)
@@ -79,8 +78,8 @@ class TxnReads:
 
     async def scan(self, request: kvrpcpb.ScanRequest) -> kvrpcpb.ScanResponse:
         async def work(answer: kvrpcpb.ScanResponse) -> None:
-            # The request's start is where the scan begins, and always a key, also an empty one: a reverse scan from
-            # the empty key finds nothing.
+            # The scan begins at start_key in both directions. An empty start_key does not mean unbounded, so a
+            # reverse scan from it finds nothing.
             begin, end = keys.encode(request.start_key), keys.encode(request.end_key) if request.end_key else b""
             low, high = (end, begin) if request.reverse else (begin, end)
             size = 0
@@ -89,7 +88,7 @@ class TxnReads:
             async with self._reading(request.context, asked, reverse=request.reverse) as (region, reading):
                 reader = _reader(reading, request.context, request.version)
                 span = _checked_span(region, low, high)
-                rows, step = 0, request.sample_step or 1  # of so many keys that exist, the first is wanted
+                rows, step = 0, request.sample_step or 1  # sampling returns the first of every `step` keys
                 while span is not None and len(answer.pairs) < request.limit:
                     left = (request.limit - len(answer.pairs)) * step
                     part = scan_slice(reader, span, ScanOptions(left, request.reverse, request.key_only))
@@ -107,7 +106,7 @@ class TxnReads:
 
     def _add(self, answer: kvrpcpb.ScanResponse, found: FoundPair) -> None:
         if found.blocked is not None:
-            answer.pairs.add(error=key_error(found.blocked))  # which names the key
+            answer.pairs.add(error=key_error(found.blocked))  # the error includes the key
         else:
             plain = keys.decode(found.key)[0]
             answer.pairs.add(key=plain, value=found.value)
@@ -116,7 +115,7 @@ class TxnReads:
     def _reading(
         self, context: kvrpcpb.Context, reads: ReadSet, *, reverse: bool = False
     ) -> AbstractAsyncContextManager[tuple[Region, ReadableState]]:
-        """A read as of a timestamp sees the same at any moment, unless it checks no locks."""
+        """Open a reader. Only latest-version and read-committed reads need a snapshot to be consistent."""
         if reads.at == MAX_TS or context.isolation_level == kvrpcpb.IsolationLevel.RC:
             return self._access.frozen(context, reads, reverse=reverse)
         return self._access.reading(context, reads)
@@ -156,7 +155,10 @@ def _reader(reading: ReadableState, context: kvrpcpb.Context, at: int) -> Reader
 
 
 def _checked_span(region: Region, low: bytes, high: bytes) -> Span | None:
-    """The range if it lies in the region. An empty bound is the region's own."""
+    """Return the span to scan, or None if it is empty. Raise `TxnRefused` if it extends outside the region.
+
+    An empty bound defaults to the region's boundary.
+    """
     if (low and region.start and low < region.start) or (high and region.end and high > region.end):
         start, end = (f"Some({list(bound)})" if bound else "None" for bound in (low, high))
         first, last = (f"Some({list(bound)})" for bound in (region.start, region.end))

@@ -1,8 +1,10 @@
-"""Asks PD about replicas that have had no leader for long: they may have been removed, and nobody is left to say so.
+"""Checks with PD whether replicas that have long been leaderless were removed from their regions.
 
-Rules: a question for each such replica, one after the other, and only when PD answers at once; what is not answered is
-asked again at the next check. The store decides what the answer means. As in TiKV, a voter counts as missing its leader
-only when these checks have found it without one for `abnormal_s`.
+A removed replica may have no peers left to notify it. Replicas are checked one at a time, and a failed query is not
+retried until the next round. `Store` decides what to do with PD's response.
+
+As in TiKV, a voter is reported as missing its leader only after these checks have found it leaderless for
+`abnormal_s`.
 """
 
 from __future__ import annotations
@@ -27,14 +29,14 @@ class Validation:
     def __init__(self, pd: PdLeaderClient, engine: Engine, metrics: Registry, log: Logger) -> None:
         self.check_s: Callable[[], float] = lambda: 300.0
         self.abnormal_s: Callable[[], float] = lambda: 600.0
-        self._leaderless_s: dict[PeerInTerm, float] = {}  # from the first check that found it so to the last
-        missing = metrics.gauge("tikv_raftstore_leader_missing", "Regions that have had no leader for long.").labels()
+        self._leaderless_s: dict[PeerInTerm, float] = {}  # how long the checks have found each peer leaderless
+        missing = metrics.gauge("tikv_raftstore_leader_missing", "Regions with no leader for too long.").labels()
         missing.read_from(lambda: len(self._missing()))
         self._pd = pd
         self._engine = engine
         self._log = log
         self._verdicts = metrics.counter(
-            "tikv_pd_validate_peer_total", "What PD said of peers that have no leader.", ("type",)
+            "tikv_pd_validate_peer_total", "Results of validating leaderless peers with PD.", ("type",)
         )
         for verdict in PeerValidity:
             self._verdicts.labels(verdict.value)
@@ -75,7 +77,7 @@ class Validation:
         if not await self._learn(region.id, known):
             return
         covering = None
-        if region.id not in known:  # it may be a part of another region by now; then all regions here matter
+        if region.id not in known:  # possibly merged, so look up its successor and all local regions
             by_key = pdpb.GetRegionRequest(header=pdpb.RequestHeader(), region_key=region.start)
             answer = await self._pd.attempt(services.PD.GetRegion, by_key)
             if answer is None or not answer.region.id:
@@ -91,7 +93,7 @@ class Validation:
         )
 
     async def _learn(self, region_id: int, known: dict[int, Region]) -> bool:
-        """Whether PD answered; what it knows is put into `known`."""
+        """Look up a region in PD and add it to `known` if it exists. Return False if the request failed."""
         request = pdpb.GetRegionByIDRequest(header=pdpb.RequestHeader(), region_id=region_id)
         answer = await self._pd.attempt(services.PD.GetRegionByID, request)
         if answer is not None and answer.region.id:
