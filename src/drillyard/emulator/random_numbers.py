@@ -1,7 +1,7 @@
-"""Pseudo-random numbers, all from one seed: pure, and the same for ever, so that a run can be repeated.
+"""A seeded pseudo-random generator whose output is the same in every Python version, so runs are reproducible.
 
-They are the output of SHAKE-128 over the seed, a block at a time: a simulation draws a thousand numbers for each second
-that it simulates, and a block costs less than the arithmetic of a generator in Python would.
+The numbers are generated in blocks by hashing the seed with SHAKE-128. A simulation draws about a thousand numbers
+per simulated second, and hashing is cheaper than running a generator written in Python.
 """
 
 from __future__ import annotations

@@ -1,7 +1,9 @@
-"""Start a real server behind a relay: `python -m drillyard.emulator.relayed SOCKET HOST INNER_HOST PORTS SERVER ...`.
+"""Start a real server behind a relay, the TCP proxy that injects network faults (see host/relay.py).
 
-This process becomes the server and keeps its pid. Its child is the relay (host/relay.py), which ends with the server:
-the server inherits one end of a pipe, and the relay waits at the other.
+    python -m drillyard.emulator.relayed SOCKET HOST INNER_HOST PORTS SERVER ...
+
+This process forks the relay and then execs the server, so the server keeps this pid. The server inherits the write
+end of a pipe, and the relay exits when that pipe is closed.
 """
 
 from __future__ import annotations
@@ -18,12 +20,13 @@ def main(control: str, host: str, inner_host: str, ports: str, *server: str) -> 
     lifeline, held = os.pipe()
     if os.fork() == 0:
         os.close(held)
-        from drillyard.emulator.host.relay import run  # the server does not wait for the imports
+        # imported after the fork, so that it does not delay the server
+        from drillyard.emulator.host.relay import run
 
         run(Path(control), host, inner_host, [int(port) for port in ports.split(",")], lifeline)
         return
     os.set_inheritable(held, True)
-    for number in (signal.SIGPIPE, signal.SIGXFSZ):  # Python ignores them, and the server would inherit that
+    for number in (signal.SIGPIPE, signal.SIGXFSZ):  # Python ignores these signals, which the server would inherit
         signal.signal(number, signal.SIG_DFL)
     try:
         os.execv(server[0], server)  # noqa: S606

@@ -1,1 +1,1 @@
-"""Common parts of both emulated servers: listeners, storage, peers, flags, logs and metrics."""
+"""Infrastructure shared by the emulated PD and TiKV: listeners, storage, Raft transport, flags, logs and metrics."""

@@ -1,7 +1,7 @@
-"""A wrong wall clock: it is ahead or behind by an offset, which is set over HTTP (PUT `controls.CLOCK`).
+"""Clock skew fault: shifts a member's wall clock by an offset that is set over HTTP (PUT `controls.CLOCK`).
 
-Rules: the offset ends by itself after its time to live, so that nothing stays behind if whoever set it is gone. The
-clock jumps at each change. Times to live and `not_after` go by the true clock.
+The offset expires after its TTL, so the fault is cleaned up even if the injecting process dies. Each change makes the
+clock jump. The TTL and `not_after` are measured on the unshifted clock.
 """
 
 from __future__ import annotations
@@ -22,9 +22,9 @@ MAX_OFFSET_S = 10 * 365 * 86400
 
 
 class Offset(Struct, frozen=True, forbid_unknown_fields=True):
-    offset_s: float  # 0: the clock is right again
+    offset_s: float  # 0 clears the offset
     ttl_s: float = 0.0
-    not_after: float = math.inf  # seconds since the epoch: a member that was paused may read old requests first
+    not_after: float = math.inf  # Unix time at which this request expires; a paused member may read it late
 
     def __post_init__(self) -> None:
         if not abs(self.offset_s) <= MAX_OFFSET_S:
@@ -34,7 +34,7 @@ class Offset(Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class ClockOffset:
-    """The offset of one member. The times in its log follow it."""
+    """A member's current clock offset, which also applies to its log timestamps."""
 
     def __init__(self, log: Logger) -> None:
         self.on_jump: Callable[[float], None] = lambda by_s: None
@@ -46,7 +46,7 @@ class ClockOffset:
         return round(self._offset_s * 10**9)
 
     def shift(self, offset: Offset) -> None:
-        """In the place of the offset before."""
+        """Replace the current offset and restart its TTL."""
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
@@ -57,13 +57,13 @@ class ClockOffset:
             self.on_jump(by_s)
 
     async def answer(self, request: HttpRequest) -> HttpResponse:
-        """A PUT sets the offset; the answer is the state then."""
+        """Set the offset on PUT, and respond with the current offset and wall-clock time."""
         if request.method == "PUT":
             try:
                 offset = convert(parse_json(request.body, "the body", endless=True), Offset)
             except (ValueError, ValidationError) as error:
                 return error_response(str(error), 400)
             if environment.now() > offset.not_after:
-                return error_response("this offset came too late", 409)
+                return error_response("the request has expired: not_after is in the past", 409)
             self.shift(offset)
         return json_response({"offset_s": self._offset_s, "wall_s": environment.now() + self._offset_s})

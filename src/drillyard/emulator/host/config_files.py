@@ -1,8 +1,13 @@
-"""Configuration files of the emulated servers: TOML with the keys of the real ones.
+"""Loads the emulated servers' TOML configuration files, which use the same keys as real PD and TiKV.
 
-Three kinds of keys: those that this server acts on (`Key`), those that the real server knows and that have no effect
-here (a table beside each server, `known_keys.txt`), and unknown ones. The second kind is accepted, if the value has the
-right type; the caller says once which they were. Everything else is refused: ten problems at once, each with its line.
+There are three kinds of keys:
+
+- Keys that the emulator implements are declared with `Key`.
+- Keys that only the real server implements are listed in each server's `known_keys.txt`. They are type-checked and
+  otherwise ignored, and the caller logs their names once.
+- Unknown keys are rejected.
+
+An error lists up to ten problems, each with its line number.
 """
 
 from __future__ import annotations
@@ -26,13 +31,16 @@ _ENTRY = re.compile(r"""\s*((?:[\w-]+|"[^"]*"|'[^']*')(?:\s*\.\s*(?:[\w-]+|"[^"]
 
 
 class Configured(Struct, frozen=True):
-    values: dict[str, Any]  # of every key that this server acts on
+    values: dict[str, Any]  # values of all keys that the emulator implements
     without_effect: tuple[str, ...] = ()
-    others: Mapping[str, Any] = {}  # the values of those, as the file has them
+    others: Mapping[str, Any] = {}  # raw values of the keys in `without_effect`
 
 
 def load_config(path: str | Path, keys: Sequence[Key], known: Path | None = None) -> Configured:
-    """Reads the file; keys that it leaves out have their default. `known`: the table of keys without effect."""
+    """Load and validate a configuration file, using defaults for missing keys.
+
+    `known` is the file that lists the keys to accept but ignore.
+    """
     text = _text_of(path)
     try:
         tree = parse_toml(text, str(path))
@@ -53,7 +61,7 @@ def load_config(path: str | Path, keys: Sequence[Key], known: Path | None = None
         try:
             parsed = parse(value)
         except (OverflowError, ValueError) as error:
-            problems.append((name, f"{name}: {quoted(value)} is not usable, {error}"))
+            problems.append((name, f"{name}: {quoted(value)} is invalid, {error}"))
             continue
         if key is not None:
             values[name] = parsed
@@ -69,7 +77,7 @@ def load_config(path: str | Path, keys: Sequence[Key], known: Path | None = None
 
 def _text_of(path: str | Path) -> str:
     try:
-        data = read_bytes(path)  # the encodings are those of the real servers
+        data = read_bytes(path)  # decoded below, to accept only the encodings that the real servers accept
     except BadInput as error:
         flags.refuse(f"--config {error.problem}", error.fix)
     if data.startswith((b"\xff\xfe", b"\xfe\xff")):
@@ -80,13 +88,13 @@ def _text_of(path: str | Path) -> str:
         flags.refuse(f"invalid configuration: {path}: byte {error.start} is not UTF-8", "save the file as UTF-8")
 
 
-# ---- keys that have no effect here ----
+# ---- keys that are accepted but ignored ----
 
 
 def _number(value: Any) -> float:
     if isinstance(value, int | float) and not isinstance(value, bool):
         return value
-    raise ValueError("a number is wanted")
+    raise ValueError("expected a number")
 
 
 KINDS: dict[str, Callable[[Any], Any]] = {
@@ -101,7 +109,11 @@ KINDS: dict[str, Callable[[Any], Any]] = {
 
 
 def known_keys(path: Path | None) -> dict[str, str]:
-    """Names with the kind of their values. A table is a line in brackets; each other line has a kind and its keys."""
+    """Parse a `known_keys.txt` file into a mapping from dotted key name to value type.
+
+    A `[table]` line starts a table. Other lines have the form `type: key key ...`, or list more keys of the previous
+    type.
+    """
     known: dict[str, str] = {}
     table = kind = ""
     for line in path.read_text(encoding="utf-8").splitlines() if path is not None else ():
@@ -115,7 +127,10 @@ def known_keys(path: Path | None) -> dict[str, str]:
 
 
 def _kind_of(name: str, known: Mapping[str, str]) -> str:
-    """Empty for an unknown key. A table whose names are the user's own, such as labels, is one key (`any`)."""
+    """Return the key's value type, or "" if the key is unknown.
+
+    A table with user-defined keys, such as labels, is listed as a single key of type `any`.
+    """
     if name in known:
         return known[name]
     while name:
@@ -125,11 +140,11 @@ def _kind_of(name: str, known: Mapping[str, str]) -> str:
     return ""
 
 
-# ---- entries and their lines ----
+# ---- flattening keys and finding their line numbers ----
 
 
 def _entries(tree: Mapping[str, Any], whole: Mapping[str, Key], prefix: str = "") -> Iterable[tuple[str, Any]]:
-    """All values, with dots for tables. A table that is the value of a key stays one."""
+    """Flatten nested tables into (dotted name, value) pairs. Tables listed in `whole` are not flattened."""
     for key, value in tree.items():
         name = f"{prefix}{key}"
         if isinstance(value, dict) and name not in whole:
@@ -139,7 +154,7 @@ def _entries(tree: Mapping[str, Any], whole: Mapping[str, Key], prefix: str = ""
 
 
 def _lines(text: str) -> dict[str, int]:
-    """Where each key stands; inside of tables that are written in one line, where the line is."""
+    """Map each key and table to its line number. An inline table gets a single entry for all of its keys."""
     places: dict[str, int] = {}
     table = ""
     for number, line in enumerate(text.splitlines(), 1):

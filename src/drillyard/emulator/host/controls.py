@@ -1,7 +1,8 @@
-"""Who may use a member's control paths.
+"""Authentication for a member's control endpoints, which are used to inject faults.
 
-Rules: the paths have a router of their own. A connection gets it only if its first bytes have the secret, and then no
-rule for links holds it back. On all other connections the paths do not exist. A member without a secret has none.
+The control endpoints have their own router. A connection reaches that router only if its first bytes contain the
+secret, and it is then exempt from network faults. Other connections cannot see the endpoints. If the member has no
+secret, the endpoints are disabled.
 """
 
 from __future__ import annotations
@@ -24,7 +25,7 @@ class Controls:
 
     @classmethod
     def of_environment(cls) -> Controls:
-        """Closed unless the variable names a file that can be read."""
+        """Read the secret from the file named in the environment. Without a readable file, nobody has access."""
         try:
             return cls(Path(os.environ[SECRET_FILE_VARIABLE]).read_bytes().strip())
         except (KeyError, OSError):
@@ -35,6 +36,6 @@ class Controls:
             self.router.add(method, path, handler)
 
     def is_opened_by(self, head: bytes) -> bool:
-        """Whether a connection that begins with these bytes has the secret."""
+        """True if `head`, the first bytes of a connection, contains the correct secret header."""
         given = _GIVEN.search(head)
         return given is not None and hmac.compare_digest(given[1], self._secret)

@@ -1,15 +1,18 @@
-"""Reading ranges of a RocksDB: now, or as they were at one moment.
+"""Range scans over RocksDB, on the current data or on a snapshot.
 
-A deleted key leaves a mark until RocksDB compacts the files that hold it, and a cursor steps over each mark. Rules:
-- A cursor ends where its range ends, so marks behind the range cost nothing.
-- A cursor has no lower bound: rocksdict's `set_iterate_lower_bound` sets the upper one. So a backward read can meet
-  marks before its range. When they stop it, it reads the rest of its range forwards.
-- A cursor with `max_marks` steps over no more of them in a row and raises `TooManyMarks`. What is to be done then is
-  decided by the storage's caller: compact the range (`Storage.past_marks`) and read again. The range of the error
-  must hold the marks, or this never ends. So it reaches to the cursor's end, also when the read ends earlier.
-- Single keys are read by point reads, which check the key's own marks only.
-- rocksdict's own snapshots serve point reads; their iterators show the present. So a view has both: a snapshot for its
-  keys, and one iterator, which shows the moment in which it was made.
+A deleted key leaves a tombstone until RocksDB compacts the files that contain it, and a cursor has to skip each
+tombstone. This module limits that cost:
+
+- A cursor has an upper bound, so tombstones after its range cost nothing.
+- A cursor has no lower bound, because rocksdict's `set_iterate_lower_bound` actually sets the upper bound. A reverse
+  scan can therefore hit tombstones before its range. If there are too many, it reads the rest of the range forwards.
+- A cursor raises `TooManyMarks` instead of skipping more than `max_marks` consecutive tombstones. The caller can then
+  compact the range and retry (see `Storage.past_marks`). The range in the exception must contain the tombstones, or
+  the retries would never end, so it extends to the cursor's upper bound even if the scan ends earlier.
+- Single keys are read with point lookups, which are not affected by the tombstones of other keys.
+
+rocksdict's snapshots only work for point lookups; their iterators see current data. `StorageSnapshot` therefore
+combines a snapshot for point lookups with one iterator, which sees the data as of its creation.
 """
 
 from __future__ import annotations
@@ -22,15 +25,15 @@ from msgspec import Struct
 
 Pair = tuple[bytes, bytes]
 
-_WALK_PAIRS = 64  # read at a time, and no more after so many bytes
+_WALK_PAIRS = 64  # `walk` reads in batches limited by this count and by `_WALK_BYTES`
 _WALK_BYTES = 256 << 10
 
 
 class TooManyMarks(Exception):
-    """The range begins, or goes on, with more deletion marks than the reader steps over."""
+    """Raised when a scan hits more consecutive tombstones than it is allowed to skip."""
 
     def __init__(self, start: bytes, end: bytes | None, reverse: bool) -> None:
-        super().__init__(f"too many deletion marks from {start.hex().upper()} on")
+        super().__init__(f"too many tombstones starting at key {start.hex().upper()}")
         self.start = start
         self.end = end
         self.reverse = reverse
@@ -41,11 +44,11 @@ class Range(Struct, frozen=True):
     end: bytes | None
     limit: int
     reverse: bool = False
-    max_bytes: int = 1 << 62  # of values; the pair that reaches it is the last
+    max_bytes: int = 1 << 62  # the scan stops once the values read add up to this size
 
 
 class Cursor:
-    """One iterator over the keys before `end`. It may be read on any thread, on one at a time."""
+    """A RocksDB iterator over the keys below `end`. Any thread may use it, but only one at a time."""
 
     __slots__ = ("_bounds", "_end", "_raw")
 
@@ -82,7 +85,7 @@ class Cursor:
             found.append((key, value))
             room -= len(value)
             if len(found) >= limit or room <= 0:
-                return found  # without a step further: it might have to pass many marks
+                return found  # do not advance again: that might have to skip many tombstones
             step()
         try:
             raw.status()
@@ -96,7 +99,10 @@ class Cursor:
         return found
 
     def _only_pair(self, start: bytes, end: bytes | None, *, keys_only: bool) -> list[Pair]:
-        """The rest of a backward read that marks have stopped. If they lie before it, it has at most one pair."""
+        """Finish a reverse scan that hit the tombstone limit, by reading the remaining range forwards.
+
+        If the tombstones lie before the range, at most one pair remains. If more remain, raise `TooManyMarks`.
+        """
         rest = self.read(Range(start, end, 2), keys_only=keys_only)
         if len(rest) > 1:
             raise TooManyMarks(start, end, reverse=True)
@@ -104,9 +110,10 @@ class Cursor:
 
 
 class StorageSnapshot:
-    """The storage as it was at one moment. Close it: it keeps RocksDB from dropping what it shows.
+    """A point-in-time view of the storage.
 
-    It may be read on another thread than the loop's, but on one thread at a time.
+    Close it after use, because RocksDB cannot discard data that an open snapshot can see. Any thread may read it, but
+    only one at a time.
     """
 
     def __init__(
@@ -119,7 +126,7 @@ class StorageSnapshot:
     def get(self, key: bytes) -> bytes | None:
         try:
             value: bytes = self._snapshot[key]
-        except Exception as error:  # rocksdict raises bare Exception, also for a key that is not there
+        except Exception as error:  # rocksdict raises bare Exception, even for a missing key
             if str(error) != "key not found":
                 self._failed(error)
             return None
@@ -128,7 +135,7 @@ class StorageSnapshot:
     def scan(
         self, start: bytes, end: bytes | None, limit: int, *, reverse: bool = False, keys_only: bool = False
     ) -> list[Pair]:
-        """Up to `limit` pairs with start <= key < end (None: no end), from the end backwards if `reverse`."""
+        """Return up to `limit` pairs in [start, end), descending if `reverse`. An `end` of None is unbounded."""
         return self._read(Range(start, end, limit, reverse), keys_only=keys_only)
 
     def _read(self, wanted: Range, *, keys_only: bool = False) -> list[Pair]:
@@ -141,7 +148,7 @@ class StorageSnapshot:
         return pairs
 
     def walk(self, start: bytes, end: bytes | None) -> Iterator[Pair]:
-        """All pairs with start <= key < end, read as they are asked for: the caller decides where a slice ends."""
+        """Lazily yield all pairs in [start, end), so that the caller can decide when to pause."""
         while pairs := self._read(Range(start, end, _WALK_PAIRS, max_bytes=_WALK_BYTES)):
             yield from pairs
             start = pairs[-1][0] + b"\0"

@@ -1,15 +1,16 @@
-"""The directory around a member's database: whose it is, who has it open, and its reserve of space.
+"""A member's data directory: its identity record, lock file and reserved disk space.
 
-Rules
-- A directory that is not empty and not ours is never touched. Whose it is stands in an identity record: the kind of
-  member and the number of the on-disk format. It is written before the database, whole or not at all.
-- One process at a time: an flock, which ends with its process, with the owner's pid for the message.
-- Every refusal says why and what the owner can do about it.
-- A directory of a former format is upgraded when its database has been opened: whoever opens it rewrites what has to be
-  rewritten, if anything (see `version`), and the identity record gets the new number last.
-- The reserve is space set aside for a full disk. It is released only where there is too little room to open.
+- A non-empty directory without an identity record is never modified. The identity record holds the member's kind and
+  the on-disk format version. It is written atomically, before the database is created.
+- An flock keeps other processes out and is released when its owner exits. The lock file holds the owner's pid for use
+  in error messages.
+- Every error gives the cause and a suggested fix.
+- A directory in an older format is upgraded after its database has been opened. The caller first migrates any data
+  that needs it (see `emulator.version`), and the identity record is updated last.
+- A reserve file sets space aside in case the disk fills up. It is deleted only if there is too little free space to
+  open the database.
 
-What it does not do: it knows nothing of what the database holds, and never repairs or deletes data.
+This module does not look inside the database, and never repairs or deletes data.
 """
 
 from __future__ import annotations
@@ -36,11 +37,11 @@ _RESERVE = "drillyard.reserve"
 _MIB = 1 << 20
 _SYNCED_RECORD = struct.Struct(">QI")  # sequence number, crc32 of its eight bytes
 _MANIFEST_RECORD = struct.Struct(">QQI")  # number and length of the MANIFEST, crc32 of both
-_MANIFEST_PLACE = 16  # in the same file, behind the other
+_MANIFEST_PLACE = 16  # offset of the MANIFEST record in the `_SYNCED` file
 
 
 class StorageProblem(Enum):
-    """Why a storage was refused, or failed."""
+    """The reason why the storage could not be opened, or failed while open."""
 
     FOREIGN = "foreign directory"
     OTHER_KIND = "another kind of member"
@@ -53,7 +54,7 @@ class StorageProblem(Enum):
 
 
 class StorageRefused(Exception):
-    """The directory cannot be opened: why, and what its owner can do about it."""
+    """Raised when the data directory cannot be opened. Carries the cause and a suggested fix."""
 
     def __init__(self, cause: StorageProblem, reason: str, fix: str) -> None:
         super().__init__(f"{reason}; {fix}")
@@ -63,7 +64,7 @@ class StorageRefused(Exception):
 
 
 class StorageFailed(Exception):
-    """The storage broke while it was open, and is dead from then on."""
+    """Raised when the storage fails while open. The storage is unusable afterwards."""
 
     def __init__(self, cause: StorageProblem, reason: str, fix: str) -> None:
         super().__init__(f"{reason}; {fix}")
@@ -73,18 +74,18 @@ class StorageFailed(Exception):
 
 
 _FIXES = {
-    StorageProblem.FOREIGN: "name an empty directory with --data-dir",
-    StorageProblem.OTHER_KIND: "check --data-dir: each member needs its own",
-    StorageProblem.NEWER_FORMAT: "start it with the version that wrote it, or name an empty directory with --data-dir",
-    StorageProblem.CORRUPTED: "move it away and let the member come back empty: a PD member must be removed and joined "
-    "again, a store deleted in PD first",
-    StorageProblem.IN_USE: "stop that process, or name another directory with --data-dir",
-    StorageProblem.NOT_WRITABLE: "give this user the right to write there, or name another directory with --data-dir",
-    StorageProblem.DISK_FULL: "free some space there and start the member again",
-    StorageProblem.BROKEN_DISK: "check the disk's health in the kernel's log, then start the member again",
+    StorageProblem.FOREIGN: "pass an empty directory as --data-dir",
+    StorageProblem.OTHER_KIND: "check --data-dir: each member needs its own directory",
+    StorageProblem.NEWER_FORMAT: "start it with the version that wrote it, or pass an empty directory as --data-dir",
+    StorageProblem.CORRUPTED: "move the directory away and restart the member without data "
+    "(first remove a PD member so that it can rejoin, or delete a store in PD)",
+    StorageProblem.IN_USE: "stop that process, or pass another directory as --data-dir",
+    StorageProblem.NOT_WRITABLE: "give this user write permission, or pass another directory as --data-dir",
+    StorageProblem.DISK_FULL: "free some space on that disk and restart the member",
+    StorageProblem.BROKEN_DISK: "check the kernel log for disk errors, then restart the member",
 }
 _FULL = (errno.ENOSPC, errno.EDQUOT, errno.EFBIG)
-_SIGNS = (  # of what RocksDB says, first match first
+_SIGNS = (  # substrings of RocksDB error messages; the first match wins
     ("No space left on device", StorageProblem.DISK_FULL),
     ("Disk quota exceeded", StorageProblem.DISK_FULL),
     ("File too large", StorageProblem.DISK_FULL),
@@ -98,7 +99,7 @@ _SIGNS = (  # of what RocksDB says, first match first
 
 
 class DataDirectory:
-    """One data directory, from `claim` to `release`."""
+    """A member's data directory, which is locked between `claim` and `release`."""
 
     def __init__(self, path: Path) -> None:
         self.path = path
@@ -109,14 +110,14 @@ class DataDirectory:
         self._synced: int | None = None
 
     def claim(self, kind: Kind, needed_bytes: int) -> None:
-        """Makes sure that it is ours, and of no other process; raises StorageRefused and lets go otherwise."""
+        """Lock the directory and verify its identity record. On failure, unlock it and raise `StorageRefused`."""
         try:
             self._prepare()
             self._refuse_foreign()
             self._take_lock()
             self._make_room(needed_bytes)
             self._check_identity(kind)
-            if kind == "pd":  # by this directory of etcd, TiDB Operator knows that a PD has run before
+            if kind == "pd":  # TiDB Operator checks for this etcd directory to detect that PD has run before
                 (self.path / "member" / "wal").mkdir(parents=True, exist_ok=True)
             self._synced = os.open(self.path / _SYNCED, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
         except OSError as error:
@@ -127,7 +128,7 @@ class DataDirectory:
             raise
 
     def finish_upgrade(self) -> None:
-        """From now on no former version opens the directory. Nothing happens to one of the present format."""
+        """Record the current on-disk format if the directory had an older one, which locks out older releases."""
         if self.found_format == ON_DISK_FORMAT:
             return
         try:
@@ -142,13 +143,13 @@ class DataDirectory:
         self._synced = self._lock = None
 
     def note_synced(self, sequence: int) -> None:
-        """Remembers how far the database is durable. Not synced: after a power cut an older number may be found."""
+        """Record the last durable sequence number. The record is not fsynced, so power loss may leave it stale."""
         number = sequence.to_bytes(8, "big")
         assert self._synced is not None
         os.pwrite(self._synced, _SYNCED_RECORD.pack(sequence, zlib.crc32(number)), 0)
 
     def note_manifest(self, number: int, length: int) -> None:
-        """Remembers how much of the database's MANIFEST is durable."""
+        """Record the MANIFEST's file number and how many of its bytes are durable."""
         assert self._synced is not None
         fields = _MANIFEST_RECORD.pack(number, length, 0)[:16]
         os.pwrite(self._synced, fields + struct.pack(">I", zlib.crc32(fields)), _MANIFEST_PLACE)
@@ -162,7 +163,7 @@ class DataDirectory:
         return (number, length) if zlib.crc32(record[:16]) == checksum else None
 
     def check_synced(self, recovered: int) -> None:
-        """Refuses a database that came back with less than was once durable."""
+        """Raise `StorageRefused` if the recovered sequence number is below the one recorded as durable."""
         assert self._synced is not None
         record = os.pread(self._synced, _SYNCED_RECORD.size, 0)
         if len(record) != _SYNCED_RECORD.size:
@@ -172,12 +173,12 @@ class DataDirectory:
             return
         raise StorageRefused(
             StorageProblem.CORRUPTED,
-            f"{self.path} has lost acknowledged writes: its log ends at {recovered}, and was durable up to {sequence}",
+            f"{self.path} has lost acknowledged writes: its log ends at {recovered}, but was durable up to {sequence}",
             _FIXES[StorageProblem.CORRUPTED],
         )
 
     def keep_reserve(self, size: int, margin: int) -> None:
-        """Sets the reserve aside if `margin` stays free beside it; on a fuller disk the next start tries again."""
+        """Create the reserve file if at least `margin` bytes would remain free. Otherwise the next start retries."""
         reserve = self.path / _RESERVE
         if size == 0 or (reserve.exists() and reserve.stat().st_size == size):
             return
@@ -224,7 +225,7 @@ class DataDirectory:
                 StorageProblem.IN_USE, f"{self.path} is in use by pid {owner}", _FIXES[StorageProblem.IN_USE]
             ) from error
         self.path.chmod(0o700)
-        with contextlib.suppress(OSError):  # a full disk must not keep the member from starting; only the name is lost
+        with contextlib.suppress(OSError):  # the pid is only informational, so ignore a full disk here
             os.ftruncate(lock, 0)
             os.pwrite(lock, f"{os.getpid()}\n".encode(), 0)
 
@@ -268,7 +269,7 @@ class DataDirectory:
         self.found_format = found_format
 
     def _write_identity(self, file: Path, kind: Kind) -> None:
-        """Whole or not at all: a crash here leaves a directory that still counts as empty."""
+        """Write the identity record atomically. After a crash here, a new directory still counts as empty."""
         fresh = file.with_name(file.name + ".new")
         with fresh.open("w") as out:
             json.dump({"kind": kind, "format": ON_DISK_FORMAT}, out)
@@ -283,7 +284,7 @@ class DataDirectory:
 
 
 def cause_of(error: Exception) -> StorageProblem:
-    if isinstance(error, ValueError):  # a record that cannot be read
+    if isinstance(error, ValueError):  # a malformed record
         return StorageProblem.CORRUPTED
     if isinstance(error, OSError):
         if error.errno in _FULL:
@@ -311,7 +312,7 @@ def free_bytes(path: Path) -> int:
 
 
 def _allocate(file: Path, size: int) -> None:
-    """Real blocks, not a hole."""
+    """Create a non-sparse file of `size` bytes."""
     with file.open("wb") as out:
         if hasattr(os, "posix_fallocate"):
             os.posix_fallocate(out.fileno(), 0, size)

@@ -1,7 +1,8 @@
-"""Bounds the log lines of elections that are repeated without a result.
+"""Rate limiting for the log lines of repeated, unsuccessful elections.
 
-Without a quorum a thousand regions campaign again every second or two, in the same term. The first events of each term
-of a group are always logged. The others share a budget, and a line says how many were left out.
+Without a quorum, a thousand regions may each retry an election every second or two in the same term. The first few
+events in each term of a Raft group are always logged. Later events share a budget, and a summary line reports how
+many were suppressed.
 """
 
 from __future__ import annotations
@@ -21,14 +22,14 @@ class ElectionLimit:
     def __init__(self, log: Logger, now: Callable[[], float] = environment.monotonic) -> None:
         self._log = log
         self._now = now
-        self._counts: dict[int, tuple[int, int]] = {}  # group -> its term, and the events in it
+        self._counts: dict[int, tuple[int, int]] = {}  # Raft group -> (term, number of events in that term)
         self._repeats = 0
         self._period_ends = 0.0
 
     def admits(self, group: int, event: ElectionEvent) -> bool:
         if (now := self._now()) >= self._period_ends:
             if self._repeats > REPEATS_A_PERIOD:
-                self._log.info("steps of repeated elections were not logged", count=self._repeats - REPEATS_A_PERIOD)
+                self._log.info("suppressed log lines about repeated elections", count=self._repeats - REPEATS_A_PERIOD)
             self._repeats, self._period_ends = 0, now + PERIOD_S
         term, count = self._counts.get(group, (0, 0))
         count = count + 1 if term == event.term else 1

@@ -1,8 +1,9 @@
-"""Which process of this machine is at the far end of a connection. Imported while there are faults of the network only.
+"""Finds the local process at the other end of a TCP connection. Only imported when a network fault is injected.
 
-A socket has a number: `number_of` gives that of a connection's far end, `numbers_of` those of a process. On Linux it is
-the socket's inode, which the kernel reports for one connection at once. Its lists of all connections take it 20 ms on a
-machine with many, more than a member may stand still. Elsewhere it is the port.
+`number_of` returns the id of a connection's remote socket, and `numbers_of` returns the ids of a process's sockets.
+On Linux the id is the socket's inode, which sock_diag can look up quickly for a single connection. Listing all
+connections instead would take 20 ms on a busy machine, which is too long to block a member. On other systems the id
+is the port.
 """
 
 from __future__ import annotations
@@ -17,18 +18,18 @@ from typing import Any
 SOCK_DIAG, SOCK_DIAG_BY_FAMILY, REQUEST = 4, 20, 1
 ANY = 0xFFFFFFFF
 HEADER = "=IHHII"
-INODE_AT = struct.calcsize(HEADER) + 68  # behind the header and what identifies the connection
+INODE_AT = struct.calcsize(HEADER) + 68  # the inode follows the header and the fields that identify the connection
 
-Address = tuple[Any, ...]  # as transports report it
+Address = tuple[Any, ...]  # a socket address, as reported by asyncio transports
 
 
 def number_of(far: Address, near: Address) -> int:
-    """0 when it is closed, or not of this machine."""
+    """Return the id of a connection's remote socket, or 0 if that socket is closed or on another machine."""
     return _inode_of(far, near) if HAS_DIAG else int(far[1])
 
 
 def numbers_of(pid: int) -> set[int]:
-    """None if the process is gone."""
+    """Return the ids of a process's sockets, or an empty set if the process has exited."""
     return _inodes_of(pid) if HAS_DIAG else _ports_of(pid)
 
 
@@ -73,7 +74,7 @@ def _has_diag() -> bool:
         return False
     try:
         _inode_of(("127.0.0.1", 1), ("127.0.0.1", 1))
-    except OSError:  # a kernel without it
+    except OSError:  # the kernel does not support sock_diag
         return False
     return True
 

@@ -1,7 +1,7 @@
-"""Flags of the emulated servers, as the real ones take them, and the kinds of values that flags and settings have.
+"""Command-line parsing for the emulated servers, and value parsers for flags and configuration keys.
 
-Flags are `--flag=value`, `--flag value` or `-L level`. A flag that is unknown or does not parse is refused by name,
-with what would be accepted. Values arrive parsed.
+The syntax matches the real servers: `--flag=value`, `--flag value` or `-L level`. The error for an unknown or invalid
+flag includes the flag's name and what would be accepted.
 """
 
 from __future__ import annotations
@@ -20,13 +20,14 @@ _POWERS = {"": 0, "K": 1, "M": 2, "G": 3, "T": 4, "P": 5}
 
 
 class BadFlag(Exception):
-    """A flag or key that cannot be used: which one, why, and what to do."""
+    """Raised for an invalid flag or configuration key. The message gives the cause and a fix."""
 
 
 class Flag(Struct, frozen=True):
-    """One flag; `parse` turns its text into the value, and None makes it a switch.
+    """The definition of a command-line flag.
 
-    Given more than once, the last one counts, or with `adds` all of them together.
+    `parse` converts the argument to a value. If it is None, the flag is a boolean switch. When a flag is repeated,
+    the last value wins, unless `adds` is set, in which case the values are merged.
     """
 
     name: str
@@ -42,7 +43,7 @@ class Flag(Struct, frozen=True):
 
 
 class Key(Struct, frozen=True):
-    """One key of the configuration file, with dots for tables: `raftstore.raft-heartbeat-ticks`."""
+    """The definition of a configuration key, with a dotted name such as `raftstore.raft-heartbeat-ticks`."""
 
     name: str
     default: Any
@@ -50,7 +51,7 @@ class Key(Struct, frozen=True):
 
 
 def parse_flags(flags: Sequence[Flag], arguments: Sequence[str]) -> dict[str, Any]:
-    """The value of every flag, by name."""
+    """Parse the command line and return the value of every flag, keyed by name."""
     by_name = {f"--{name}": flag for flag in flags for name in (flag.name, *flag.aliases)}
     by_name |= {f"-{flag.short}": flag for flag in flags if flag.short}
     values = {flag.name: flag.default for flag in flags}
@@ -58,7 +59,7 @@ def parse_flags(flags: Sequence[Flag], arguments: Sequence[str]) -> dict[str, An
     while rest:
         argument = rest.pop(0)
         name, equals, text = argument.partition("=")
-        flag = by_name.get(name) or by_name.get(f"-{name}")  # Go's servers take -name for --name
+        flag = by_name.get(name) or by_name.get(f"-{name}")  # Go programs also accept -name for --name
         if flag is None:
             refuse(f"unknown {'flag' if name.startswith('-') else 'argument'} {name}", _nearest(name, by_name))
         if flag.parse is None:
@@ -82,19 +83,19 @@ def usage(program: str, flags: Sequence[Flag]) -> str:
 
 
 def duration(value: Any) -> float:
-    """Seconds, from text such as 100ms, 1s or 1h30m."""
+    """Parse a duration such as 100ms, 1s or 1h30m into seconds."""
     text = str(value).replace(" ", "")
     parts = _DURATION.findall(text)
     if not parts or "".join(number + unit for number, unit in parts) != text:
-        raise ValueError("a duration is written like 100ms, 1s or 1h30m")
+        raise ValueError("expected a duration such as 100ms, 1s or 1h30m")
     return sum(float(number) * _SECONDS[unit] for number, unit in parts)
 
 
 def size(value: Any) -> int:
-    """Bytes, from text such as 5GiB, 512MB (both count in 1024s, as in TiKV) or a plain number."""
+    """Parse a size such as 5GiB, 512MB or 4096 into bytes. As in TiKV, all units are powers of 1024."""
     match = None if isinstance(value, bool) else _SIZE.fullmatch(str(value).strip())
     if match is None:
-        raise ValueError("a size is written like 5GiB, 512MB or 4096")
+        raise ValueError("expected a size such as 5GiB, 512MB or 4096")
     number = float(match[1]) if "." in match[1] else int(match[1])
     return int(number * 1024 ** _POWERS[match[2].upper()])
 
@@ -102,7 +103,7 @@ def size(value: Any) -> int:
 def texts(value: Any) -> tuple[str, ...]:
     if isinstance(value, list) and all(isinstance(each, str) for each in value):
         return tuple(value)
-    raise ValueError('a list is wanted, like ["one", "two"]')
+    raise ValueError('expected a list such as ["one", "two"]')
 
 
 def integer(value: Any) -> int:
@@ -110,7 +111,7 @@ def integer(value: Any) -> int:
         return value
     if isinstance(value, str) and re.fullmatch(r"[+-]?\d+", value):
         return int(value)
-    raise ValueError("a whole number is wanted")
+    raise ValueError("expected an integer")
 
 
 def boolean(value: Any) -> bool:
@@ -118,26 +119,26 @@ def boolean(value: Any) -> bool:
         return value
     if value in ("true", "false"):
         return bool(value == "true")
-    raise ValueError("true or false is wanted")
+    raise ValueError("expected true or false")
 
 
 def text(value: Any) -> str:
     if isinstance(value, str):
         return value
-    raise ValueError("text is wanted")
+    raise ValueError("expected a string")
 
 
 def one_of(*choices: str) -> Callable[[Any], str]:
     def parse(value: Any) -> str:
         if str(value).lower() in choices:
             return str(value).lower()
-        raise ValueError(f"one of {', '.join(choices)} is wanted")
+        raise ValueError(f"expected one of {', '.join(choices)}")
 
     return parse
 
 
 def positive(parse: Callable[[Any], Any]) -> Callable[[Any], Any]:
-    """The same kind of value, but more than zero."""
+    """Wrap a parser so that it only accepts values greater than zero."""
 
     def checked(value: Any) -> Any:
         parsed = parse(value)
@@ -149,11 +150,11 @@ def positive(parse: Callable[[Any], Any]) -> Callable[[Any], Any]:
 
 
 def address(value: Any) -> tuple[str, int]:
-    """Host and port, from 127.0.0.1:20160 or [::1]:20160."""
+    """Parse an address such as 127.0.0.1:20160 or [::1]:20160 into (host, port)."""
     host, colon, port = str(value).rpartition(":")
     host = host.removeprefix("[").removesuffix("]")
     if not colon or not host or not port.isascii() or not port.isdigit() or not 0 <= int(port) <= 65535:
-        raise ValueError("an address is written host:port, with a port up to 65535")
+        raise ValueError("expected host:port, with a port up to 65535")
     return host, int(port)
 
 
@@ -165,9 +166,9 @@ def _parsed(name: str, parse: Callable[[Any], Any], value: Any) -> Any:
     try:
         return parse(value)
     except ValueError as error:
-        raise BadFlag(f"{name}: {value!r} is not usable; {error}") from None
+        raise BadFlag(f"{name}: {value!r} is invalid; {error}") from None
 
 
 def _nearest(name: str, known: Mapping[str, object]) -> str:
     near = difflib.get_close_matches(name, known, n=1)
-    return f"did you mean {near[0]}?" if near else f"known are {', '.join(sorted(known))}"
+    return f"did you mean {near[0]}?" if near else f"valid flags are {', '.join(sorted(known))}"

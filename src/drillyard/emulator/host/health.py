@@ -1,7 +1,7 @@
-"""The standard gRPC health service, by which clients and load balancers ask whether a server serves.
+"""The standard gRPC health service, used by clients and load balancers.
 
-A member that answers serves: what is not ready yet does not listen. The server as a whole has the empty name; no other
-service is known by name, as in PD and TiKV.
+The status is always SERVING, because a member does not listen until it is ready. As in PD and TiKV, the only known
+service name is the empty string, which stands for the whole server.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ async def check(request: health.HealthCheckRequest) -> health.HealthCheckRespons
 
 
 async def watch(stream: WatchStream) -> None:
-    """The status now and at each change, of which there is none: the stream ends with its client or the server."""
+    """Send the status once, since it never changes, and keep the stream open until either side closes it."""
     request = await stream.recv()
     known = request is not None and not request.service
     await stream.send(health.HealthCheckResponse(status=_STATUS.SERVING if known else _STATUS.SERVICE_UNKNOWN))

@@ -1,15 +1,16 @@
-"""HTTP/1.1 for members, over h11: one protocol for a connection, one router for a server.
+"""The members' HTTP/1.1 server, built on h11.
 
-Rules
-- Answers match those of Go's servers where clients depend on it: 404 is "404 page not found", JSON is indented by two.
-- Limits, because anybody can connect: the head of a request within `HEAD_S` seconds and 64 KiB, its body within
-  `BODY_S` and `MAX_BODY`; a client that does not read its answer is dropped. What is no HTTP gets 400, and the
-  connection ends.
-- A request that may write must name a host that is an address or our own name, and come from no foreign page: a browser
-  can be made to post to loopback.
-- A handler that fails answers 500 and goes to `on_error`; the connection lives on.
-- An answer that is a stream is the last on its connection, and ends when the client closes its side.
-No upgrades, no request bodies as streams.
+- Responses match those of Go servers where clients depend on it: the 404 body is "404 page not found", and JSON is
+  indented by two spaces.
+- Anyone can connect, so requests are limited. Headers must arrive within `HEAD_S` seconds and fit in 64 KiB. The body
+  must arrive within `BODY_S` seconds and fit in `MAX_BODY`. A client that does not read its response is disconnected.
+  Malformed HTTP gets a 400 response, and the connection is closed.
+- A web page can make a browser POST to loopback. A request that may write is therefore rejected if it is
+  cross-origin, or if its Host header is neither an IP address nor one of this server's names.
+- If a handler raises, the client gets a 500 response and `on_error` is called. The connection stays open.
+- A streaming response is the last response on its connection, and ends when the client closes its side.
+
+Protocol upgrades and streaming request bodies are not supported.
 """
 
 from __future__ import annotations
@@ -32,7 +33,7 @@ HEAD_S = 10.0
 BODY_S = 30.0
 IDLE_S = 120.0
 DRAIN_S = 30.0
-LINGER_S = 2.0  # a refused client may finish sending, so that it reads why instead of meeting a reset
+LINGER_S = 2.0  # lets a rejected client finish sending, so that it sees the error instead of a connection reset
 MAX_HEAD = 64 << 10
 MAX_BODY = 8 << 20
 JSON = "application/json; charset=UTF-8"
@@ -48,21 +49,21 @@ _MONTHS = ("Jan", "Feb", "Mar", "Apr", "May", "Jun", "Jul", "Aug", "Sep", "Oct",
 
 class HttpRequest(Struct, frozen=True):
     method: str
-    path: str  # decoded
-    target: str  # as it was sent, with the query
+    path: str  # percent-decoded
+    target: str  # the raw request target, including the query string
     query: Mapping[str, list[str]]
     headers: Mapping[str, str]  # names in lower case
     body: bytes = b""
-    params: Mapping[str, str] = field(default_factory=dict)  # what the pattern's {names} matched
-    client: tuple[str, str] = ("", "")  # its host and port
+    params: Mapping[str, str] = field(default_factory=dict)  # values of the route's {name} placeholders
+    client: tuple[str, str] = ("", "")  # the client's host and port
     version: str = "1.1"
 
     def first(self, name: str, default: str = "") -> str:
-        """The first value of a query parameter."""
+        """Return the first value of a query parameter."""
         return self.query.get(name, [default])[0]
 
     def first_bytes(self, name: str) -> bytes:
-        """The first value of a query parameter that may hold any bytes, such as a key."""
+        """Return the first value of a query parameter as raw bytes, for binary values such as keys."""
         for pair in self.target.partition("?")[2].split("&"):
             given, _, value = pair.partition("=")
             if unquote_to_bytes(given) == name.encode():
@@ -76,9 +77,9 @@ WriteChunk = Callable[[bytes], Awaitable[None]]
 class HttpResponse(Struct, frozen=True):
     status: int = 200
     body: bytes = b""
-    content_type: str = ""  # none is sent for an empty body without one
+    content_type: str = ""  # if empty, no Content-Type header is sent
     headers: Sequence[tuple[str, str]] = ()
-    stream: Callable[[WriteChunk], Awaitable[None]] | None = None  # writes the body, piece by piece
+    stream: Callable[[WriteChunk], Awaitable[None]] | None = None  # writes the body in chunks
 
 
 HttpHandler = Callable[[HttpRequest], Awaitable[HttpResponse]]
@@ -93,12 +94,12 @@ def text_response(text: str, status: int = 200) -> HttpResponse:
 
 
 def error_response(text: str, status: int) -> HttpResponse:
-    """As Go's `http.Error`: the text and a line end."""
+    """Build a plain-text error response with a trailing newline, like Go's `http.Error`."""
     return HttpResponse(status, text.encode() + b"\n", TEXT, (("X-Content-Type-Options", "nosniff"),))
 
 
 def json_bytes(value: Any, indent: int | None = None) -> bytes:
-    """JSON as Go writes it: what HTML could misread is escaped, everything else is UTF-8."""
+    """Encode JSON the way Go does: as UTF-8, with HTML-sensitive characters escaped."""
     separators = (",", ": ") if indent else (",", ":")
     text = json.dumps(value, indent=indent, ensure_ascii=False, separators=separators)
     for character in "<>&\u2028\u2029":
@@ -107,14 +108,16 @@ def json_bytes(value: Any, indent: int | None = None) -> bytes:
     return text.encode("utf-8", "backslashreplace")
 
 
-ANY_HOST = "*"  # among a router's hosts: it listens on every address, so it has names that it does not know
+ANY_HOST = "*"  # wildcard host, for a server that listens on all addresses and so cannot know all of its names
 NOT_FOUND = error_response("404 page not found", 404)
 
 
 class Router:
-    """Which handler serves which path. Patterns hold literal segments and `{name}`, which matches one segment."""
+    """Dispatches requests to handlers by method and path.
 
-    """`missing` is what a server answers that has one answer for all that it does not know, methods included."""
+    In a route pattern, `{name}` matches any one path segment. If `missing` is given, it replaces both the 404 and the
+    405 response.
+    """
 
     def __init__(self, hosts: Sequence[str] = (), missing: HttpResponse | None = None) -> None:
         self._missing = missing
@@ -151,17 +154,17 @@ class Router:
         if request.method in SAFE_METHODS:
             return None
         host = _host_of(request.headers.get("host", ""))
-        origin = request.headers.get("origin")  # a browser always sends it with a write
+        origin = request.headers.get("origin")  # browsers always send this header with a write request
         is_any_taken = ANY_HOST in self._hosts and origin is None
         if host not in self._hosts and not _is_address(host) and not is_any_taken:
-            return f"writes are taken for an address or localhost, not for the host {host!r}"
+            return f"write requests must use an IP address or localhost, not the host {host!r}"
         if origin is not None and origin.partition("://")[2] != request.headers.get("host"):
-            return f"writes are not taken from pages of {origin!r}"
+            return f"cross-origin write requests from {origin!r} are not allowed"
         return None
 
 
 class HttpProtocol(asyncio.Protocol):
-    """One HTTP/1.1 connection, kept alive from request to request. `on_lost` is called once it is gone."""
+    """Serves one keep-alive HTTP/1.1 connection. `on_lost` is called when the connection closes."""
 
     on_lost: Callable[[], None] | None = None
 
@@ -195,7 +198,7 @@ class HttpProtocol(asyncio.Protocol):
             self.on_lost()
 
     def end_connection(self) -> None:
-        """Closes at once; an answer on its way is lost."""
+        """Close the connection immediately, discarding any unsent response."""
         self.transport.abort()
 
     def pause_writing(self) -> None:
@@ -208,7 +211,7 @@ class HttpProtocol(asyncio.Protocol):
         self._ended = True
         if self._task is None:
             self._feed(b"")
-        return self._task is not None and not self._is_streaming  # an answer on its way may still be written
+        return self._task is not None and not self._is_streaming  # stay open to send a pending response
 
     def data_received(self, data: bytes) -> None:
         if self._refused or self._is_streaming:
@@ -218,7 +221,7 @@ class HttpProtocol(asyncio.Protocol):
         self._feed(data)
 
     def _feed(self, data: bytes | None) -> None:
-        """Takes what has arrived (empty at the end, None for nothing new) and does what it completes."""
+        """Feed data to the parser and handle the resulting events. Empty bytes mean EOF; None means no new data."""
         try:
             if data is not None:
                 self._http.receive_data(data)
@@ -230,8 +233,8 @@ class HttpProtocol(asyncio.Protocol):
         while self._task is None and not self._refused:
             event = self._http.next_event()
             if isinstance(event, h11.Request):
-                if _size_of(event) > MAX_HEAD:  # h11 counts only what it waits for, and this came at once
-                    self._refuse(error_response(f"431 a request's head has at most {MAX_HEAD} bytes", 431))
+                if _size_of(event) > MAX_HEAD:  # h11 does not enforce the limit on headers that arrive in one read
+                    self._refuse(error_response(f"431 request headers must be at most {MAX_HEAD} bytes", 431))
                     return
                 self._request = event
                 self._body.clear()
@@ -241,7 +244,7 @@ class HttpProtocol(asyncio.Protocol):
             elif isinstance(event, h11.Data):
                 self._body += event.data
                 if len(self._body) > (most := self._router.max_body(cast(h11.Request, self._request).target)):
-                    self._refuse(error_response(f"413 a request body has at most {most} bytes", 413))
+                    self._refuse(error_response(f"413 the request body must be at most {most} bytes", 413))
             elif isinstance(event, h11.EndOfMessage):
                 self._expect(None)
                 self.transport.pause_reading()
@@ -249,7 +252,7 @@ class HttpProtocol(asyncio.Protocol):
             elif isinstance(event, h11.ConnectionClosed):
                 self.transport.close()
                 return
-            else:  # more data is needed, or the answer to the last request
+            else:  # h11 is waiting for more data, or for the response to the previous request
                 return
 
     async def _serve(self, head: h11.Request) -> None:
@@ -274,7 +277,7 @@ class HttpProtocol(asyncio.Protocol):
         self._expect(IDLE_S)
         if not self.transport.is_closing():
             self.transport.resume_reading()
-            self._feed(None)  # the next request may have come with this one
+            self._feed(None)  # a pipelined request may already be buffered
 
     async def _write_stream(self, request: HttpRequest, response: HttpResponse) -> None:
         async def write(chunk: bytes) -> None:
@@ -290,7 +293,7 @@ class HttpProtocol(asyncio.Protocol):
         self._is_streaming = True
         try:
             if not self._ended and not self.transport.is_closing():
-                self.transport.resume_reading()  # to notice that the client has gone
+                self.transport.resume_reading()  # keep reading to detect a client disconnect
                 await response.stream(write)
             self._send(h11.EndOfMessage())
         except Exception as error:
@@ -314,7 +317,7 @@ class HttpProtocol(asyncio.Protocol):
             self.transport.write(data)
 
     def _refuse(self, response: HttpResponse) -> None:
-        """Answers if an answer is still due, and ends the connection."""
+        """Send an error response, unless a response has already started, and close the connection."""
         if self._http.our_state in (h11.IDLE, h11.SEND_RESPONSE):
             closing = HttpResponse(response.status, response.body, response.content_type, (("Connection", "close"),))
             self._write(closing)
@@ -324,7 +327,7 @@ class HttpProtocol(asyncio.Protocol):
         self._expect(LINGER_S)
 
     def _expect(self, within_s: float | None) -> None:
-        """The connection ends unless it comes further in time."""
+        """Replace the timeout after which the connection is aborted. None disables the timeout."""
         if self._timer is not None:
             self._timer.cancel()
         self._timer = None if within_s is None else self._loop.call_later(within_s, self.transport.abort)
@@ -343,7 +346,7 @@ def _request_of(head: h11.Request, body: bytes, client: tuple[str, str]) -> Http
 
 
 def _raw_path(target: str) -> str:
-    """The path of a request target, which proxies send with scheme and host before it."""
+    """Return the path of a request target, without the scheme and host that proxies prepend."""
     path = target.partition("?")[0]
     if path.startswith("/"):
         return path
@@ -365,7 +368,7 @@ def _matched(pattern: tuple[str, ...], segments: Sequence[str]) -> dict[str, str
 
 
 def _host_of(header: str) -> str:
-    """The host without its port and brackets."""
+    """Return the host name from a Host header, without the port or IPv6 brackets."""
     if header.startswith("["):
         return header[1:].partition("]")[0].lower()
     return header.partition(":")[0].lower()

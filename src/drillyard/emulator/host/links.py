@@ -1,14 +1,16 @@
-"""Faults of the network between this member and others: what is sent on their connections waits, or does not arrive.
+"""Network faults: delays or blocks the traffic on connections to this member.
 
-A test rig sets rules over HTTP (`controls.LINKS`). Each names processes by pid, because every member has connections
-of its own to every other one, and says what happens to the bytes that come from them and to those that go to them.
-Bytes are held back and never lost or reordered, as TCP does it: a cut link that is repaired goes on where it was. A
-lost packet therefore is a delay: it and all behind it wait for TCP's retransmission timeout.
+The fault injector sets rules over HTTP (`controls.LINKS`). A rule selects connections by the pid of the connecting
+process, because every member opens its own connections to every other member. It has separate conditions for incoming
+and outgoing traffic.
 
-Rules: while there is no rule, no connection is touched. Rules end by themselves after their time to live, so that
-nothing stays behind if whoever set them is gone. Requests about the rules themselves always pass.
+As with TCP, data is delayed but never dropped or reordered, so a connection resumes where it stopped once a partition
+heals. Packet loss is modelled as a delay: the lost packet and all later data wait for TCP's retransmission timeout.
 
-Only connections that others made to this member are here; a rig sets the same rule on both ends of a link.
+Connections are only intercepted while a rule applies to them, and control requests are never affected. Rules expire
+after their TTL, so the fault is cleaned up even if the injecting process dies.
+
+Only inbound connections are handled here, so the injector sets a rule on both ends of a link.
 """
 
 from __future__ import annotations
@@ -25,40 +27,40 @@ from drillyard.emulator.host.http import HttpRequest, HttpResponse, error_respon
 from drillyard.inputs.documents import parse_json
 from drillyard.system import environment
 
-HELD_BYTES = 4 << 20  # of a connection, before its sender has to wait
+HELD_BYTES = 4 << 20  # bytes buffered per connection before applying backpressure
 MAX_TTL_S = 3600.0
-RETRANSMIT_MS, MOST_RETRANSMITS = 200.0, 6  # the shortest timeout of Linux; it doubles each time
+RETRANSMIT_MS, MOST_RETRANSMITS = 200.0, 6  # Linux's minimum retransmission timeout, doubled on each retry
 
 
 class RuleCondition(Struct, frozen=True, forbid_unknown_fields=True):
-    """Delay, loss or cut of bytes in one direction."""
+    """The delay, packet loss or blocking to apply to one direction of a connection."""
 
     delay_ms: float = 0.0
-    jitter_ms: float = 0.0  # up to so much more, at random
+    jitter_ms: float = 0.0  # maximum random extra delay
     is_cut: bool = False
-    loss: float = 0.0  # the share of packets that are lost; each write counts as one
+    loss: float = 0.0  # fraction of packets lost; each write counts as one packet
 
     def __post_init__(self) -> None:
         if self.delay_ms < 0 or self.jitter_ms < 0:
-            raise ValueError("a delay is at least 0 ms")
+            raise ValueError("a delay must be at least 0 ms")
         if not 0 <= self.loss <= 1:
-            raise ValueError("a loss is from 0 to 1")
+            raise ValueError("loss must be between 0 and 1")
 
 
 class Rule(Struct, frozen=True, forbid_unknown_fields=True):
-    """For the connections of some processes, or of all but these."""
+    """A network fault for connections from the processes in `pids`, or from all other processes if `is_inverted`."""
 
     pids: tuple[int, ...]
     is_inverted: bool = False
-    incoming: RuleCondition | None = None  # bytes that come from them
-    outgoing: RuleCondition | None = None  # bytes that go to them
-    port: int = 0  # only their connections to this port; 0: to any
+    incoming: RuleCondition | None = None  # applies to data received from the matching processes
+    outgoing: RuleCondition | None = None  # applies to data sent to the matching processes
+    port: int = 0  # only match connections to this local port; 0 matches any port
 
 
 class LinkRules(Struct, frozen=True, forbid_unknown_fields=True):
     rules: tuple[Rule, ...]
     ttl_s: float
-    not_after: float = math.inf  # seconds since the epoch: a member that was paused may read old requests first
+    not_after: float = math.inf  # Unix time at which this request expires; a paused member may read it late
 
 
 class _Measure(NamedTuple):
@@ -73,7 +75,7 @@ def _total(parts: Iterable[_Measure]) -> _Measure:
 
 
 class ServerProtocol(Protocol):
-    """A protocol of a member: it writes to `transport`, which a link can take the place of."""
+    """An asyncio protocol whose `transport` attribute can be replaced with a `Link`."""
 
     transport: asyncio.Transport
 
@@ -85,7 +87,7 @@ class ServerProtocol(Protocol):
 
 
 class _Queue:
-    """The bytes of one direction, in order, each with the time at which it is due, and the one at which it came."""
+    """A FIFO queue that delays the data in one direction. Each item is (due time, arrival time, data)."""
 
     def __init__(self, deliver: Callable[[bytes], None]) -> None:
         self.size = self.packets = self.lost = 0
@@ -115,7 +117,7 @@ class _Queue:
         self._go_on()
 
     def change(self, condition: RuleCondition) -> None:
-        """Set the condition; data that is held goes on as soon as the new one lets it."""
+        """Switch to a new condition. Queued data is delivered as soon as the new condition allows."""
         if condition == self.condition:
             return
         self.condition, self._longest_s, self.packets, self.lost = condition, 0.0, 0, 0
@@ -141,13 +143,13 @@ class _Queue:
             self._endings.pop(0)()
 
     def finish(self, ending: Callable[[], None]) -> None:
-        """Nothing comes after the bytes that are held: then `ending` is called."""
+        """Call `ending` once all queued data has been delivered. No more data may be pushed."""
         self._endings.append(ending)
         self._go_on()
 
     @property
     def longest_s(self) -> float:
-        """How long any bytes have waited, those that still wait included."""
+        """The longest time that any data has spent in the queue, including data that is still queued."""
         waiting_s = self._loop.time() - self._held[0][1] if self._held else 0.0
         return max(self._longest_s, waiting_s)
 
@@ -159,7 +161,7 @@ class _Queue:
 
 
 class Link(asyncio.Transport, asyncio.Protocol):
-    """Stands between a connection's transport and its protocol, and is each one's other side."""
+    """A proxy inserted between a connection's transport and its protocol to apply a fault rule."""
 
     def __init__(self, protocol: ServerProtocol, rule: Rule) -> None:
         super().__init__()
@@ -183,7 +185,7 @@ class Link(asyncio.Transport, asyncio.Protocol):
         self._steer()
 
     def remove(self) -> None:
-        """Gives everything on at once and leaves the two to each other."""
+        """Deliver all queued data immediately and reconnect the protocol directly to its transport."""
         self._change(RuleCondition(), RuleCondition())
         self._protocol.transport = self._real
         if not self._real.is_closing():
@@ -203,12 +205,12 @@ class Link(asyncio.Transport, asyncio.Protocol):
         self._steer()
 
     def _steer(self) -> None:
-        """Stops reading while too much is held."""
+        """Pause or resume reading, depending on the protocol's request and on how much data is queued."""
         wants = self._is_reading and self._incoming.size < HELD_BYTES
         if not self._real.is_closing() and wants != self._real.is_reading():
             (self._real.resume_reading if wants else self._real.pause_reading)()
 
-    # ---- as the protocol of the real transport ----
+    # ---- asyncio.Protocol methods, called by the real transport ----
 
     def data_received(self, data: bytes) -> None:
         self._incoming.push(data)
@@ -235,7 +237,7 @@ class Link(asyncio.Transport, asyncio.Protocol):
     def resume_writing(self) -> None:
         self._protocol.resume_writing()
 
-    # ---- as the transport of the protocol ----
+    # ---- asyncio.Transport methods, called by the wrapped protocol ----
 
     def write(self, data: bytes | bytearray | memoryview) -> None:
         if not self._is_closing:
@@ -280,21 +282,19 @@ class Link(asyncio.Transport, asyncio.Protocol):
 
 
 class Links:
-    """The rules of one member, and the connections that they are applied to."""
+    """Holds a member's network fault rules and applies them to its connections."""
 
     def __init__(self) -> None:
-        self._protocols: dict[
-            ServerProtocol, int | None
-        ] = {}  # with the number of the far socket, once it was asked for
+        self._protocols: dict[ServerProtocol, int | None] = {}  # protocol -> remote socket id, looked up lazily
         self._links: dict[ServerProtocol, Link] = {}
-        self._closed: dict[Rule, _Measure] = {}  # of connections that have ended
+        self._closed: dict[Rule, _Measure] = {}  # accumulated statistics of closed connections
         self._orders = LinkRules((), 0.0)
         self._timer: asyncio.TimerHandle | None = None
 
     # ---- connections ----
 
     def admit(self, protocol: ServerProtocol) -> None:
-        """A new connection, before its first bytes are given to the protocol."""
+        """Register a new connection. Call this before passing any data to the protocol."""
         self._protocols[protocol] = None
         if self._orders.rules:
             self._apply((protocol,))
@@ -305,8 +305,8 @@ class Links:
             self._closed[link.rule] = _total((self._closed.get(link.rule, _Measure()), link.measure))
 
     def sockets_of(self, pids: Iterable[int]) -> set[int]:
-        """The numbers of the sockets of these processes."""
-        from drillyard.emulator.host.far_sockets import numbers_of  # needed while there are faults only
+        """Return the ids of all sockets that these processes have open."""
+        from drillyard.emulator.host.far_sockets import numbers_of  # only needed during a network fault
 
         return set[int]().union(*map(numbers_of, pids))
 
@@ -319,7 +319,7 @@ class Links:
     # ---- rules ----
 
     def order(self, orders: LinkRules) -> None:
-        """In the place of all rules before. They end after their time to live."""
+        """Replace all current rules. The new rules expire after their TTL."""
         if self._timer is not None:
             self._timer.cancel()
         self._orders = orders
@@ -353,7 +353,7 @@ class Links:
         return next((rule for rule in fitting if rule.port in (0, port)), None)
 
     def state(self) -> dict[str, Any]:
-        """The rules, each with what was measured of it."""
+        """Return the current rules and the measured effect of each."""
         held = sum(link.held_bytes for link in self._links.values())
         rules = [to_builtins(rule) | self._measure_of(rule)._asdict() for rule in self._orders.rules]
         return {"rules": rules, "connections": len(self._links), "held_bytes": held}
@@ -362,10 +362,10 @@ class Links:
         present = (link.measure for link in self._links.values() if link.rule == rule)
         return _total((self._closed.get(rule, _Measure()), *present))
 
-    # ---- over HTTP ----
+    # ---- HTTP endpoint ----
 
     async def answer(self, request: HttpRequest) -> HttpResponse:
-        """A PUT sets the rules; the answer is the state then."""
+        """Set the rules on PUT, and respond with the current state."""
         if request.method != "PUT":
             return json_response(self.state())
         try:
@@ -375,6 +375,6 @@ class Links:
         if orders.rules and not 0 < orders.ttl_s <= MAX_TTL_S:
             return error_response(f"ttl_s must be above 0 and at most {MAX_TTL_S:.0f}", 400)
         if environment.now() > orders.not_after:
-            return error_response("these rules came too late", 409)
+            return error_response("the request has expired: not_after is in the past", 409)
         self.order(orders)
         return json_response(self.state())

@@ -1,10 +1,10 @@
-"""A member's log, line for line in the format of TiKV and PD.
+"""A logger that uses the same line format as TiKV and PD.
 
     [2026/11/23 07:50:25.632 +00:00] [INFO] [util.go:47] ["Welcome to TiKV"] [key=value]
 
-Rules: one event is one line, whatever its text holds; every line is in the file before the call returns, because the
-last line before a death is the one somebody will want. A disk that takes no line does not stop a member by itself:
-lines that were lost are counted, and said as soon as one can be written again.
+Each event takes exactly one line, whatever its text contains. Writes are unbuffered, because the last line before a
+crash is usually the most useful. A failed write does not stop the member: lost lines are counted, and the count is
+appended to the next line that can be written.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ _JSON = json.JSONEncoder(ensure_ascii=False)
 
 
 class Logger:
-    """Writes lines at or above a level to one file descriptor."""
+    """Writes log lines at or above a given level to a file descriptor."""
 
     def __init__(self, descriptor: int, level: str = "info", *, owns: bool = False) -> None:
         self._descriptor = descriptor
@@ -36,7 +36,7 @@ class Logger:
         self._stamp = ""
         self._zone = ""
         self.lost = 0
-        self.offset_s = 0.0  # of the member's clock
+        self.offset_s = 0.0  # injected clock offset, added to timestamps
 
     def set_level(self, level: str) -> None:
         self._threshold = LEVELS[level]
@@ -57,22 +57,22 @@ class Logger:
         self._write("ERROR", message, fields)
 
     def fatal(self, message: str, **fields: object) -> None:
-        """Says why the member stops; stopping is the caller's."""
+        """Log a fatal error. The caller is responsible for stopping the member."""
         self._write("FATAL", message, fields)
 
     def failure(self, message: str, error: BaseException, **fields: object) -> None:
-        """An exception that nobody expected, with where it came from."""
+        """Log an unexpected exception with its traceback."""
         trace = "".join(traceback.format_exception(error))
         self._write("ERROR", message, {**fields, "error": f"{type(error).__name__}: {error}", "stack": trace})
 
     def slow_sync(self, took_s: float) -> None:
-        """The disk took very long, in etcd's words."""
+        """Warn about a slow fsync, using the same message as etcd."""
         self.warn("slow fdatasync", took=f"{took_s:.3f}s")
 
     def close(self) -> None:
         if self._owns:
             os.close(self._descriptor)
-            self._descriptor, self._owns = -1, False  # its number may be another file's soon
+            self._descriptor, self._owns = -1, False  # the descriptor number may be reused for another file
 
     def _write(self, level: str, message: str, fields: dict[str, object]) -> None:
         caller = sys._getframe(2)
@@ -101,7 +101,7 @@ class Logger:
 
 
 def open_log(path: str | Path | None, level: str = "info") -> Logger:
-    """A log that appends to a file, or writes to stderr."""
+    """Return a logger that appends to `path`, or writes to stderr if `path` is None."""
     if path is None:
         return Logger(2, level)
     Path(path).parent.mkdir(parents=True, exist_ok=True)
@@ -109,7 +109,7 @@ def open_log(path: str | Path | None, level: str = "info") -> Logger:
 
 
 def quoted(text: str) -> str:
-    """The text itself, or as a JSON string where it would otherwise break the line's form."""
+    """Quote `text` as a JSON string if it contains characters that would break the log format."""
     return _JSON.encode(text) if _NEEDS_QUOTES.search(text) else text
 
 
@@ -122,4 +122,4 @@ def _text(value: object) -> str:
 
 
 def _place(frame: FrameType) -> str:
-    return f"{os.path.basename(frame.f_code.co_filename)}:{frame.f_lineno}"  # noqa: PTH119  # on every line: keep it cheap
+    return f"{os.path.basename(frame.f_code.co_filename)}:{frame.f_lineno}"  # noqa: PTH119  # faster than pathlib

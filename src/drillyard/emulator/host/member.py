@@ -1,15 +1,13 @@
-"""The shell of a member: its one event loop, its listeners, and how it ends.
+"""Runs an emulated member as a process: event loop, listeners, signal handling and shutdown.
 
-Rules
-- One asyncio loop per process (uvloop when installed); everything that decides runs in it.
-- One port serves gRPC and HTTP/1.1: the first bytes of a connection show which, and the transport is handed over to the
-  right protocol in the same loop.
-- Which signals end a member, with which exit code, and which it survives, is as with the real servers (`SignalRules`).
-  Those that end it cancel `main`, whose `finally` clauses clean up. A `NamedStop` is a FATAL line in the log, one line
-  on stderr and exit code 1. Anything else that escapes, background tasks and callbacks included, ends the member the
-  same way: a member with a part missing must not go on.
-- How late the loop runs is measured all the time and exported: by the ticks that a member has anyway, where they are as
-  frequent as that, and by a timer otherwise.
+- Each process has one asyncio loop (uvloop if installed), which runs all of the server's logic.
+- A single port serves both gRPC and HTTP/1.1. The protocol is detected from the first bytes of each connection.
+- Signals have the same effects and exit codes as in the real servers (see `SignalRules`). A terminating signal
+  cancels `main`, whose `finally` clauses clean up.
+- A `NamedStop` produces a FATAL log line, one line on stderr and exit code 1. So does any other unhandled exception,
+  even in a background task or callback, because a member must not keep running with a component missing.
+- Event loop lag is measured continuously and exported as a metric. The member's regular ticks provide the samples if
+  they are frequent enough. Otherwise a dedicated timer does.
 """
 
 from __future__ import annotations
@@ -45,17 +43,17 @@ from drillyard.wire.controls import LINKS
 from drillyard.wire.rpc import Handlers, Http2Connection, LateHandlers, Reroute, protocol_factory
 
 PREFACE = b"PRI * HTTP/2.0"
-SNIFF_S = 10.0  # a connection says within this what it speaks
-SILENCE_S = 30.0  # a gRPC connection that sends nothing this long is asked for a sign of life
+SNIFF_S = 10.0  # timeout for the first bytes of a connection, which identify its protocol
+SILENCE_S = 30.0  # a gRPC connection that is idle for this long is pinged
 MAX_CONNECTIONS = 4096
 BACKLOG = 1024
 CLEAN_UP_S = 10.0
-LAG_PERIOD_S = 0.1  # at most two of these pass without a check
+LAG_PERIOD_S = 0.1  # loop lag is sampled at least once every two periods
 LAG_WORTH_A_LINE_S = 1.0
 
 
 class NamedStop(Exception):
-    """A reason for which the member cannot go on, and what whoever runs it can do."""
+    """An expected fatal error that stops the member. Carries the cause and a suggested fix."""
 
     def __init__(self, cause: str, fix: str = "") -> None:
         super().__init__(f"{cause}; {fix}" if fix else cause)
@@ -64,7 +62,7 @@ class NamedStop(Exception):
 
 
 class ServerProcess:
-    """The running process that `main` gets: log, metrics, supervised tasks, and the ways to end."""
+    """The process context passed to a server's `main`: logger, metrics, supervised tasks and shutdown."""
 
     def __init__(
         self, log: Logger, signals: SignalRules = TIKV_SIGNALS, links: Links | None = None, secret: bytes = b""
@@ -77,50 +75,51 @@ class ServerProcess:
         self._tasks: set[asyncio.Task[Any]] = set()
         self._failure: Exception | None = None
         self._ending = False
-        self.on_report: Callable[[], None] = lambda: None  # SIGUSR1
+        self.on_report: Callable[[], None] = lambda: None  # called on SIGUSR1
         self.exit_code = 0
         self.lag = LoopLag(self.metrics, log)
         self.links = links or Links()
         self.controls = Controls(secret) if secret else Controls.of_environment()
         self.controls.add(LINKS, self.links.answer)
-        self.context: ssl.SSLContext | None = None  # of the listeners that have no context of their own
+        self.context: ssl.SSLContext | None = None  # default TLS context for listeners
 
     def spawn(self, work: Coroutine[Any, Any, Any], name: str) -> asyncio.Task[Any]:
-        """Starts a background task; if it fails, the member stops."""
+        """Start a background task. If the task fails, the member stops."""
         task = self.loop.create_task(work, name=name)
         self._tasks.add(task)
         task.add_done_callback(self._task_ended)
         return task
 
     def fail(self, error: Exception) -> None:
-        """Ends the member for this reason; the first one counts."""
+        """Stop the member because of `error`. Only the first error is reported."""
         if self._failure is None:
             self._failure = error
             self._end()
 
     def keep(self) -> None:
-        """Exclude all present objects from garbage collections, which stop the loop.
+        """Exclude all existing objects from garbage collection, to shorten pauses of the event loop.
 
-        A part of it that goes all the same, and is a cycle, is lost memory: so only after modules and data were loaded.
+        Frozen objects that later become cyclic garbage are leaked, so call this only right after loading modules or
+        data.
         """
         gc.freeze()
 
     def open_storage(self, path: Path | str, kind: Kind, options: StorageOptions) -> Storage:
-        """Raises StorageRefused."""
+        """Open the member's storage, or raise `StorageRefused`."""
         return Storage.open(path, kind, options)
 
     def try_port(self, host: str, port: int) -> None:
-        """Raises OSError if somebody listens there."""
+        """Raise OSError if the port is already in use."""
         with socket.socket(socket.AF_INET6 if ":" in host else socket.AF_INET, socket.SOCK_STREAM) as probe:
             probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
             probe.bind((host, port))
 
     def exit(self, code: int) -> None:
-        """End the process now, without any cleaning up."""
+        """Exit the process immediately, without cleanup."""
         os._exit(code)
 
     async def until_stopped(self) -> None:
-        """Waits for a signal or a failure, which arrives as cancellation."""
+        """Wait until a signal or a failure cancels the calling task."""
         await self.loop.create_future()
 
     async def listen(
@@ -134,13 +133,13 @@ class ServerProcess:
         context: ssl.SSLContext | None = None,
         raft: Callable[[], PeerReceiver] | None = None,
     ) -> PortListener:
-        """A started `PortListener`; closing it is the caller's."""
+        """Start and return a `PortListener`. The caller must close it."""
         listener = PortListener(self.log, self.links, self.controls)
         await listener.start(host, port, handlers, router, late, reroute, context or self.context, raft)
         return listener
 
     async def live(self, main: Callable[[ServerProcess], Awaitable[None]]) -> None:
-        """Runs `main` to its end; raises why the member had to stop, if it had to."""
+        """Run `main` until it finishes or is cancelled. If an error stopped the member, raise that error."""
 
         async def run_main() -> None:
             await main(self)
@@ -167,45 +166,47 @@ class ServerProcess:
         self._end()
 
     def _end(self) -> None:
-        """Once only: a second cancellation would break into the cleaning up after the first."""
+        """Begin shutdown by cancelling `main`, only once, since a second cancellation would interrupt its cleanup."""
         if self._main is not None and not self._ending:
             self._ending = True
             self._main.cancel()
             self.loop.call_later(CLEAN_UP_S, self._give_up)
 
     def _give_up(self) -> None:
-        self.log.fatal("cleaning up took too long; leaving it", seconds=CLEAN_UP_S)
+        self.log.fatal("cleanup timed out; exiting now", seconds=CLEAN_UP_S)
         self.exit(1)
 
     def _task_ended(self, task: asyncio.Task[Any]) -> None:
         self._tasks.discard(task)
         if not task.cancelled() and (error := task.exception()) is not None:
-            self.log.failure("a background task broke", error, task=task.get_name())
+            self.log.failure("a background task failed", error, task=task.get_name())
             self.fail(cast(Exception, error))
 
     def _on_loop_error(self, loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
         error = context.get("exception") or RuntimeError(context["message"])
         self.log.failure(context["message"], error)
-        if not isinstance(error, OSError):  # a socket that breaks is the world's business
+        if not isinstance(error, OSError):  # socket errors have external causes and are not fatal
             self.fail(error)
 
 
 class LoopLag:
-    """How late the event loop runs."""
+    """Measures event loop lag and exports it as metrics."""
 
     def __init__(self, metrics: Registry, log: Logger) -> None:
         self._log = log
         self._loop = asyncio.get_running_loop()
-        gauge = metrics.gauge("drillyard_loop_lag_seconds", "How late the event loop ran, at worst, lately.")
-        distribution = metrics.histogram("drillyard_loop_lag_seconds_distribution", "How late the event loop ran.")
+        gauge = metrics.gauge("drillyard_loop_lag_seconds", "Recent peak event loop lag in seconds.")
+        distribution = metrics.histogram(
+            "drillyard_loop_lag_seconds_distribution", "Distribution of event loop lag in seconds."
+        )
         self._gauge, self._distribution = gauge.labels(), distribution.labels()
         self._timer = self._loop.call_later(LAG_PERIOD_S, self._measure, self._loop.time() + LAG_PERIOD_S)
 
     def note(self, late_s: float) -> None:
-        """A timer of the member's ran so late. A check by a timer of its own is put off: each wakes the process."""
+        """Record that a timer fired `late_s` seconds late. Postpones the fallback timer, to save a wake-up."""
         late_s = max(0.0, late_s)
         self._distribution.observe(late_s)
-        self._gauge.set(max(late_s, self._gauge.value * 0.98))  # an outlier fades over some seconds
+        self._gauge.set(max(late_s, self._gauge.value * 0.98))  # a spike decays over a few seconds
         if late_s > LAG_WORTH_A_LINE_S:
             self._log.warn("the event loop ran late", seconds=f"{late_s:.2f}")
         self._timer.cancel()
@@ -216,14 +217,14 @@ class LoopLag:
 
 
 class PortListener:
-    """One port for gRPC, HTTP/1.1 and Raft messages, as far as each is served."""
+    """Listens on one port and serves any combination of gRPC, HTTP/1.1 and Raft streams."""
 
     def __init__(self, log: Logger, links: Links | None = None, controls: Controls | None = None) -> None:
         self._log = log
         self.links = links or Links()
         self.controls = controls or Controls()
         self._server: asyncio.Server | None = None
-        self._open: dict[_Connection, None] = {}  # in the order in which they came
+        self._open: dict[_Connection, None] = {}  # used as an ordered set
         self.host = ""
         self.port = 0
 
@@ -238,14 +239,14 @@ class PortListener:
         context: ssl.SSLContext | None = None,
         raft: Callable[[], PeerReceiver] | None = None,
     ) -> None:
-        """Binds; port 0 takes a free one."""
+        """Start listening. Port 0 selects a free port."""
         make_grpc = protocol_factory(handlers, self._handler_broke, late or {}, reroute) if handlers else None
         make_http = None if router is None else lambda: HttpProtocol(router, self._handler_broke)
         factories = _ProtocolFactories(make_grpc, make_http, raft)
         loop = asyncio.get_running_loop()
         try:
             accept = partial(_Connection, self, factories)
-            if host == "::":  # asyncio would take IPv6 alone; the real servers take both
+            if host == "::":  # asyncio would bind IPv6 only, but the real servers are dual-stack
                 both = socket.create_server((host, port), family=socket.AF_INET6, dualstack_ipv6=True)
                 self._server = await loop.create_server(accept, sock=both, backlog=BACKLOG, ssl=context)
             else:
@@ -255,7 +256,7 @@ class PortListener:
         except OSError as error:
             reason = error.strerror or str(error)
             raise NamedStop(
-                f"cannot listen on {host}:{port}: {reason}", "stop whoever has the address, or choose another"
+                f"cannot listen on {host}:{port}: {reason}", "stop the process that uses the address, or choose another"
             ) from error
         self.host, self.port = self._server.sockets[0].getsockname()[:2]
 
@@ -264,23 +265,23 @@ class PortListener:
         return len(self._open)
 
     async def close(self) -> None:
-        """Stops listening and ends every connection; calls in progress are cancelled."""
+        """Stop listening, close all connections and cancel the requests in flight."""
         if self._server is None:
             return
         self._server.close()
         for connection in tuple(self._open):
             connection.end()
-        await asyncio.sleep(0)  # cancelled handlers run their clean-up
+        await asyncio.sleep(0)  # let cancelled handlers run their cleanup
 
     def control_protocol(self) -> HttpProtocol:
         return HttpProtocol(self.controls.router, self._handler_broke)
 
     def _handler_broke(self, request: str, error: Exception) -> None:
-        self._log.failure("a request broke its handler", error, request=request)
+        self._log.failure("a request handler failed", error, request=request)
 
     def admit(self, connection: _Connection) -> bool:
         if len(self._open) >= MAX_CONNECTIONS:
-            self._log.warn("too many connections; one more was refused", limit=MAX_CONNECTIONS)
+            self._log.warn("too many connections; rejected a new one", limit=MAX_CONNECTIONS)
             return False
         self._open[connection] = None
         return True
@@ -290,7 +291,7 @@ class PortListener:
 
 
 class _ProtocolFactories(Struct, frozen=True):
-    """The protocols that a port speaks; None for one that it does not."""
+    """A factory for each protocol on a port. None means that the port does not serve that protocol."""
 
     grpc: Callable[[], Http2Connection] | None
     http: Callable[[], HttpProtocol] | None
@@ -298,7 +299,7 @@ class _ProtocolFactories(Struct, frozen=True):
 
 
 class _Connection(asyncio.Protocol):
-    """Reads the first bytes of a connection and hands it to the protocol they belong to."""
+    """Detects a connection's protocol from its first bytes and hands the connection over to that protocol."""
 
     def __init__(self, listener: PortListener, factories: _ProtocolFactories) -> None:
         self._listener = listener
@@ -349,7 +350,7 @@ class _Connection(asyncio.Protocol):
         protocol.connection_made(self._transport)
         if not isinstance(protocol, HttpProtocol):
             protocol.keep_alive(SILENCE_S)
-        if not is_control:  # who ends a fault must get through it
+        if not is_control:  # control requests bypass network faults, so that a fault can always be removed
             self._listener.links.admit(protocol)
         cast(asyncio.Protocol, self._transport.get_protocol()).data_received(self._head)
         self._head = b""
@@ -361,7 +362,7 @@ class _Connection(asyncio.Protocol):
 
 
 def run(main: Callable[[ServerProcess], Awaitable[None]], log: Logger, signals: SignalRules = TIKV_SIGNALS) -> int:
-    """Runs a member to its end and gives the exit code."""
+    """Run a member until it stops, and return its exit code."""
     raise_open_files_limit()  # every client connection is an open file
     for ignored in signals.survived:
         signal.signal(ignored, signal.SIG_IGN)
@@ -383,22 +384,20 @@ def run(main: Callable[[ServerProcess], Awaitable[None]], log: Logger, signals: 
 
 
 def log_failure(log: Logger, error: Exception) -> str:
-    """Logs why the member had to stop, and returns the line for stderr."""
+    """Log the error that stopped the member, and return a one-line summary for stderr."""
     if isinstance(error, NamedStop):
         log.fatal(error.cause, fix=error.fix)
         return str(error)
-    log.failure("the member broke; this is a defect", error)
+    log.failure("unexpected exception in the member; this is a defect", error)
     log.fatal("the member broke", error=f"{type(error).__name__}: {error}")
     return f"the member broke: {type(error).__name__}: {error}; its log has the details"
 
 
 def secured(files: tls.TlsFiles, log: Logger, *, asks_client: bool = True) -> ssl.SSLContext:
-    """The context of this member's listeners. The connections that it makes to its cluster use TLS from now on, too."""
+    """Return the TLS context for this member's listeners, and enable TLS for its outgoing connections."""
 
     def on_unusable(problem: str) -> None:
-        log.warn(
-            "TLS files were not reloaded; the last usable ones stay in effect", cert=files.certificate, err=problem
-        )
+        log.warn("TLS files were not reloaded; keeping the last valid ones", cert=files.certificate, err=problem)
 
     try:
         context = tls.server_context(files, on_unusable, asks_client=asks_client)
@@ -406,15 +405,18 @@ def secured(files: tls.TlsFiles, log: Logger, *, asks_client: bool = True) -> ss
         paths = ", ".join((files.authority, files.certificate, files.key))
         raise NamedStop(
             f"TLS cannot be used with {paths}: {error.strerror or error}",
-            "give a CA, a certificate and its private key as PEM files",
+            "provide a CA, a certificate and its private key as PEM files",
         ) from error
     tls.secure((tls.EVERY_ADDRESS,), files)
     return context
 
 
 def leave(code: int) -> NoReturn:
-    """Ends the process without the interpreter's own cleaning up, which takes a member a seventh of the CPU time that
-    its imports do, of six members at once. What must be closed is closed by then."""
+    """Flush stdout and stderr, then exit without running interpreter shutdown.
+
+    Interpreter shutdown costs about a seventh as much CPU time as the member's imports, and six members typically
+    exit at once. All resources that need closing are closed before this is called.
+    """
     with contextlib.suppress(OSError):
         sys.stdout.flush()
         sys.stderr.flush()
@@ -430,5 +432,5 @@ def _loop_factory() -> Callable[[], asyncio.AbstractEventLoop]:
 
 
 def _write_to_stderr(line: str) -> None:
-    with contextlib.suppress(OSError):  # whoever listened to stderr may be gone
+    with contextlib.suppress(OSError):  # the process reading stderr may have exited
         os.write(2, f"{line}\n".encode())

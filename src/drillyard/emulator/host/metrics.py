@@ -1,8 +1,8 @@
-"""A member's metrics, in Prometheus' text format.
+"""A member's metrics, rendered in the Prometheus text format.
 
-Counters, gauges and histograms with labels, and the `process_*` metrics that every real server has. A metric is made
-once, at start; making it twice, or with a name Prometheus would refuse, is a mistake of ours and raises. Keep the child
-that `labels` gives where a path is hot. Not for use from other threads, beyond plain increments.
+This module provides labelled counters, gauges and histograms, plus the standard `process_*` metrics. Register each
+metric once at startup; a duplicate or invalid name raises ValueError. On hot paths, cache the child metric that
+`labels` returns. Other threads may only do plain increments.
 """
 
 from __future__ import annotations
@@ -27,11 +27,11 @@ _NAME = re.compile(r"[a-zA-Z_:][a-zA-Z0-9_:]*")
 _STARTED_AT = time.time()
 VIRTUAL_MEMORY_BYTES = 8 << 30
 
-Samples = Iterator[tuple[str, str, float]]  # suffix of the name, one more label, value
+Samples = Iterator[tuple[str, str, float]]  # (name suffix, extra label, value)
 
 
 class Counter:
-    """Only goes up."""
+    """A metric whose value only increases."""
 
     kind = "counter"
 
@@ -46,7 +46,7 @@ class Counter:
 
 
 class Gauge:
-    """Goes up and down; `read_from` asks a function each time instead."""
+    """A metric whose value can go up and down. Use `read_from` to compute the value on each scrape."""
 
     kind = "gauge"
 
@@ -71,7 +71,7 @@ class Gauge:
 
 
 class Histogram:
-    """Counts observations by size."""
+    """A metric that counts observations in buckets."""
 
     kind = "histogram"
 
@@ -101,7 +101,7 @@ Metric = TypeVar("Metric", Counter, Gauge, Histogram)
 
 
 class MetricFamily(Generic[Metric]):
-    """One name, and a metric for each combination of label values."""
+    """A named metric with one child for each combination of label values."""
 
     def __init__(self, name: str, about: str, labels: Sequence[str], make: Callable[[], Metric]) -> None:
         self._name = name
@@ -113,14 +113,14 @@ class MetricFamily(Generic[Metric]):
     def labels(self, *values: object) -> Metric:
         key = tuple(str(value) for value in values)
         if len(key) != len(self._labels):
-            raise ValueError(f"{self._name} has the labels {self._labels}, not {len(key)} values")
+            raise ValueError(f"{self._name} has the labels {self._labels}, but got {len(key)} values")
         child = self._children.get(key)
         if child is None:
             child = self._children[key] = self._make()
         return child
 
     def clear(self) -> None:
-        """Forgets all children: for states that no longer hold, such as a leader's own gauges."""
+        """Remove all children, for example to drop leader-only gauges after losing leadership."""
         self._children.clear()
 
     def lines(self) -> Iterator[str]:
@@ -160,7 +160,7 @@ class Registry:
         return self._add(MetricFamily(name, about, labels, lambda: Histogram(bounds)))
 
     def before_render(self, update: Callable[[], None]) -> None:
-        """`update` is called whenever somebody asks for the metrics."""
+        """Register a callback that runs before each scrape."""
         self._before.append(update)
 
     def render(self) -> bytes:
@@ -172,9 +172,9 @@ class Registry:
     def _add(self, family: AnyFamily) -> AnyFamily:
         name = family._name
         if _NAME.fullmatch(name) is None:
-            raise ValueError(f"{name!r} is no metric name")
+            raise ValueError(f"{name!r} is not a valid metric name")
         if name in self._families:
-            raise ValueError(f"metric {name} exists already")
+            raise ValueError(f"metric {name} already exists")
         self._families[name] = family
         return family
 
@@ -203,11 +203,11 @@ AnyFamily = TypeVar("AnyFamily", MetricFamily[Counter], MetricFamily[Gauge], Met
 
 
 def memory_quota() -> int:
-    """Bytes of RAM that this process may use: the machine's, or less in a container."""
+    """Return the memory available to this process in bytes: physical RAM, or the cgroup limit if that is lower."""
     if environment.current().is_virtual:
         return VIRTUAL_MEMORY_BYTES
     quota = os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES")
-    with contextlib.suppress(OSError, ValueError):  # no such file, or "max"
+    with contextlib.suppress(OSError, ValueError):  # the file is missing, or contains "max" (no limit)
         quota = min(quota, int(Path("/sys/fs/cgroup/memory.max").read_text()))
     return quota
 
@@ -217,10 +217,10 @@ def cores() -> int:
 
 
 def resident_memory() -> int:
-    """Bytes of RAM that this process holds."""
+    """Return this process's resident set size in bytes."""
     try:
         return int(Path("/proc/self/statm").read_text().split()[1]) * resource.getpagesize()
-    except OSError:  # not Linux: the most it ever held
+    except OSError:  # not Linux: fall back to the peak RSS
         peak = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss
         return peak if sys.platform == "darwin" else peak * 1024
 

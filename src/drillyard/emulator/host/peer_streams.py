@@ -1,13 +1,14 @@
-"""A connection that carries Raft messages from one member to another, and its two ends.
+"""The wire protocol that carries Raft messages from one member to another.
 
-It is not gRPC: HTTP/2 costs Python more than the Raft round that it would carry. After `PREFACE` each side sends
-frames: four bytes of length, then the payload.
+It does not use gRPC, because in Python HTTP/2 costs more than the Raft round that it would carry. After `PREFACE`,
+both sides send frames that consist of a four-byte length and a payload.
 
-- The sender's first frame says who speaks to whom. Each further frame is one envelope.
-- An empty frame of the sender is a ping, and an empty frame of the receiver its answer.
-- Any other frame of the receiver says why it ends the connection.
-- Either side gives up after three silent periods. They are counted, not timed: what stood still may have been this
-  process, and then the answer waits in the socket.
+- The sender's first frame identifies the sender and the recipient. Each later frame holds one envelope (a serialised
+  Raft message).
+- An empty frame from the sender is a ping. The receiver responds with an empty frame.
+- A non-empty frame from the receiver gives its reason for closing the connection.
+- Either side closes the connection after three keepalive periods without data. It counts timer callbacks rather than
+  elapsed time, because this process may itself have been paused while the response sat in the socket buffer.
 """
 
 from __future__ import annotations
@@ -21,8 +22,8 @@ from drillyard.emulator.host.raft_codec import MalformedRecord
 from drillyard.wire.rpc import MAX_MESSAGE, RpcError
 
 PREFACE = b"\0drillyard raft 1\r\n\r\n"
-SLICE_FRAMES = 128  # are read before the loop gets its turn
-WRITE_BUFFER = 1 << 20  # unsent bytes after which the sender waits
+SLICE_FRAMES = 128  # frames to process before yielding to the event loop
+WRITE_BUFFER = 1 << 20  # the sender pauses when this many bytes are unsent
 _LENGTH = struct.Struct(">I")
 
 
@@ -35,11 +36,11 @@ class _End(asyncio.Protocol):
     on_lost: Callable[[], None] | None = None
 
     def __init__(self) -> None:
-        self.failure = ""  # why the connection has ended
+        self.failure = ""  # the reason why the connection was closed
         self.is_timed_out = False
         self._loop = asyncio.get_running_loop()
         self._received = bytearray()
-        self._is_behind = False  # frames wait for the next turn of the loop
+        self._is_behind = False  # buffered frames are waiting for the next loop iteration
         self._silent_periods = 0
         self._timer: asyncio.TimerHandle | None = None
 
@@ -61,7 +62,7 @@ class _End(asyncio.Protocol):
             end = _LENGTH.size + length
             if len(received) < end:
                 if length > MAX_MESSAGE:
-                    self.end_connection("the other side sends no Raft messages of this version of Drillyard")
+                    self.end_connection("the peer does not use the Raft protocol of this version of Drillyard")
                 return
             payload = bytes(memoryview(received)[_LENGTH.size : end])
             del received[:end]
@@ -93,7 +94,7 @@ class _End(asyncio.Protocol):
             self._timer = self._loop.call_later(period_s, self.keep_alive, period_s)
 
     def end_connection(self, reason: str = "connection closed") -> None:
-        """At once: the other side may never read what is unsent."""
+        """Abort the connection without flushing, because the peer may never read the unsent data."""
         self.failure = self.failure or reason
         self.transport.abort()
 
@@ -106,8 +107,11 @@ class _End(asyncio.Protocol):
 
 
 class PeerSender(_End):
-    """`on_room` is called when `has_room` holds again, `on_answer` at the first answer. Only that shows that the
-    other member runs: the kernel accepts connections for a stopped process, too."""
+    """The sending end of a Raft stream.
+
+    `on_room` is called when the write buffer has room again. `on_answer` is called on the first ping response. Only a
+    response shows that the peer is running, because the kernel also accepts connections for a paused process.
+    """
 
     def __init__(self, hello: bytes, on_room: Callable[[], None], on_answer: Callable[[], None]) -> None:
         super().__init__()
@@ -144,7 +148,10 @@ class PeerSender(_End):
 
 
 class PeerReceiver(_End):
-    """Gets what follows the preface. `on_hello` and `deliver` refuse by `RpcError` or `MalformedRecord`."""
+    """The receiving end of a Raft stream, which handles everything after the preface.
+
+    `on_hello` and `deliver` can reject the stream by raising `RpcError` or `MalformedRecord`.
+    """
 
     def __init__(self, on_hello: Callable[[bytes], None], deliver: Callable[[bytes], None]) -> None:
         super().__init__()

@@ -1,18 +1,18 @@
-"""Raft messages between members: one stream to each other member (`peer_streams`), and a gRPC call for each snapshot.
+"""Raft transport between members: one stream per peer (see `peer_streams`) and one gRPC call per snapshot.
 
-Rules
-- `send` never waits. What cannot be sent soon is dropped, because Raft repeats itself and old messages help nobody:
-  a queue that is full takes no more, and what waited too long for a connection is left out.
-- A connection that is lost is made again, after a pause that doubles from 50 ms to 1 s and starts anew once a stream
-  has lasted; a message from the other member ends the pause at once. The address is asked for each time: a member may
-  come back elsewhere. With nobody to ask, the last known address is tried.
-- Whoever a message is not for refuses it and ends the stream: another cluster's member, or another member at the
-  address that once was ours. Both sides log it.
-- A snapshot has a connection of its own, so that heartbeats need not wait behind it; it is read from its source no
-  faster than the other side takes it. Its end is proven by the stream's: a stream that breaks off never seems whole.
-  One whose sender falls silent is broken off here, or a sender that is stopped would keep every other one out.
+- `send` never blocks. It drops a message if the queue is full or if the message has waited too long for a connection.
+  This is safe because Raft retries, and stale messages are useless.
+- A lost connection is reopened with exponential backoff from 50 ms to 1 s. The backoff resets once a stream has
+  stayed up for a while, and a message from the peer triggers an immediate retry.
+- The peer's address is resolved on every attempt, because a member may restart at another address. If resolving
+  fails, the last known address is used.
+- A member rejects a stream that is meant for another cluster or another member, which can happen when an address is
+  reused. Both sides log the rejection.
+- Each snapshot uses its own connection, so that it does not delay heartbeats, and is read no faster than the receiver
+  consumes it. A snapshot only counts as complete if its stream ends cleanly. The receiver aborts a transfer that
+  stalls, because a paused sender would otherwise block all other snapshots.
 
-What it does not do: it reads no Raft message, and it reports nothing to Raft but that a member cannot be reached.
+The transport does not parse Raft messages. The only event that it reports to Raft is that a member is unreachable.
 """
 
 from __future__ import annotations
@@ -32,7 +32,8 @@ from drillyard.wire import drillpb, tls
 from drillyard.wire.rpc import Channel, Handlers, RpcError, ServerStream, Status
 from drillyard.wire.services import PEER
 
-Resolve = Callable[[int], Awaitable[str | None]]  # member -> host:port; None or RpcError if it cannot be known now
+# Resolves a member id to host:port. Returns None or raises RpcError if the address is currently unknown.
+Resolve = Callable[[int], Awaitable[str | None]]
 Deliver = Callable[[bytes], None]
 TakeSnapshot = Callable[[bytes, AsyncIterator[bytes]], Awaitable[None]]
 InSnapshot = ServerStream[drillpb.SnapshotChunk, drillpb.SnapshotResponse]
@@ -41,47 +42,47 @@ _MIB = 1 << 20
 
 
 class TransportOptions(Struct, frozen=True):
-    queue_bytes: int = 32 * _MIB  # to one member; the envelope that reaches it is the last
+    queue_bytes: int = 32 * _MIB  # soft limit on the queue to each member
     queue_envelopes: int = 8192
-    batch_bytes: int = _MIB  # of one write; the envelope that reaches it is the last
-    chunk_bytes: int = _MIB  # of a snapshot
-    snapshots: int = 2  # at once, in either direction
+    batch_bytes: int = _MIB  # soft limit on the size of one socket write
+    chunk_bytes: int = _MIB  # maximum size of a snapshot chunk
+    snapshots: int = 2  # maximum concurrent snapshot transfers in each direction
     shortest_pause_s: float = 0.05
     longest_pause_s: float = 1.0
     stale_s: float = 1.0  # how long an envelope may wait for a connection
-    connect_s: float = 2.0  # for finding an address, and for connecting to it
+    connect_s: float = 2.0  # timeout for resolving an address, and again for connecting
     keepalive_s: float = 2.0
-    silence_s: float = 10.0  # how long the sender of a snapshot may say nothing
+    silence_s: float = 10.0  # timeout for receiving the next snapshot chunk
 
 
 class PeerAttempt(Struct):
-    """One connection to a member, as far as it has come."""
+    """The progress of one attempt to connect to a member."""
 
     member: int
-    address: str = ""  # empty while it is not known
-    queued: int = 0  # envelopes that waited for it
+    address: str = ""  # empty until resolved
+    queued: int = 0  # number of envelopes that were queued when the connection opened
     is_answered: bool = False
     is_timed_out: bool = False
 
 
 class PeerObserver:
-    """Is notified of the streams to other members. Each server logs them in its own words."""
+    """Callbacks for peer connection events, which PD and TiKV each log in their own format."""
 
     def connecting(self, attempt: PeerAttempt) -> None:
-        """The address is known."""
+        """Called after resolving the member's address, before connecting."""
 
     def connected(self, attempt: PeerAttempt) -> None:
-        """The member has answered."""
+        """Called when the member first responds."""
 
     def lost(self, attempt: PeerAttempt, reason: str) -> None:
-        """The stream has ended after an answer."""
+        """Called when a stream closes after the member had responded on it."""
 
     def failed(self, attempt: PeerAttempt, reason: str) -> None:
-        """The attempt has ended without an answer."""
+        """Called when an attempt fails before the member has responded."""
 
 
 class Transport:
-    """Sends to the other members, and serves what they send. `me` is known once the member knows who it is."""
+    """Sends and receives Raft messages and snapshots. Call `identify` once the member's id is known."""
 
     def __init__(
         self,
@@ -90,8 +91,8 @@ class Transport:
         log: Logger,
         options: TransportOptions = TransportOptions(),
     ) -> None:
-        self.dropped = 0  # envelopes
-        self.overflows = 0  # those of them for which a queue was full
+        self.dropped = 0  # total envelopes dropped
+        self.overflows = 0  # envelopes dropped because a queue was full
         self.observer = PeerObserver()
         self._resolve = resolve
         self._on_unreachable = on_unreachable
@@ -106,15 +107,14 @@ class Transport:
         self._closed = False
 
     def identify(self, cluster_id: int, member_id: int) -> None:
-        """Set this member's identity: the `store_id` of the peers here, in this cluster. Until then messages are
-        refused."""
+        """Set this member's cluster id and member (or store) id. Incoming messages are rejected until then."""
         self._cluster_id = cluster_id
         self._member_id = member_id
 
     # Sending
 
     def send(self, target: int, envelope: bytes) -> None:
-        """Queues the envelope for the member, or drops it."""
+        """Queue an envelope for the target member, or drop it if the queue is full."""
         if self._closed:
             return
         route = self._routes.get(target)
@@ -125,16 +125,16 @@ class Transport:
             self.overflows += 1
 
     def forget(self, target: int) -> None:
-        """Ends the stream to a member that is no more."""
+        """Close the stream to a member that has left the cluster."""
         route = self._routes.pop(target, None)
         self._addresses.pop(target, None)
         if route is not None:
             route.close()
 
     async def send_snapshot(self, target: int, envelope: bytes, chunks: AsyncIterator[bytes]) -> None:
-        """Returns when the other side has taken all in; raises RpcError otherwise. Cancelling it breaks it off.
+        """Send a snapshot and wait until the receiver has accepted all of it. Raises RpcError on failure.
 
-        A generator of chunks is closed in every case.
+        Cancellation aborts the transfer. If `chunks` is a generator, it is always closed.
         """
         try:
             async with self._sending:
@@ -158,10 +158,10 @@ class Transport:
                     await stream.send(drillpb.SnapshotChunk(data=data[start : start + size]))
             await stream.end()
             if await stream.recv() is None:
-                raise RpcError(Status.INTERNAL, f"{channel.address} ended a snapshot without an answer")
+                raise RpcError(Status.INTERNAL, f"{channel.address} closed the snapshot stream without a response")
 
     async def connect(self, target: int) -> Channel:
-        """A connected channel to where the member is now."""
+        """Open a gRPC channel to the member's current address."""
         address = await self._address(target)
         channel = Channel(*_host_and_port(target, address), keepalive_s=self._options.keepalive_s)
         try:
@@ -169,7 +169,7 @@ class Transport:
                 await channel.connected()
         except TimeoutError:
             channel.close()
-            raise RpcError(Status.UNAVAILABLE, f"{address} takes no connection") from None
+            raise RpcError(Status.UNAVAILABLE, f"timed out connecting to {address}") from None
         except BaseException:
             channel.close()
             raise
@@ -184,39 +184,44 @@ class Transport:
 
     async def _address(self, target: int) -> str:
         address = None
-        with contextlib.suppress(TimeoutError, RpcError):  # whoever knows addresses may itself be away
+        with contextlib.suppress(TimeoutError, RpcError):  # the resolver may itself be unavailable
             async with asyncio.timeout(self._options.connect_s):
                 address = await self._resolve(target)
         if address is None:
             address = self._addresses.get(target)
         if address is None:
-            raise RpcError(Status.UNAVAILABLE, f"nobody knows the address of member {target}")
+            raise RpcError(Status.UNAVAILABLE, f"the address of member {target} is unknown")
         self._addresses[target] = address
         return address
 
     # Receiving
 
     def receiver(self, deliver: Deliver) -> Callable[[], PeerReceiver]:
-        """Makes this end of each stream from another member. `deliver` gets each envelope, and may raise
-        `MalformedRecord`, which ends the stream."""
+        """Return a protocol factory for incoming Raft streams.
+
+        `deliver` is called with each envelope. If it raises `MalformedRecord`, the stream is closed.
+        """
         return lambda: PeerReceiver(self._on_hello, deliver)
 
     def _on_hello(self, packed: bytes) -> None:
         try:
             hello = drillpb.PeerHello.FromString(packed)
         except DecodeError as error:
-            raise MalformedRecord("a stream begins with its sender and its receiver") from error
+            raise MalformedRecord("the first frame of a stream must identify its sender and its receiver") from error
         self._check_addressee(hello)
         self.retry_now(hello.sender)
 
     def handlers(self, snapshot: TakeSnapshot) -> Handlers:
-        """`snapshot` gets the envelope and the data of one snapshot, and returns when it has taken it in; if the stream
-        breaks off it is cancelled or the data raises RpcError."""
+        """Return the gRPC handlers that receive snapshots.
+
+        `snapshot` is called with each snapshot's envelope and data iterator, and returns once it has consumed the
+        data. If the stream is interrupted, the callback is cancelled or the iterator raises RpcError.
+        """
 
         async def take_snapshot(stream: InSnapshot) -> None:
             first = await stream.recv()
             if first is None or not first.envelope:
-                raise RpcError(Status.INVALID_ARGUMENT, "a snapshot begins with its envelope")
+                raise RpcError(Status.INVALID_ARGUMENT, "a snapshot must begin with its envelope")
             self._check_addressee(first.hello)
             if self._receiving >= self._options.snapshots:
                 raise RpcError(Status.RESOURCE_EXHAUSTED, f"{self._receiving} snapshots are already being received")
@@ -233,7 +238,7 @@ class Transport:
 
     def _check_addressee(self, hello: drillpb.PeerHello) -> None:
         if self._member_id == 0:
-            raise RpcError(Status.UNAVAILABLE, "this member does not know yet who it is")
+            raise RpcError(Status.UNAVAILABLE, "this member has no id yet")
         if hello.cluster_id == self._cluster_id and hello.to == self._member_id:
             return
         reason = (
@@ -244,12 +249,12 @@ class Transport:
         raise RpcError(Status.FAILED_PRECONDITION, reason)
 
     def retry_now(self, member: int) -> None:
-        """The member has given a sign of life: a connection to it need not be waited for."""
+        """Skip the reconnect backoff for a member that is known to be up."""
         route = self._routes.get(member)
         if route is not None:
             route.retry_now()
 
-    # What a route needs
+    # Methods used by `_Route`
 
     @property
     def options(self) -> TransportOptions:
@@ -271,7 +276,7 @@ class Transport:
                     lambda: PeerSender(hello, on_room, on_answer), host, port, ssl=tls.client_context(address, tls.GRPC)
                 )
         except TimeoutError:
-            raise RpcError(Status.UNAVAILABLE, f"{address} takes no connection") from None
+            raise RpcError(Status.UNAVAILABLE, f"timed out connecting to {address}") from None
         except OSError as error:
             raise RpcError(Status.UNAVAILABLE, f"{address}: {error.strerror or error}") from error
         sender.keep_alive(self._options.keepalive_s)
@@ -286,18 +291,18 @@ class Transport:
 
 
 class _Route:
-    """The queue and the stream to one member."""
+    """The outgoing queue and connection for one member."""
 
     def __init__(self, transport: Transport, target: int) -> None:
         self._transport = transport
         self._options = transport.options
         self._target = target
         self._loop = asyncio.get_running_loop()
-        self._queue: deque[tuple[bytes, float]] = deque()  # packed envelope, when it came
+        self._queue: deque[tuple[bytes, float]] = deque()  # (serialised envelope, enqueue time)
         self._queued_bytes = 0
         self._is_overflowing = False
         self._sender: PeerSender | None = None
-        self._wake = asyncio.Event()  # a connection is needed
+        self._wake = asyncio.Event()  # set when a connection is needed
         self._retry_now = asyncio.Event()
         self.task = self._loop.create_task(self._run())
         self.task.add_done_callback(self._raise_alarm)
@@ -307,13 +312,13 @@ class _Route:
         if self._queued_bytes >= options.queue_bytes or len(self._queue) >= options.queue_envelopes:
             if not self._is_overflowing:
                 self._is_overflowing = True
-                # Not from within: Raft is in the middle of its own messages.
+                # Defer the report, because Raft is still sending its messages and must not be re-entered.
                 self._loop.call_soon(self._transport.report_unreachable, self._target)
             return False
         if self._sender is None:
             self._wake.set()
         elif not self._queue:
-            self._loop.call_soon(self._flush)  # with what else this turn of the loop sends
+            self._loop.call_soon(self._flush)  # batch everything sent in this loop iteration
         self._queue.append((packed, self._loop.time()))
         self._queued_bytes += len(packed)
         return True
@@ -330,7 +335,7 @@ class _Route:
         while True:
             await self._wake.wait()
             began = self._loop.time()
-            self._retry_now.clear()  # one that comes during the attempt counts: that may have been too early
+            self._retry_now.clear()  # clear first, so that a retry requested during the attempt is not lost
             attempt = PeerAttempt(self._target)
             try:
                 await self._stream(attempt)
@@ -339,7 +344,7 @@ class _Route:
                 (observer.lost if attempt.is_answered else observer.failed)(attempt, str(error))
             self._transport.report_unreachable(self._target)
             if self._loop.time() - began > options.longest_pause_s:
-                pause_s = options.shortest_pause_s  # it had lasted
+                pause_s = options.shortest_pause_s  # the stream stayed up for a while, so reset the backoff
                 self._retry_now.clear()
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(pause_s):
@@ -348,7 +353,7 @@ class _Route:
             self._drop_stale()
 
     async def _stream(self, attempt: PeerAttempt) -> None:
-        """One stream, from its connection to its end, which is always a failure."""
+        """Connect and send queued envelopes until the connection is lost. Always ends by raising RpcError."""
         sender = self._sender = await self._transport.open_stream(attempt, self._flush)
         try:
             attempt.queued = len(self._queue)
@@ -384,16 +389,19 @@ class _Route:
             self._wake.clear()
 
     def _raise_alarm(self, task: asyncio.Task[None]) -> None:
-        """A resolver that breaks its promise must not end in a member that is silent to one other."""
+        """Pass an unexpected exception, for example from the resolver, to the loop's exception handler.
+
+        Otherwise this member would silently stop sending to one peer.
+        """
         if not task.cancelled() and (error := task.exception()) is not None:
-            message = f"the raft stream to member {self._target} is given up"
+            message = f"the raft stream to member {self._target} failed permanently"
             self._loop.call_exception_handler({"message": message, "exception": error, "task": task})
 
 
 def _host_and_port(member: int, address: str) -> tuple[str, int]:
     host, _, port = address.rpartition(":")
     if not host or not port.isdecimal():
-        raise RpcError(Status.UNAVAILABLE, f"the address of member {member} is no host:port: {address!r}")
+        raise RpcError(Status.UNAVAILABLE, f"the address of member {member} is not host:port: {address!r}")
     return host.strip("[]"), int(port)
 
 
@@ -403,7 +411,7 @@ async def _data_of(stream: InSnapshot, silence_s: float) -> AsyncIterator[bytes]
             async with asyncio.timeout(silence_s):
                 chunk = await stream.recv()
         except TimeoutError:
-            raise RpcError(Status.ABORTED, f"nothing more of the snapshot came within {silence_s} s") from None
+            raise RpcError(Status.ABORTED, f"received no snapshot data for {silence_s} s") from None
         if chunk is None:
             return
         yield chunk.data

@@ -1,9 +1,7 @@
-"""Raft's plain values as bytes: drillpb messages on the disk, and MessagePack between members.
+"""Serialisation of Raft types: protobuf (drillpb) on disk, and MessagePack between members.
 
-msgspec packs and checks a whole message in one call, where protobuf needs a call for each field.
-
-Rules: what was packed is unpacked to an equal value. Bytes that cannot be one are refused with `MalformedRecord`,
-never guessed at. What it does not do: it knows no files, no streams and no regions.
+MessagePack is used on the network because msgspec encodes or validates a whole message in one call, whereas protobuf
+needs a call per field. Every value round-trips unchanged, and invalid input raises `MalformedRecord`.
 """
 
 from __future__ import annotations
@@ -30,13 +28,13 @@ _MESSAGES = msgspec.msgpack.Decoder(Message)
 
 
 class MalformedRecord(ValueError):
-    """Bytes from a disk or a peer that are not what they should be."""
+    """Raised when data from disk or from a peer cannot be decoded."""
 
 
 def pack_entry(entry: LogEntry) -> drillpb.Entry:
     packed = drillpb.Entry(term=entry.term, index=entry.index, data=entry.data)
     if entry.change is not None:
-        packed.change.SetInParent()  # a change that leaves the joint configuration is present and empty
+        packed.change.SetInParent()  # an empty change means "leave the joint configuration", so mark it present
         for change in entry.change.changes:
             packed.change.changes.add(kind=change.kind, node=change.node)
     return packed
@@ -121,4 +119,4 @@ def _kind_of_change(number: int) -> ChangeKind:
     try:
         return ChangeKind(number)
     except ValueError as error:
-        raise MalformedRecord(f"no membership change has kind {number}") from error
+        raise MalformedRecord(f"unknown membership change kind {number}") from error

@@ -1,8 +1,10 @@
-"""A relay at the advertised ports of a real server, with the link rules of an emulated member (`links`).
+"""A TCP proxy that applies the emulator's network fault rules (see `links`) to a real server.
 
-The server listens on the same ports at another loopback address. Bytes pass unchanged, so TLS works. A port is open
-only while the server's is. Rules come over a Unix socket: a line of JSON, null to change nothing, answered with the
-state.
+The relay listens on the server's advertised ports, and the server listens on the same ports at another loopback
+address. Data is forwarded unchanged, so TLS works. The relay only listens on a port while the server does.
+
+Rules are set over a Unix socket. A request is one line of JSON, or `null` to change nothing. The response is the
+current state.
 """
 
 from __future__ import annotations
@@ -30,13 +32,13 @@ Address = tuple[str, int]
 
 
 class _End(asyncio.Protocol):
-    """One of the two connections of a call. What it receives is written to the other."""
+    """One side of a proxied connection. Forwards everything that it receives to the other side."""
 
     transport: asyncio.Transport
     other: _End
 
     def __init__(self, links: Links | None = None) -> None:
-        """`links` are for the connection that somebody made to the relay."""
+        """Pass `links` only for the client-facing side, where the fault rules are applied."""
         self._links = links
         self.has_eof = False
 
@@ -54,7 +56,7 @@ class _End(asyncio.Protocol):
         if self.other.has_eof or self.other.transport.is_closing():
             self.transport.close()
         else:
-            with contextlib.suppress(OSError):  # it was reset
+            with contextlib.suppress(OSError):  # the connection was reset
                 self.other.transport.write_eof()
         return True
 
@@ -91,7 +93,8 @@ async def _pass_on(links: Links, accepted: socket.socket, server: Address) -> No
     outer, inner = _End(links), _End()
     outer.other, inner.other = inner, outer
     begin = asyncio.get_running_loop().connect_accepted_socket
-    await asyncio.gather(begin(lambda: outer, accepted), begin(lambda: inner, made))  # both before the first bytes
+    # Set up both sides together, so that both are ready before any data arrives.
+    await asyncio.gather(begin(lambda: outer, accepted), begin(lambda: inner, made))
 
 
 async def _listen(links: Links, advertised: Address, server: Address) -> None:
@@ -99,14 +102,14 @@ async def _listen(links: Links, advertised: Address, server: Address) -> None:
         await asyncio.sleep(POLL_S)
     trial.close()
     listener = socket.create_server(advertised, family=_family(advertised[0]), backlog=1024)
-    listener.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)  # connections inherit it
+    listener.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)  # accepted sockets inherit this option
     listener.setblocking(False)
     async with asyncio.TaskGroup() as calls:
         while True:
             try:
                 accepted, _ = await asyncio.get_running_loop().sock_accept(listener)
                 calls.create_task(_pass_on(links, accepted, server))
-            except OSError:  # too many open files, or the caller gave up
+            except OSError:  # too many open files, or the client disconnected
                 await asyncio.sleep(POLL_S)
 
 
@@ -122,7 +125,7 @@ async def _answer(links: Links, reader: asyncio.StreamReader, writer: asyncio.St
 
 async def _serve(control: Path, host: str, inner_host: str, ports: Sequence[int], lifeline: int) -> None:
     def end() -> None:
-        """At once: the ports have to be free when the server has ended."""
+        """Exit immediately, so that the ports are free as soon as the server has exited."""
         control.unlink(missing_ok=True)
         os._exit(0)
 
@@ -133,6 +136,6 @@ async def _serve(control: Path, host: str, inner_host: str, ports: Sequence[int]
 
 
 def run(control: Path, host: str, inner_host: str, ports: Sequence[int], lifeline: int) -> None:
-    """Until `lifeline`, a pipe, comes to its end."""
+    """Run the relay until the `lifeline` pipe reaches EOF."""
     raise_open_files_limit()
     asyncio.run(_serve(control, host, inner_host, ports, lifeline))

@@ -1,21 +1,20 @@
-"""Scans RocksDB's logs for what RocksDB does not get over, or does not see.
+"""Read-only checks for corruption in RocksDB's log files that RocksDB itself would hang on or overlook.
 
-The write-ahead log and the MANIFEST are records in blocks of 32 KiB, each record behind a header of seven bytes: a
-checksum, the length, the type. Garbage where a header should be is skipped by RocksDB up to the next block, unless its
-type happens to be that of a *recyclable* record: then its reader reads the same place for ever, with Python's lock
-in its hand (facebook/rocksdb issues 11968 and 13333; seen with 9.8.4). We never switch recycling on, so such a type is
-damage.
+The write-ahead log (WAL) and the MANIFEST consist of records in 32 KiB blocks. Each record has a seven-byte header
+with a checksum, a length and a type. Three kinds of damage are detected:
 
-A header of zeros is padding to RocksDB: it says nothing and goes on with the next block. After a power cut it may be a
-page that never arrived, and what stands behind that hole would come back without what stood in it. Our logs are never
-padded, so in a write-ahead log it is where the log ends.
+- A corrupt header whose type happens to be *recyclable*. RocksDB normally skips from a corrupt header to the next
+  block, but on this type it loops forever while holding the GIL (facebook/rocksdb issues 11968 and 13333; seen with
+  9.8.4). The emulator never enables log recycling, so this type always indicates corruption.
+- An all-zero header. RocksDB treats it as padding and silently continues with the next block. After a power loss it
+  may be a page that was never written, and later writes would be recovered without the earlier ones. The emulator's
+  logs are never padded this way, so such a header marks the end of a WAL.
+- A MANIFEST record with a bad checksum. RocksDB treats it as a torn final write and opens an earlier state of the
+  database. That loses committed SST files whose WALs have already been deleted. To detect this, compare
+  `intact_length` with the MANIFEST's length at its last fsync.
 
-A record of the MANIFEST that does not check out, RocksDB takes for the torn end of what it was writing, and opens the
-database as it was before: tables that it had promised are gone, and the logs that they were made of are too. Whoever
-knows how long the MANIFEST was when it was last synced asks `intact_length`.
-
-Rules: the search for headers follows every one that RocksDB may come upon, and more, because it computes no checksums.
-It finds no other damage; that is RocksDB's. What this does not do: it changes nothing.
+The header scan does not verify checksums, so it visits every header that RocksDB might read, and possibly more. All
+other corruption is left for RocksDB to detect.
 """
 
 from __future__ import annotations
@@ -31,26 +30,26 @@ _RECYCLABLE = frozenset((5, 6, 7, 8, 11, 131))
 
 
 def find_conflict(log: Path) -> int | None:
-    """Where in the file the first header is that would catch RocksDB; None if it can be read."""
+    """Return the offset of the first header that would make RocksDB hang, or None if there is none."""
     return _find(log, lambda length, kind: kind in _RECYCLABLE)
 
 
 def find_end(log: Path) -> int | None:
-    """Where a write-ahead log ends before its file does: at a snare or at a hole; None if there is neither."""
+    """Return the offset at which to truncate a WAL (its first recyclable or all-zero header), or None."""
     return _find(log, lambda length, kind: kind in _RECYCLABLE or (kind == 0 and length == 0))
 
 
 def intact_length(log: Path) -> int:
-    """Up to where every record of the file checks out."""
+    """Return the length of the longest prefix of the file that contains only valid records."""
     content = log.read_bytes()
     place = 0
     while place + _HEADER.size <= len(content):
         left = _BLOCK - place % _BLOCK
         if left < _HEADER.size:
-            place += left  # too little for a header: the rest of the block is padding
+            place += left  # no room for a header, so the rest of the block is padding
             continue
         masked, length, kind = _HEADER.unpack_from(content, place)
-        body = content[place + 6 : place + _HEADER.size + length]  # the type is part of what is summed
+        body = content[place + 6 : place + _HEADER.size + length]  # the checksum also covers the type byte
         if kind not in _WHOLE_OR_PART or _HEADER.size + length > left or len(body) != length + 1:
             return place
         if _masked(_crc32c(body)) != masked:
@@ -60,7 +59,7 @@ def intact_length(log: Path) -> int:
 
 
 def _masked(crc: int) -> int:
-    """As RocksDB keeps a CRC, so that the CRC of what holds CRCs is sound."""
+    """Mask a CRC as RocksDB does before storing it, which keeps checksums reliable on data that contains CRCs."""
     return ((crc >> 15 | crc << 17) + 0xA282EAD8) & 0xFFFFFFFF
 
 
@@ -97,5 +96,5 @@ def _find_in_block(block: bytes, is_wanted: Callable[[int, int], bool]) -> int |
         _, length, kind = _HEADER.unpack_from(block, place)
         if is_wanted(length, kind):
             return place
-        place += _HEADER.size + length  # beyond the block if it is garbage: then RocksDB drops the rest of the block
+        place += _HEADER.size + length  # a corrupt length may overshoot the block; RocksDB then skips the rest too
     return None

@@ -1,7 +1,7 @@
-"""Which signals end a member, and which it survives: as the real servers.
+"""How emulated members respond to signals, matching the real servers.
 
-PD is a Go program: the signals that it does not wait for do nothing. A TiKV that gets such a signal dies of it. SIGUSR1
-makes a TiKV write its metrics to its log.
+PD, as a Go program, ignores the signals that it does not handle, whereas the same signals kill TiKV. SIGUSR1 makes
+TiKV write its metrics to its log.
 """
 
 from __future__ import annotations
@@ -13,14 +13,14 @@ from msgspec import Struct
 
 
 class SignalRules(Struct, frozen=True):
-    """`ends` are a clean end with this exit code, `survived` do nothing."""
+    """A server's signal handling: `ends` maps shutdown signals to exit codes, and `survived` lists ignored signals."""
 
     ends: Mapping[signal.Signals, int]
     survived: tuple[int, ...] = ()
 
 
 def _there_are(*names: str) -> tuple[int, ...]:
-    """Those of the signals that this system has."""
+    """Return the named signals, skipping any that this platform does not have."""
     return tuple(getattr(signal, name) for name in names if hasattr(signal, name))
 
 

@@ -1,7 +1,7 @@
-"""A slow disk: each sync of the member's storage takes longer. The delay is set over HTTP (PUT `controls.SYNCS`).
+"""Slow disk fault: adds a delay to each fsync. The delay is set over HTTP (PUT `controls.SYNCS`).
 
-Rules: the delay ends by itself after its time to live, so that nothing stays behind if whoever set it is gone. A new
-delay is measured with one sync, because a member without writes makes none.
+The delay expires after its TTL, so the fault is cleaned up even if the injecting process dies. Setting a new delay
+triggers one fsync to measure its effect, because an idle member would not sync at all.
 """
 
 from __future__ import annotations
@@ -20,9 +20,9 @@ MAX_TTL_S = 3600.0
 
 
 class Delay(Struct, frozen=True, forbid_unknown_fields=True):
-    delay_ms: float  # 0: no delay any more
+    delay_ms: float  # 0 clears the delay
     ttl_s: float = 0.0
-    not_after: float = math.inf  # seconds since the epoch: a member that was paused may read old requests first
+    not_after: float = math.inf  # Unix time at which this request expires; a paused member may read it late
 
     def __post_init__(self) -> None:
         if not 0 <= self.delay_ms < math.inf:
@@ -43,12 +43,12 @@ class _TimedSync:
 
     @property
     def took_ms(self) -> float:
-        """So far, while it has not ended."""
+        """The duration of the sync, or the time elapsed so far if it is still running."""
         return ((self._ended or environment.monotonic()) - self._began) * 1000
 
 
 class SlowSyncs:
-    """The delay of one member."""
+    """Controls the fsync delay of one member."""
 
     def __init__(self, storage: Storage) -> None:
         self._storage = storage
@@ -57,7 +57,7 @@ class SlowSyncs:
         self._timer: asyncio.TimerHandle | None = None
 
     def delay(self, delay: Delay) -> None:
-        """In the place of the delay before."""
+        """Replace the current delay and restart its TTL."""
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
@@ -69,13 +69,13 @@ class SlowSyncs:
             self._timed = _TimedSync(self._storage) if delay.delay_ms else None
 
     async def answer(self, request: HttpRequest) -> HttpResponse:
-        """A PUT sets the delay; the answer is the state then."""
+        """Set the delay on PUT, and respond with the configured and measured delay."""
         if request.method == "PUT":
             try:
                 delay = convert(parse_json(request.body, "the body", endless=True), Delay)
             except (ValueError, ValidationError) as error:
                 return error_response(str(error), 400)
             if environment.now() > delay.not_after:
-                return error_response("this delay came too late", 409)
+                return error_response("the request has expired: not_after is in the past", 409)
             self.delay(delay)
         return json_response({"delay_ms": self._delay_ms, "measured_ms": self._timed.took_ms if self._timed else 0.0})

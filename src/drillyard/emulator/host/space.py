@@ -1,9 +1,9 @@
-"""A disk that is nearly full, for a store: a limit on what its files may use, below what the disk has.
+"""Full disk fault: limits the disk space that a store's files may use.
 
-A test rig sets the limit over HTTP (PUT `controls.SPACE` at the status port). The disk keeps its size, as it does
-when somebody else's files fill it; what the store writes from then on uses up the rest.
+The fault injector sets the limit over HTTP (PUT `controls.SPACE` on the status port). The reported capacity stays the
+same, as if another program's files had filled the disk, and the store's own writes use up the remaining space.
 
-Rules: the limit ends by itself after its time to live, so that nothing stays behind if whoever set it is gone.
+The limit expires after its TTL, so the fault is cleaned up even if the injecting process dies.
 """
 
 from __future__ import annotations
@@ -22,9 +22,9 @@ MAX_TTL_S = 3600.0
 
 
 class Limit(Struct, frozen=True, forbid_unknown_fields=True):
-    limit_bytes: int | None  # None: no limit any more
+    limit_bytes: int | None  # None clears the limit
     ttl_s: float = 0.0
-    not_after: float = math.inf  # seconds since the epoch: a member that was paused may read old requests first
+    not_after: float = math.inf  # Unix time at which this request expires; a paused member may read it late
 
     def __post_init__(self) -> None:
         if self.limit_bytes is None:
@@ -36,14 +36,14 @@ class Limit(Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class Space:
-    """The limit of one store."""
+    """Controls the disk space limit of one store."""
 
     def __init__(self, storage: Storage) -> None:
         self._storage = storage
         self._timer: asyncio.TimerHandle | None = None
 
     def limit(self, limit: Limit) -> None:
-        """In the place of the limit before."""
+        """Replace the current limit and restart its TTL."""
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
@@ -52,14 +52,14 @@ class Space:
             self._timer = asyncio.get_running_loop().call_later(limit.ttl_s, self.limit, Limit(None))
 
     async def answer(self, request: HttpRequest) -> HttpResponse:
-        """A PUT sets the limit; what is answered is how things are then."""
+        """Set the limit on PUT, and respond with the current limit and disk usage."""
         if request.method == "PUT":
             try:
                 limit = convert(parse_json(request.body, "the body", endless=True), Limit)
             except (ValueError, ValidationError) as error:
                 return error_response(str(error), 400)
             if environment.now() > limit.not_after:
-                return error_response("this limit came too late", 409)
+                return error_response("the request has expired: not_after is in the past", 409)
             self.limit(limit)
         storage = self._storage
         used, available = storage.used_bytes, storage.available

@@ -1,26 +1,26 @@
-"""One member's durable storage: a RocksDB, opened by one process at a time, with group commit.
+"""A member's durable storage: a RocksDB database with group commit, opened by one process at a time.
 
-Rules
-- Nothing is acknowledged before it is durable. Batches are written unsynced on the loop; one syncer thread makes them
-  durable, and the `when_durable` callbacks run on the loop afterwards, in the order in which they were asked for.
-  What nobody waits for is written lazily: it is never synced for its own sake, but with the next batch that is.
-- An fsync that failed is never tried again: the kernel may have dropped the very pages it could not write. Any error
-  of the storage ends it: `on_failure` gets the named cause, and from then on every call raises.
-- Keys that begin with 0x01 belong to this module (Raft logs); all others belong to its caller.
-- Reads go through bare iterators whose status is asked for at the end (`cursors`): rocksdict's `items()` stops at a
-  damaged block as if the data ended there.
-- One thread (the loop's) writes. A `StorageSnapshot` may be read on another.
+- No write is acknowledged before it is durable. The event loop writes batches without syncing, and a syncer thread
+  fsyncs them. The `when_durable` callbacks then run on the loop in the order in which they were registered. A lazy
+  write never triggers an fsync, and becomes durable with the next one.
+- A failed fsync is never retried, because the kernel may have dropped the pages that it could not write. Any storage
+  error is fatal: `on_failure` is called with the cause, and all later calls raise.
+- Keys that start with 0x01 are reserved for Raft logs. All other keys belong to the caller.
+- Scans use raw iterators and check their status at the end (see `cursors`), because rocksdict's `items()` silently
+  stops at a corrupt block.
+- Only the event loop's thread writes. Other threads may read a `StorageSnapshot`.
 
-Write-ahead log: RocksDB replays it up to the first record that does not check out, and says nothing about the rest.
-After a power cut that is right for the unsynced tail and wrong for anything before it. So the sequence number of the
-last sync is noted in a small file, soon after it (and that file is not synced itself: an old number only makes the
-check weaker), and a database that comes back with less than that is refused as corrupted.
+RocksDB replays its write-ahead log (WAL) up to the first invalid record and silently discards the rest. After a power
+loss that is correct for the unsynced tail, but earlier damage would lose acknowledged writes. The last synced
+sequence number is therefore saved to a small file shortly after each sync, and a database that recovers less is
+rejected as corrupted. That file is not fsynced, since a stale number only weakens the check.
 
-Full disk: RocksDB cannot go on after a failed write, and cannot even open without room for its own files. So a
-reserve file is kept, and released only when there is too little room to open; `is_almost_full` warns the member early
-enough to refuse writes by name.
+On a full disk, RocksDB cannot continue after a failed write, and it needs free space even to open. The storage
+therefore keeps a reserve file, which it deletes only if there is too little space to open. `is_almost_full` warns the
+member early enough to reject writes with a proper error.
 
-What it does not do: it knows no regions, no Raft rules (`RaftLog` only stores what a `Ready` says) and no network.
+This module knows nothing about regions, the network or the Raft algorithm. `RaftLog` only persists the contents of a
+`Ready`.
 """
 
 from __future__ import annotations
@@ -69,16 +69,16 @@ __all__ = [
     "TooManyMarks",
 ]
 
-SLOW_SYNC_S = 1.0  # etcd complains of its own syncs from here on
+SLOW_SYNC_S = 1.0  # the threshold at which etcd warns about a slow fsync
 _DATABASE = "db"
-_SNAPSHOTS = "snap"  # a real TiKV counts all files there against its capacity
+_SNAPSHOTS = "snap"  # real TiKV counts all files in this directory against its capacity
 _MIB = 1 << 20
 _FEW_MARKS = 64
-_MOST_MARKS = 16_384  # deletion marks in a row that a reader on the loop steps over: 2 to 6 ms
-_MOST_MARKS_BACK = 4_096  # backwards each costs four times as much
-_SPACE_AGE_S = 0.05  # how old an answer about free space may be
-_NOTE_AGE_S = 0.1  # how old the note of the last sync may be
-_TABLES_S = 1.0  # after a sync RocksDB may go on to write tables out, each time for less than this
+_MOST_MARKS = 16_384  # consecutive tombstones that a scan on the event loop may skip (takes 2 to 6 ms)
+_MOST_MARKS_BACK = 4_096  # skipping a tombstone costs four times as much in a reverse scan
+_SPACE_AGE_S = 0.05  # how long the amount of free space is cached
+_NOTE_AGE_S = 0.1  # how often the last synced sequence number is saved
+_TABLES_S = 1.0  # interval for polling the MANIFEST after a sync, longer than RocksDB takes to write an SST file
 
 Order = tuple[int, list[Callable[[], None]]]
 Value = TypeVar("Value")
@@ -87,16 +87,17 @@ Value = TypeVar("Value")
 class StorageOptions(Struct, frozen=True):
     memtable_bytes: int = 8 * _MIB
     cache_bytes: int = 4 * _MIB
-    reserve_bytes: int = 32 * _MIB  # enough for RocksDB to write out every memtable's log when it opens
-    low_water_bytes: int = 64 * _MIB  # below this much free space `is_almost_full` holds
-    capacity_bytes: int = 0  # the most that may be used; 0: the whole disk
-    has_statistics: bool = False  # RocksDB counts what it does; half a MiB
-    on_synced: Callable[[Mapping[str, int]], None] | None = None  # called, on the syncer thread, after each sync and
-    # before anything is acknowledged: the bytes of each write-ahead log file that are durable at least
+    reserve_bytes: int = 32 * _MIB  # enough for RocksDB to flush the WAL of every memtable when it opens
+    low_water_bytes: int = 64 * _MIB  # `is_almost_full` is true when free space drops below this
+    capacity_bytes: int = 0  # maximum disk usage; 0 means the whole disk
+    has_statistics: bool = False  # enable RocksDB statistics, which use half a MiB of memory
+    # Called on the syncer thread after each sync, before any write is acknowledged. The argument maps each WAL file
+    # name to the number of bytes that are known to be durable.
+    on_synced: Callable[[Mapping[str, int]], None] | None = None
 
 
 class LoadedLog(Struct, frozen=True):
-    """The part of a group's log that `Restored` needs."""
+    """A Raft group's persisted log and hard state, used to build a `Restored`."""
 
     hard_state: HardState
     entries: tuple[LogEntry, ...]
@@ -105,7 +106,7 @@ class LoadedLog(Struct, frozen=True):
 
 
 class Batch:
-    """Writes that take effect together or not at all. It can be written once."""
+    """A group of writes that is applied atomically. A batch can only be written once."""
 
     __slots__ = ("delete", "put", "raw")
 
@@ -115,7 +116,7 @@ class Batch:
         self.delete: Callable[[bytes], None] = self.raw.delete
 
     def delete_range(self, start: bytes, end: bytes) -> None:
-        """Deletes start <= key < end. Cheap to write, dear to read around: not for what is deleted all the time."""
+        """Delete the keys in [start, end). Range tombstones slow down reads, so avoid this for frequent deletes."""
         if start < end:
             self.raw.delete_range(start, end)
 
@@ -124,18 +125,18 @@ class Batch:
 
 
 class Storage:
-    """The open storage. Made by `open`; used on one loop; closed once."""
+    """An open database. Create it with `open`, use it from a single event loop, and close it when done."""
 
     def __init__(self, directory: DataDirectory, database: Any, own: Any, cache: Any, options: StorageOptions) -> None:
-        self.on_write: Callable[[int], None] | None = None  # with the bytes of each batch
+        self.on_write: Callable[[int], None] | None = None  # called with the size of each batch in bytes
         self.on_failure: Callable[[Exception], None] = _ignore
-        self.on_sync: Callable[[float], None] = _ignore  # on the loop, with the seconds it took
+        self.on_sync: Callable[[float], None] = _ignore  # called on the loop with each sync's duration in seconds
         self.on_slow_sync: Callable[[float], None] = _ignore
         self.reserve_released = directory.reserve_released
-        self.found_format = directory.found_format  # older than the present one if the directory was just upgraded
+        self.found_format = directory.found_format  # the on-disk format before any upgrade
         self._directory = directory
         self._database = database
-        self._own = own  # RocksDB's options, which have its statistics
+        self._own = own  # RocksDB's options object, which holds the statistics
         self._cache = cache
         self._cache_bytes = options.cache_bytes
         self._options = options
@@ -144,32 +145,33 @@ class Storage:
         self._home = threading.get_ident()
         self._loop: asyncio.AbstractEventLoop | None = None
         self._manifest: Path | None = None
-        self._manifest_length = 0  # that is noted
-        self.changes = 0  # how often something was written
-        self._written = 0  # batches that somebody waits for
+        self._manifest_length = 0  # the MANIFEST length last recorded as durable
+        self.changes = 0  # number of batches written
+        self._written = 0  # number of non-lazy batches written
         self._durable = 0
         self._waiting: list[Callable[[], None]] = []
         self._futures: dict[asyncio.Future[None], None] = {}
-        self._is_syncing = False  # from the hand-over to the syncer until its report has been taken on the loop
-        self._sync_began: float | None = None  # of the sync that the syncer is at
-        self._delay: tuple[float, threading.Event] | None = None  # of each sync: seconds, and what ends it early
+        self._is_syncing = False  # true from submitting a sync until the loop has handled its completion
+        self._sync_began: float | None = None  # start time of the sync in progress
+        # Injected sync delay: (seconds, event that interrupts the wait).
+        self._delay: tuple[float, threading.Event] | None = None
         self._orders: SimpleQueue[Order | None] = SimpleQueue()
-        self._synced = 0  # RocksDB's sequence number that the last sync made durable,
-        self._noted = 0  # and the one that is noted,
-        self._noted_at = 0.0  # and when that was
-        self._available = (0, 0.0)  # bytes, and when they were asked for
+        self._synced = 0  # RocksDB sequence number that the last sync made durable
+        self._noted = 0  # the value of `_synced` last saved to the data directory
+        self._noted_at = 0.0  # when `_noted` was saved
+        self._available = (0, 0.0)  # cached (free bytes, time of measurement)
         self._limit_bytes: int | None = None
-        self._cursor: Cursor | None = None  # for all scans between two writes
-        self._patience = 1  # how many times more marks readers step over than they should have to
+        self._cursor: Cursor | None = None  # reused by all scans until the next write
+        self._patience = 1  # multiplier for the tombstone limit, raised when compaction does not help
         self._clearing: asyncio.Task[None] | None = None
         self._compactor: ThreadPoolExecutor | None = None
         self._start_syncer()
 
     @classmethod
     def open(cls, path: Path | str, kind: Kind, options: StorageOptions = StorageOptions()) -> Self:
-        """Opens the directory, or raises StorageRefused and leaves it as it was."""
+        """Open the storage at `path`, or raise `StorageRefused` and leave the directory unchanged."""
         directory = DataDirectory(Path(path))
-        directory.claim(kind, 2 * options.memtable_bytes)  # opening writes the log out as tables
+        directory.claim(kind, 2 * options.memtable_bytes)  # opening needs space to flush the WAL to SST files
         try:
             _check_manifest(directory)
             cache = rocksdict.Cache(options.cache_bytes)
@@ -227,9 +229,9 @@ class Storage:
         keys_only: bool = False,
         may_stop: bool = False,
     ) -> list[Pair]:
-        """Up to `limit` pairs with start <= key < end (None: no end), from the end backwards if `reverse`.
+        """Return up to `limit` pairs in [start, end), descending if `reverse`. An `end` of None is unbounded.
 
-        `may_stop`: raises `TooManyMarks` instead of holding the loop where very many keys were deleted.
+        With `may_stop`, raise `TooManyMarks` instead of blocking the event loop on a long run of tombstones.
         """
         self._ensure_alive()
         wanted = Range(start, end, limit, reverse)
@@ -239,7 +241,7 @@ class Storage:
             try:
                 return self._cursor.read(wanted, keys_only=keys_only)
             except TooManyMarks:
-                # They may lie behind the range. A cursor that ends with it does not meet those, but costs more to make.
+                # The tombstones may lie after the range. A bounded cursor avoids them, but costs more to create.
                 cursor = Cursor(self._database, end, self._most_marks(reverse) if may_stop else 0)
                 return cursor.read(wanted, keys_only=keys_only)
         except TooManyMarks:
@@ -248,7 +250,7 @@ class Storage:
             self._give_up(error)
 
     def view(self, end: bytes | None = None, *, reverse: bool = False, may_stop: bool = False) -> StorageSnapshot:
-        """A snapshot for reads of ranges that end at or before `end`; `may_stop` as for `scan`."""
+        """Return a snapshot for reading keys below `end`. See `scan` for `may_stop`."""
         self._ensure_alive()
         try:
             return StorageSnapshot(self._database, self._give_up, end, self._most_marks(reverse) if may_stop else 0)
@@ -259,12 +261,12 @@ class Storage:
         return (_MOST_MARKS_BACK if reverse else _MOST_MARKS) * self._patience
 
     async def past_marks(self, read: Callable[..., Awaitable[Value]], *arguments: object) -> Value:
-        """The result of `read`, which is called again whenever deletion marks stopped it and are compacted away."""
+        """Return the result of `read`. Whenever it hits too many tombstones, compact that range and retry."""
         while True:
             try:
                 return await read(*arguments)
             except TooManyMarks as marks:
-                if self._clearing is None:  # one range at a time: others may find their marks gone by then, too
+                if self._clearing is None:  # run one compaction at a time, since it may unblock other readers too
                     self._clearing = asyncio.get_running_loop().create_task(self._clear(marks))
                 await asyncio.shield(self._clearing)
 
@@ -272,34 +274,35 @@ class Storage:
         try:
             await self.compact(marks.start, marks.end)
             try:
-                # With the lower limit of backward readers: they read forwards, too.
+                # Check with the stricter limit of reverse scans, because those can also read forwards.
                 with contextlib.closing(self.view(marks.end, reverse=True, may_stop=True)) as view:
                     view.scan(marks.start, marks.end, 1, reverse=marks.reverse)
                 self._patience = 1
-            except TooManyMarks:  # some view still shows what was there: the next try goes further
+            except TooManyMarks:  # an open snapshot pins the tombstones, so raise the limit for the retry
                 self._patience *= 4
         finally:
             self._clearing = None
 
     async def compact(self, start: bytes | None = None, end: bytes | None = None) -> None:
-        """On another thread, without the interpreter's lock."""
+        """Compact a key range on a worker thread, without holding the GIL."""
         self._ensure_alive()
         if self._compactor is None:
             self._compactor = ThreadPoolExecutor(1, "storage-compact")
         options = rocksdict.CompactOptions()
-        # Otherwise a table that holds all of the range is only moved to a lower level, marks and all.
+        # Without this, an SST file that covers the whole range just moves down a level and keeps its tombstones.
         options.set_bottommost_level_compaction(rocksdict.BottommostLevelCompaction.force_optimized())
-        self._cursor = None  # it would keep the old tables on the disk
+        self._cursor = None  # the cached cursor would pin the old SST files
         loop, compact = asyncio.get_running_loop(), self._database.compact_range
         await loop.run_in_executor(self._compactor, compact, start, end, options)
-        self._cursor = None  # it shows the tables from before
+        self._cursor = None  # a cursor created during compaction still reads the old SST files
 
     # Writing
 
     def write(self, batch: Batch, *, lazily: bool = False) -> None:
-        """Writes the batch; it can be read at once, and is durable when a later `when_durable` says so.
+        """Write a batch. It is readable immediately; use `when_durable` to wait until it is persisted.
 
-        `lazily`: nobody is promised it. It is durable at the latest with the next batch that is, for the log is one.
+        With `lazily`, the batch does not trigger an fsync and `when_durable` does not wait for it. All batches share
+        one WAL, so it becomes durable no later than the next non-lazy batch.
         """
         self._ensure_alive()
         if self.on_write is not None:
@@ -314,7 +317,7 @@ class Storage:
             self._written += 1
 
     def when_durable(self, call: Callable[[], None]) -> None:
-        """Runs `call` on the loop once every batch written before this moment is durable; never if that fails."""
+        """Run `call` on the loop once all batches written so far are durable. It never runs if the sync fails."""
         self._ensure_alive()
         loop = self._loop
         if loop is None:
@@ -324,11 +327,11 @@ class Storage:
             return
         self._waiting.append(call)
         if len(self._waiting) == 1 and not self._is_syncing:
-            # Not at once: what else this turn of the loop writes shares the sync.
+            # Defer the sync, so that all writes in this loop iteration share it.
             loop.call_soon(self._hand_over)
 
     async def durable(self) -> None:
-        """Returns when every batch written before is durable; raises StorageFailed if the storage breaks first."""
+        """Wait until all batches written so far are durable. Raises `StorageFailed` if the storage fails first."""
         future: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self._futures[future] = None
         future.add_done_callback(self._futures.pop)
@@ -336,7 +339,7 @@ class Storage:
         await future
 
     def sync(self) -> None:
-        """Makes all batches durable before it returns. It blocks: for the moments before the member serves."""
+        """Block until all batches are durable. Intended for startup, before the member serves requests."""
         self._ensure_alive()
         written = self._written
         try:
@@ -347,18 +350,18 @@ class Storage:
         self._durable = max(self._durable, written)
 
     def delay_syncs(self, delay_s: float) -> None:
-        """Each sync of the syncer takes so much longer from now on. One that waits for an earlier delay goes on."""
+        """Add `delay_s` to every later background sync, and release a sync that is waiting out the old delay."""
         before, self._delay = self._delay, (min(delay_s, threading.TIMEOUT_MAX), threading.Event()) if delay_s else None
         if before is not None:
             before[1].set()
 
     @property
     def syncing_s(self) -> float:
-        """How long the present sync has taken so far; 0 while there is none."""
+        """How long the current sync has been running, or 0 if none is running."""
         began = self._sync_began
         return 0.0 if began is None else environment.monotonic() - began
 
-    # Space
+    # Disk space
 
     @property
     def capacity(self) -> int:
@@ -367,7 +370,7 @@ class Storage:
 
     @property
     def available(self) -> int:
-        """Free space, asked for anew when the last answer is older than an instant."""
+        """Free space in bytes, cached for `_SPACE_AGE_S`."""
         now = environment.monotonic()
         if now - self._available[1] > _SPACE_AGE_S:
             taken = _bytes_in(self._directory.path / _SNAPSHOTS)
@@ -379,7 +382,7 @@ class Storage:
 
     @property
     def limit_bytes(self) -> int | None:
-        """The most that may be used although the disk has more; None: there is no such limit (see `emulator.space`)."""
+        """The disk usage limit set by a full disk fault (see `emulator.host.space`), or None."""
         return self._limit_bytes
 
     @limit_bytes.setter
@@ -399,32 +402,35 @@ class Storage:
         return free_bytes(self._directory.path)
 
     def is_full(self) -> bool:
-        """Whether nothing may be written any more: half of the low water is left."""
+        """True if free space is below half the low-water mark, in which case all writes must be rejected."""
         return self.available < self._options.low_water_bytes // 2
 
     def is_almost_full(self) -> bool:
-        """Whether the member should refuse what makes the data grow."""
+        """True if free space is so low that the member should reject writes that add data."""
         return self.available < self._options.low_water_bytes
 
-    # What RocksDB says of itself
+    # RocksDB statistics and properties
 
     def statistics(self) -> str:
-        """All its counts, a line for each; empty without `has_statistics`."""
+        """Return RocksDB's statistics, one per line, or "" unless `has_statistics` is set."""
         return self._own.get_statistics() or ""
 
     def number(self, name: str) -> int:
-        """A property of RocksDB."""
+        """Return the value of an integer RocksDB property."""
         self._ensure_alive()
         return int(self._database.property_int_value(name) or self._database.property_value(name) or 0)
 
-    # The end
+    # Shutdown and failure handling
 
     @property
     def failure(self) -> StorageFailed | None:
         return self._failure
 
     def close(self) -> None:
-        """Makes everything durable and lets go. Callbacks that wait are not called. After a failure it only lets go."""
+        """Sync and close the database, and unlock the directory.
+
+        Pending `when_durable` callbacks are not called. If the storage has failed, the sync is skipped.
+        """
         if self._closed:
             return
         self._closed = True
@@ -438,7 +444,7 @@ class Storage:
                 self._note()
                 self._database.close()
             else:
-                # Its own last flush cannot succeed either, and says what is already known.
+                # RocksDB's final flush will fail too, with the error that was already reported.
                 with contextlib.suppress(Exception):
                     self._database.close()
         finally:
@@ -454,7 +460,7 @@ class Storage:
         raise self._fail(error) from error
 
     def _fail(self, error: Exception) -> StorageFailed:
-        """On any thread; what follows from it happens on the loop's."""
+        """Mark the storage as failed. Safe to call from any thread; callbacks run on the event loop's thread."""
         if self._failure is None:
             self._failure = failure_of(error, self._directory.path)
             if threading.get_ident() == self._home:
@@ -470,7 +476,8 @@ class Storage:
                 future.set_exception(failure)
         self.on_failure(failure)
 
-    # Group commit. The loop hands all that wait to the syncer, one hand-over at a time; the syncer reports back.
+    # Group commit: the loop submits all waiting callbacks to the syncer thread as one request, and waits for that
+    # request to complete before submitting the next.
 
     def _hand_over(self) -> None:
         if self._is_syncing or not self._waiting or self._failure is not None or self._closed:
@@ -492,8 +499,11 @@ class Storage:
         self._syncer.join()
 
     def _sync_forever(self) -> None:
-        """The loop is notified first, what is noted comes after: each system call of this thread lets go of the
-        interpreter, and may wait for a busy loop until it has it back."""
+        """Run the syncer thread's main loop.
+
+        After each sync, notify the event loop before saving the sequence number. Every system call releases the GIL,
+        and reacquiring it from a busy event loop would delay the notification.
+        """
         try:
             while (order := self._next_order()) is not None:
                 began = self._sync_began = time.monotonic()
@@ -505,7 +515,7 @@ class Storage:
             self._fail(error)
 
     def _next_order(self) -> Order | None:
-        """Meanwhile notes what was synced, and checks the MANIFEST until it grows no more."""
+        """Wait for the next sync request. While idle, save the synced sequence number and the MANIFEST's length."""
         if self._noted != self._synced:
             due_s = self._noted_at + _NOTE_AGE_S - time.monotonic()
             with contextlib.suppress(Empty):
@@ -519,9 +529,9 @@ class Storage:
         return self._orders.get()
 
     def _call_in_loop(self, call: Callable[..., object], *arguments: object) -> None:
-        if self._loop is None:  # nothing was ever asked for: the next call on the loop's thread raises
+        if self._loop is None:  # no loop is known yet; the next call to the storage will raise the failure
             return
-        with contextlib.suppress(RuntimeError):  # the loop has ended: nobody is left to be notified
+        with contextlib.suppress(RuntimeError):  # the loop is already closed
             self._loop.call_soon_threadsafe(call, *arguments)
 
     def _report(self, took_s: float, written: int, calls: list[Callable[[], None]]) -> None:
@@ -538,12 +548,12 @@ class Storage:
         assert self._loop is not None
         self._durable = max(self._durable, written)
         for call in calls:
-            self._loop.call_soon(call)  # one that raises must not keep the others from running
+            self._loop.call_soon(call)  # scheduled separately, so that an exception does not skip the others
         if self._waiting:
-            self._loop.call_soon(self._hand_over)  # after them: what they write shares the next sync
+            self._loop.call_soon(self._hand_over)  # runs after the callbacks, so their writes share the next sync
 
     def _sync_once(self) -> None:
-        """On either thread. What is measured before the sync is certainly durable after it."""
+        """Fsync the WAL, from either thread. Positions are read first, so that the fsync is sure to cover them."""
         sequence = self._database.latest_sequence_number()
         observer = self._options.on_synced
         lengths = _log_lengths(self._directory.path / _DATABASE) if observer is not None else {}
@@ -558,11 +568,11 @@ class Storage:
         self._noted, self._noted_at = self._synced, time.monotonic()
 
     def _note_manifest(self) -> bool:
-        """It grows with each table that is made or merged; its growth is made durable before it is counted on.
+        """If the MANIFEST has grown, fsync it, record its new length and return True.
 
-        Whether it has grown since the last time.
+        The MANIFEST grows with every flush and compaction.
         """
-        if self._manifest is None or not self._manifest.exists():  # RocksDB may begin another one
+        if self._manifest is None or not self._manifest.exists():  # RocksDB may switch to a new MANIFEST
             self._manifest = _manifest_of(self._directory.path / _DATABASE)
         with self._manifest.open("rb") as file:
             length = os.fstat(file.fileno()).st_size
@@ -575,7 +585,7 @@ class Storage:
 
 
 class RaftLog:
-    """One group's log and hard state within a member's storage. `load` comes first, once."""
+    """Persists one Raft group's log and hard state. Call `load` once before any other method."""
 
     def __init__(self, storage: Storage, group: int) -> None:
         self._storage = storage
@@ -583,7 +593,7 @@ class RaftLog:
         self._hard_state_key = self._prefix + b"h"
         self._start_key = self._prefix + b"s"
         self._entry_prefix = self._prefix + b"e"
-        self._first = 1  # of the entries that are kept; first = last + 1 when there are none
+        self._first = 1  # index of the first stored entry; `_last + 1` if the log is empty
         self._last = 0
 
     def load(self) -> LoadedLog:
@@ -596,7 +606,7 @@ class RaftLog:
             entries = tuple(raft_codec.decode_entry(record) for _, record in pairs)
             for position, entry in enumerate(entries, index + 1):
                 if entry.index != position:
-                    raise raft_codec.MalformedRecord(f"log entry {position} is missing; {entry.index} is in its place")
+                    raise raft_codec.MalformedRecord(f"log entry {position} is missing; found {entry.index} instead")
             state = raft_codec.decode_hard_state(hard_state) if hard_state is not None else HardState()
         except raft_codec.MalformedRecord as error:
             raise storage._fail(error) from error
@@ -604,7 +614,7 @@ class RaftLog:
         return LoadedLog(state, entries, index, term)
 
     def stage(self, batch: Batch, ready: Ready) -> None:
-        """Adds step 1 of the Ready to the batch: hard state, the place of a snapshot, entries."""
+        """Add the parts of `ready` that must be persisted to the batch: hard state, snapshot position and entries."""
         if ready.hard_state is not None:
             batch.put(self._hard_state_key, raft_codec.encode_hard_state(ready.hard_state))
         if ready.snapshot is not None:
@@ -615,27 +625,27 @@ class RaftLog:
             return
         first, last = ready.entries[0].index, ready.entries[-1].index
         if not self._first <= first <= self._last + 1:
-            raise ValueError(f"entries from {first} do not join a log of {self._first} to {self._last}")
+            raise ValueError(f"entries from {first} are not contiguous with a log of {self._first} to {self._last}")
         for entry in ready.entries:
             batch.put(self._entry_key(entry.index), raft_codec.encode_entry(entry))
-        if last < self._last:  # the replaced tail was longer
+        if last < self._last:  # the overwritten log extended beyond the new entries
             self._delete_entries(batch, last + 1, self._last)
         self._last = last
 
     def compact(self, batch: Batch, upto: int) -> None:
-        """Forgets the entries up to and with `upto`, which must have been written."""
+        """Delete the entries up to and including index `upto`, which must already have been written."""
         if upto < self._first:
             return
         record = self._storage.get(self._entry_key(upto))
         if record is None:
             raise ValueError(f"cannot compact up to {upto}: the log is {self._first} to {self._last}")
         batch.put(self._start_key, raft_codec.encode_position(upto, raft_codec.decode_entry(record).term))
-        # One by one: a range deletion would be scanned by every later read.
+        # Delete entries individually, because a range tombstone would slow down every later read.
         self._delete_entries(batch, self._first, upto)
         self._first = upto + 1
 
     def destroy(self, batch: Batch) -> None:
-        """Forgets the group altogether."""
+        """Delete the group's entire log and hard state."""
         batch.delete_range(self._prefix, self._prefix + b"\xff")
         self._first, self._last = 1, 0
 
@@ -648,23 +658,23 @@ class RaftLog:
 
 
 def _ignore(event: object) -> None:
-    """Before the member has said whom to notify. A failure is reported by the exception at the failed call too."""
+    """Default callback that does nothing. Failures are not lost, because the failing call also raises."""
 
 
 def _log_lengths(database: Path) -> dict[str, int]:
     lengths = {}
     for file in os.scandir(database):
         if file.name.endswith(".log"):
-            with contextlib.suppress(FileNotFoundError):  # dropped by RocksDB: its content is in tables
+            with contextlib.suppress(FileNotFoundError):  # RocksDB deleted this WAL after flushing it
                 lengths[file.name] = file.stat().st_size
     return lengths
 
 
 def _manifest_of(database: Path) -> Path:
-    """The one that is in use. Raises ValueError if CURRENT names none."""
+    """Return the path of the active MANIFEST. Raises ValueError if the CURRENT file does not point to one."""
     name = (database / "CURRENT").read_text(encoding="ascii").strip()
     if not name.startswith("MANIFEST-"):
-        raise ValueError(f"CURRENT names {name!r}")
+        raise ValueError(f"CURRENT contains {name!r} instead of a MANIFEST file name")
     return database / name
 
 
@@ -673,7 +683,7 @@ def _number_of(manifest: Path) -> int:
 
 
 def _check_manifest(directory: DataDirectory) -> None:
-    """Refuses a database whose MANIFEST has lost what was once durable in it: it would open, without some tables."""
+    """Reject a database whose MANIFEST has lost durable records. RocksDB would open it with SST files missing."""
     noted, database = directory.noted_manifest(), directory.path / _DATABASE
     if noted is None:
         return
@@ -682,7 +692,7 @@ def _check_manifest(directory: DataDirectory) -> None:
         number, (noted_number, length) = _number_of(manifest), noted
         if number < noted_number or (number == noted_number and intact_length(manifest) < length):
             raise ValueError(f"{manifest.name} is damaged")
-    except (OSError, ValueError) as error:  # files that are not there, and bytes that are no text, too
+    except (OSError, ValueError) as error:  # also covers missing files and decoding errors
         damage = ValueError(str(error)) if isinstance(error, FileNotFoundError) else error
         raise refusal_of(damage, directory.path) from error
 
@@ -696,15 +706,15 @@ def _open_database(path: Path, own: Any) -> Any:
 
 
 def _disarm(path: Path) -> None:
-    """Keeps RocksDB away from damage that it would never come back from, or not see.
+    """Handle log corruption that RocksDB would hang on or overlook, before opening the database.
 
-    A write-ahead log is cut where that begins, and those after it are emptied: nothing may come back without what was
-    written before it. Whether anything acknowledged was there is checked after it has been opened, as after any other
-    damage.
+    A damaged WAL is truncated where the damage starts and all later WALs are emptied, so that no write is recovered
+    without the writes before it. `Storage.open` then checks whether acknowledged writes were lost. A damaged MANIFEST
+    raises `StorageRefused`.
     """
     try:
         is_cut = False
-        for log in sorted((path / _DATABASE).glob("*.log")):  # their numbers have leading zeros
+        for log in sorted((path / _DATABASE).glob("*.log")):  # names are zero-padded, so this is numeric order
             if (place := 0 if is_cut else find_end(log)) is not None:
                 os.truncate(log, place)
                 is_cut = True
@@ -723,11 +733,11 @@ def _database_options(options: StorageOptions, cache: Any) -> Any:
     database.create_if_missing(True)
     database.set_block_based_table_factory(table)
     database.set_write_buffer_size(options.memtable_bytes)
-    database.set_max_write_buffer_number(4)  # a write never waits for the first memtable to be written out
+    database.set_max_write_buffer_number(4)  # so that writes do not stall while a memtable is being flushed
     database.set_target_file_size_base(options.memtable_bytes)
     database.set_max_bytes_for_level_base(8 * options.memtable_bytes)
     database.set_max_background_jobs(2)
-    database.set_bytes_per_sync(_MIB)  # a table's last fsync then has little left to do
+    database.set_bytes_per_sync(_MIB)  # keeps the final fsync of an SST file short
     database.set_wal_recovery_mode(rocksdict.DBRecoveryMode.point_in_time())
     database.set_keep_log_file_num(2)
     database.set_max_log_file_size(_MIB)
@@ -742,6 +752,6 @@ def _bytes_in(directory: Path) -> int:
     used = 0
     with contextlib.suppress(FileNotFoundError), os.scandir(directory) as files:
         for file in files:
-            with contextlib.suppress(FileNotFoundError):  # RocksDB drops files as it likes
+            with contextlib.suppress(FileNotFoundError):  # RocksDB may delete a file at any time
                 used += file.stat().st_size
     return used
