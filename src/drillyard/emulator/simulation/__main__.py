@@ -1,12 +1,12 @@
-"""Simulations as a process: seeds in, one JSON document a line out.
+"""Run one simulation per seed and print each result as a line of JSON.
 
     python -P -m drillyard.emulator.simulation --seeds 0..99 [--stores 3] [--history] [--log]
 
-`--seeds -` takes such ranges from standard input, one a line, until that ends: a process may be given more seeds as it
-is done with some.
+With `--seeds -`, seed ranges are read from standard input, one per line, until EOF. This lets a parent process hand
+out more seeds as earlier ones finish.
 
-A line is written as soon as its seed is done. It is for the command line and other programs of ours; the exit code is 0
-when all seeds passed, 1 when one broke a promise, 2 for arguments that cannot be read.
+Each result is printed as soon as it is ready. The output is meant for Drillyard's own CLI and tools. The exit code is
+0 if all seeds passed, 1 if any seed violated an invariant, and 2 for invalid arguments.
 """
 
 from __future__ import annotations
@@ -27,23 +27,23 @@ Json = dict[str, Any]
 
 
 def seeds_of(text: str) -> range:
-    """`7` or `3..9`, both ends included."""
+    """Parse a single seed such as `7`, or an inclusive range such as `3..9`."""
     text = text.strip()
     first, dots, last = text.partition("..")
     if not first.isdecimal() or (dots and not last.isdecimal()):
-        raise argparse.ArgumentTypeError(f"{text!r} is no seed and no range such as 0..99")
+        raise argparse.ArgumentTypeError(f"{text!r} is not a seed or a range such as 0..99")
     return range(int(first), int(last or first) + 1)
 
 
 def run(seed: int, scale: Scale | None = None, *, with_history: bool, with_log: bool) -> Json:
-    """One seed, as a document."""
+    """Simulate one seed and return the result as a JSON object."""
     simulation = Simulation(seed, scale)
     document: Json = {"seed": seed}
     try:
         outcome = simulation.run()
     except Violation as violation:
         document |= {"passed": False, "invariant": violation.invariant, "text": str(violation)}
-    except Exception as fault:  # whatever it is, the seed that leads to it must be printed
+    except Exception as fault:  # catch everything, so that the failing seed is always reported
         document |= {"passed": False, "invariant": "no exception", "text": f"{type(fault).__name__}: {fault}"}
     else:
         document |= {"passed": True, **asdict(outcome)}
@@ -60,19 +60,19 @@ def run(seed: int, scale: Scale | None = None, *, with_history: bool, with_log: 
 
 
 def _call(call: ClientCall) -> list[object]:
-    """In the order of the fields; bytes as text, since all keys and values here are."""
+    """Convert a call to a list of its field values. Bytes are decoded, since simulated keys and values are ASCII."""
     return [value.decode() if isinstance(value, bytes) else value for value in asdict(call).values()]
 
 
 def main(arguments: list[str]) -> int:
     parser = argparse.ArgumentParser(prog="python -m drillyard.emulator.simulation")
     parser.add_argument("--seeds", type=_wanted, required=True, metavar="A..B")
-    parser.add_argument("--stores", type=int, help="of each cluster, instead of as many as the seed draws")
-    parser.add_argument("--history", action="store_true", help="what the clients saw")
-    parser.add_argument("--log", action="store_true", help="what happened, for a person to read")
+    parser.add_argument("--stores", type=int, help="stores per cluster (default: chosen by the seed)")
+    parser.add_argument("--history", action="store_true", help="include the history of client operations")
+    parser.add_argument("--log", action="store_true", help="include a human-readable event log")
     given = parser.parse_args(arguments)
     gc.freeze()
-    gc.disable()  # a seed makes little garbage that is tied in knots, besides the cluster itself when it is over
+    gc.disable()  # a run creates little cyclic garbage until it finishes, so collect only between seeds
     is_sound = True
     for seed in (seed for seeds in given.seeds for seed in seeds):
         document = run(seed, Scale(stores=given.stores), with_history=given.history, with_log=given.log)
@@ -80,7 +80,7 @@ def main(arguments: list[str]) -> int:
         is_sound &= document["passed"]
         try:
             print(json.dumps(document, separators=(",", ":")), flush=True)
-        except BrokenPipeError:  # nobody wants to know any more
+        except BrokenPipeError:  # the reader has closed the pipe
             return 1
     return 0 if is_sound else 1
 

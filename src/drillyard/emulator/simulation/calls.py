@@ -1,12 +1,12 @@
-"""Calls between simulated processes: what `wire.rpc` is between real ones, over the simulated network.
+"""RPCs between simulated processes: the simulation's counterpart of `wire.rpc`.
 
-A call ends as a gRPC call does: with the answer, or with `RpcError`, which does not say whether the request was carried
-out. The seed draws the faults that real networks, proxies and clients' own repetitions cause: a request that breaks off
-on its way, an answer that is lost, a request that arrives a second time, and one that arrives long after its caller has
-given it up.
+As in gRPC, a call either returns a response or raises `RpcError`, which does not reveal whether the request was
+executed. The seed selects faults that real networks, proxies and client retries cause: lost requests, lost responses,
+duplicate requests, and requests that arrive long after the caller has given up.
 
-Rules: a message is copied when it is sent. Handlers run as tasks of the server's loop. A caller that gives up, or dies,
-may take its running handler with it, or not: a stream of its own is cancelled, one request of a batch is not.
+Requests are copied when sent, and handlers run as tasks on the server's loop. If the caller gives up or crashes, its
+handler may or may not be cancelled. This mirrors a real server, which cancels a dedicated stream but not a single
+request within a batch.
 """
 
 from __future__ import annotations
@@ -30,14 +30,14 @@ Handler = Callable[[Any], Awaitable[Any]]
 
 
 class CallFaults(Struct, frozen=True):
-    """How often, in permille of all calls."""
+    """RPC fault rates, per thousand calls."""
 
-    broken: int = 0  # the request does not arrive
-    unanswered: int = 0  # it does, and the answer does not
-    repeated: int = 0  # the request comes again, at any time up to `latest_ms`
-    late: int = 0  # it arrives at any time up to `latest_ms`, and its caller learns at once that the call has failed
-    silent: int = 0  # of the calls that fail: how many are only noticed by the caller's time-out
-    cancelled: int = 500  # of the calls that are given up: how many handlers learn it
+    broken: int = 0  # the request is lost
+    unanswered: int = 0  # the request is handled, but the response is lost
+    repeated: int = 0  # a duplicate request arrives up to `latest_ms` later
+    late: int = 0  # the call fails immediately, but the request still arrives up to `latest_ms` later
+    silent: int = 0  # per thousand failed calls: the caller gets no error and has to time out
+    cancelled: int = 500  # per thousand abandoned calls: the handler is cancelled
     latest_ms: int = 30_000
 
 
@@ -45,12 +45,12 @@ NO_FAULTS = CallFaults()
 
 
 class Server(Process):
-    """A process that serves methods. `handlers` belong to one life."""
+    """A simulated process that serves RPCs. Its `handlers` are cleared when it crashes."""
 
     def __init__(self, name: str, address: int, world: World) -> None:
         super().__init__(name, address, world)
         self.handlers: dict[Method[Any, Any], Handler] = {}
-        self.callers: dict[int, Callable[[], None]] = {}  # calls that are served here, and how to break them off
+        self.callers: dict[int, Callable[[], None]] = {}  # call number -> callback that aborts the call
 
     def end_life(self) -> None:
         super().end_life()
@@ -61,18 +61,19 @@ class Server(Process):
 
 
 class SimulatedCalls:
-    """The way from any process to any server."""
+    """Makes RPCs from any simulated process to any server, and injects faults into them."""
 
     def __init__(self, network: SimulatedNetwork) -> None:
         self.faults = NO_FAULTS
-        self.on_answer: Callable[[Process, Method[Any, Any]], None] = lambda caller, method: None  # before it is taken
+        # Called just before a response is delivered to the caller.
+        self.on_answer: Callable[[Process, Method[Any, Any]], None] = lambda caller, method: None
         self.count = 0
         self._network = network
 
     async def unary(
         self, caller: Process, server: Server, method: Method[Any, Answer], request: Message, timeout_s: float
     ) -> Answer:
-        """One call from a coroutine on the caller's loop."""
+        """Make a unary call. Must be awaited on the caller's loop."""
         call = _Call(self, self._network, caller, server, method)
         answer: Answer = await call.run(request, timeout_s)
         return answer
@@ -104,7 +105,7 @@ class _Call:
     async def run(self, request: Message, timeout_s: float) -> Any:
         self._send(request)
         timer = self._caller.loop.call_later(
-            timeout_s, self._fail, RpcError(Status.DEADLINE_EXCEEDED, f"no answer after {timeout_s} s")
+            timeout_s, self._fail, RpcError(Status.DEADLINE_EXCEEDED, f"no response after {timeout_s} s")
         )
         try:
             return await self._answered
@@ -113,7 +114,7 @@ class _Call:
             if not self._answered.done() or self._answered.cancelled() or self._answered.exception() is not None:
                 self._give_up()
 
-    # ---- the way there ----
+    # ---- request path ----
 
     def _send(self, request: Message) -> None:
         world, faults = self._world, self._faults
@@ -133,10 +134,10 @@ class _Call:
         if 0 <= fate < faults.repeated:
             world.after(self._draw_late_us(), partial(self._arrive, copied, is_ghost=True))
         if not self._network.send(self._caller, self._server, partial(self._arrive, copied), once=True):
-            self._break_off("there is no way to the server")
+            self._break_off("the server is unreachable")
 
     def _draw_late_us(self) -> int:
-        """Most within milliseconds, some after seconds."""
+        """Return a random delay that is usually milliseconds and occasionally seconds."""
         random = self._world.random
         span = self._faults.latest_ms * MILLISECOND_US
         while span > 2 * MILLISECOND_US and random.happens(700):
@@ -144,11 +145,11 @@ class _Call:
         return random.below(span) + 1
 
     def _arrive(self, request: Message, *, is_ghost: bool = False) -> None:
-        """A ghost is a request whose caller waits for another one, or for none."""
+        """Deliver the request to the server. `is_ghost` marks a duplicate or late request that nobody awaits."""
         server = self._server
         if not server.is_up:
             if not is_ghost:
-                self._break_off("the server has gone")
+                self._break_off("the server is down")
             return
         if server.wakes_us > self._world.now_us:
             server.put_off(partial(self._arrive, request, is_ghost=is_ghost))
@@ -167,10 +168,10 @@ class _Call:
             return
         self._handling.append(task)
         self._server_life = server.life
-        server.callers[self._number] = partial(self._break_off, "the server has gone")
+        server.callers[self._number] = partial(self._break_off, "the server is down")
         task.add_done_callback(self._handled)
 
-    # ---- the way back ----
+    # ---- response path ----
 
     def _handled(self, task: asyncio.Task[Any]) -> None:
         server = self._server
@@ -187,7 +188,7 @@ class _Call:
         else:
             answer = task.result()
             if not self._network.send(server, self._caller, partial(self._take, answer), once=True):
-                self._break_off("there is no way back")
+                self._break_off("the server cannot reach the caller")
 
     def _reply_error(self, error: RpcError) -> None:
         self._network.send(self._server, self._caller, partial(self._take_error, error), once=True)
@@ -215,7 +216,7 @@ class _Call:
             self._answered.set_exception(error)
 
     def _break_off(self, why: str) -> None:
-        """The caller notices soon, or only by its time-out."""
+        """Abort the call. The caller either gets an error shortly, or gets nothing and times out."""
         world = self._world
         if not world.random.happens(self._faults.silent):
             error = RpcError(Status.UNAVAILABLE, why)
@@ -237,6 +238,6 @@ async def _awaited(handled: Awaitable[Any]) -> Any:
 
 
 def _on_task_done(server: Server, task: asyncio.Task[Any]) -> None:
-    """Nobody takes the answer, but what the handler did not expect is a fault all the same."""
+    """Fail the simulation if a handler raised an unexpected exception, even though no caller awaits its response."""
     if not task.cancelled() and task.exception() is not None and not isinstance(task.exception(), RpcError):
         server.fail(task.exception(), "a request without a caller failed")

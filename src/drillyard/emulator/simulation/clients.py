@@ -1,11 +1,11 @@
-"""Simulated clients: RawKV through a cache of regions, with region errors handled as TiKV's own clients do.
+"""Simulated RawKV clients, which cache regions and handle region errors the way TiKV's own clients do.
 
-Rules: an answer that says that nothing was proposed (NotLeader, EpochNotMatch, KeyNotInRegion and the like) is followed
-by another try of the same operation, for a while. After one that leaves it open (StaleCommand, RegionNotFound, silence)
-a write is over and its outcome unknown, for to write again would be another write. A read may always be tried again.
+If an error shows that nothing was proposed (NotLeader, EpochNotMatch, KeyNotInRegion and so on), the client retries
+for a limited time. After an ambiguous result (StaleCommand, RegionNotFound or a timeout), a write ends with an
+unknown outcome, because a retry could apply it twice. Reads can always be retried.
 
-Each operation is kept as its client saw it, for whoever judges the history. What touches several keys is kept as one
-operation for each key, all with the interval of the whole; a scan covers one region at a time.
+Clients record every operation for the linearizability checker. A multi-key operation is recorded as one operation per
+key, all with the same start and end time. A scan covers one region at a time.
 """
 
 from __future__ import annotations
@@ -35,8 +35,8 @@ from drillyard.emulator.store.state import Pair, Span
 from drillyard.emulator.tikv.records import unpack_region
 
 KEYS = tuple(b"k%02d" % number for number in range(12))
-PATIENCE_US = 800 * MILLISECOND_US  # with one operation
-ANSWER_US = 300 * MILLISECOND_US  # until a try is given up
+PATIENCE_US = 800 * MILLISECOND_US  # timeout for an operation, including its retries
+ANSWER_US = 300 * MILLISECOND_US  # timeout for a single attempt
 KINDS = (
     "get",
     "get",
@@ -57,7 +57,10 @@ KINDS = (
 
 
 class ClientCall(Struct, frozen=True):
-    """One operation on one key, as its client saw it; `outcome` is "ok", "failed" (certainly nothing) or "unknown"."""
+    """One operation on one key, as the client observed it.
+
+    `outcome` is "ok", "failed" (it definitely had no effect) or "unknown".
+    """
 
     client: int
     kind: str  # "get", "put", "delete" or "swap"
@@ -72,7 +75,7 @@ class ClientCall(Struct, frozen=True):
 
 
 class Task(Struct):
-    """The current task of a client."""
+    """The operation that a client currently has in progress."""
 
     kind: str
     start: bytes
@@ -81,7 +84,7 @@ class Task(Struct):
     expected: bytes | None
     called_us: int
     floor: tuple[int, int] = (0, 0)
-    asked_us: int = 0  # when this try began
+    asked_us: int = 0  # start time of the current attempt
     tries: int = 0
 
     @property
@@ -90,7 +93,7 @@ class Task(Struct):
 
 
 class AnswerKinds(Struct):
-    """The kinds of answers that a client got since the last check."""
+    """The kinds of operation that a client has completed successfully since the set was last cleared."""
 
     kinds: set[str] = field(default_factory=set)
 
@@ -117,7 +120,7 @@ class SimulatedClient(SimulatedMember):
     def _begin(self) -> None:
         random = self.world.random
         kind = random.pick(KINDS)
-        if not self.world.is_busy:  # what is not served yet comes first
+        if not self.world.is_busy:  # only run the kinds of operation that have not succeeded yet
             kind = next((each for each in ("put", "get", "stamp") if each not in self.served.kinds), "")
             if not kind:
                 self.later(500 * MILLISECOND_US, self._begin)
@@ -161,7 +164,7 @@ class SimulatedClient(SimulatedMember):
         self._ask(task, store, region, context)
 
     def _again(self, task: Task, soon: bool = True) -> None:
-        tries = task.tries  # silence may have led to another try meanwhile: two at once would be two writes
+        tries = task.tries  # skip this retry if a timeout starts another first, to avoid writing twice
 
         def again() -> None:
             if task.tries == tries:
@@ -170,7 +173,7 @@ class SimulatedClient(SimulatedMember):
         self.later((2 if soon else 40) * MILLISECOND_US + self.world.random.below(5_000), again)
 
     def _give_up(self, task: Task, tries: int) -> None:
-        """Silence."""
+        """Handle an attempt's timeout: retry if that is safe, otherwise record an unknown outcome."""
         if task is not self._task or task.tries != tries:
             return
         found = self._find(task.start)
@@ -183,7 +186,7 @@ class SimulatedClient(SimulatedMember):
             self._end(task, "unknown")
 
     def _end(self, task: Task, outcome: str) -> None:
-        """Without an answer to show."""
+        """Finish an operation that returned no value, recording `outcome` for each of its keys."""
         for key in self._keys(task):
             self._record(task, key, outcome)
         self._finish(task, outcome)
@@ -223,12 +226,12 @@ class SimulatedClient(SimulatedMember):
         if outcome == "ok":
             self._seen[key] = value if swapped is None or swapped.succeeded else swapped.previous
 
-    # ---- asking stores ----
+    # ---- requests to stores ----
 
     def _ask(self, task: Task, store: SimulatedStore, region: Region, context: Context) -> None:
         network, tries = self._shared.network, task.tries
         if region.end and (not task.end or task.end > region.end) and task.end:
-            task.end = region.end  # each region by itself
+            task.end = region.end  # a request covers only one region
         if task.is_read:
             span = Span(task.start, task.end or task.start + b"\0")
 
@@ -257,7 +260,7 @@ class SimulatedClient(SimulatedMember):
         )
 
     def _follower(self, task: Task, region: Region, context: Context) -> tuple[SimulatedStore, Context] | None:
-        """Every third read goes to another peer than the leader, if it is known where that is."""
+        """Pick a follower for about one read in three. Return None if the read should go to the leader."""
         others = [peer for peer in region.peers if peer.store_id != context.store_id]
         if task.called_us % 3 or task.tries > 1 or not others:
             return None
@@ -299,7 +302,7 @@ class SimulatedClient(SimulatedMember):
             self._learn(region, answer)
             self._again(task, soon=not isinstance(answer, NotLeader) or answer.leader is not None)
 
-    # ---- the cache ----
+    # ---- region cache ----
 
     def _find(self, key: bytes) -> tuple[Region, Peer] | None:
         return next((found for found in self._cache if found[0].has_key(key)), None)
@@ -326,11 +329,11 @@ class SimulatedClient(SimulatedMember):
             case _:
                 self._forget(region)
 
-    # ---- asking PD ----
+    # ---- requests to PD ----
 
     def _locate(self, task: Task) -> None:
         tries = task.tries
-        task.asked_us = -1  # no store has received this try
+        task.asked_us = -1  # this attempt has not reached a store, so it is safe to retry
 
         def located(answer: PdReply) -> None:
             self._on_pd_answer(answer)

@@ -1,13 +1,18 @@
-"""Whole clusters on virtual time, from one seed: three PDs, three to five stores, clients, and everything against them.
+"""Simulates a whole cluster on virtual time: three PDs, three to five stores, clients and a fault injector.
 
-`simulate(seed)` runs a cluster through its life. It *starts* without faults, as fresh members do. Then comes
-the *fault phase*: messages are lost, late and doubled, links are cut, members crash and lose what was not synced,
-stall, and have their clocks set, while clients work and an operator orders splits and moves. Nothing that the witness
-watches may break. Then the cluster is *healed*, and within a bounded time the cluster must converge: every region has
-its full number of voters and a leader, the regions cover all keys, PD and the stores agree on them, equal replicas hold
-equal pairs, nothing is left over on any store, and every client is served.
+`simulate(seed)` checks the safety invariants throughout three phases:
 
-The outcome has what clients saw; whether that is linearizable is judged by somebody else.
+1. Startup. The cluster bootstraps without faults.
+2. Faults. Messages are lost, delayed and duplicated, and the network is partitioned. Members crash and lose unsynced
+   writes, stall, or have their clocks changed. Meanwhile clients send requests, and a random scheduler splits and
+   moves regions.
+3. Healing. All faults are removed, and the cluster must converge within a time limit.
+
+The cluster has converged when every region has a leader and a full set of voters, the regions cover all keys, PD and
+the stores agree on the regions, all replicas of a region hold the same data, no store has a leftover replica, and
+every client's requests succeed.
+
+The result includes the client history, which the caller checks for linearizability.
 """
 
 from __future__ import annotations
@@ -39,24 +44,24 @@ MEMBERS_SERVED = frozenset({"get", "put", "stamp"})
 
 
 class Scale(Struct, frozen=True):
-    """How large a simulation is; what is None is drawn by the seed."""
+    """The size and duration of a simulation. Fields left as None are chosen by the seed."""
 
     stores: int | None = None
     clients: int = 3
     keys: int | None = None
-    startup_s: int = 30  # at most
+    startup_s: int = 30  # timeout for the startup phase
     fault_phase_s: int = 5
-    healing_s: int = 60  # at most; it ends as soon as the cluster has converged
+    healing_s: int = 60  # timeout for the cluster to converge after the faults end
     fault_rates: FaultRates | None = None
-    faults: tuple[str, ...] | None = None  # names of `FaultInjector`'s methods for faults, without the underscore
-    steps: tuple[str, ...] = KINDS  # that the operator orders
+    faults: tuple[str, ...] | None = None  # names of `FaultInjector` methods, without the leading underscore
+    steps: tuple[str, ...] = KINDS  # kinds of scheduling step that `RandomScheduler` may send
 
 
 class SimulationResult(Struct, frozen=True):
-    """The result of a simulation without a violation."""
+    """The result of a simulation in which all invariants held."""
 
     seed: int
-    trace: str  # a hash over everything that happened: equal seeds give equal traces
+    trace: str  # a hash of all events; the same seed always produces the same hash
     history: tuple[ClientCall, ...]
     virtual_us: int
     events: int
@@ -73,7 +78,7 @@ class SimulationResult(Struct, frozen=True):
 
 
 def simulate(seed: int, scale: Scale | None = None) -> SimulationResult:
-    """Run one seed; every exception says which."""
+    """Simulate one seed. Any exception is annotated with the seed."""
     return Simulation(seed, scale).run()
 
 
@@ -110,7 +115,7 @@ class Simulation:
         for store in self.shared.stores:
             world.after(world.random.below(300 * MILLISECOND_US), store.start)
         if not world.run(scale.startup_s * SECOND_US, self._has_started, TICK_US):
-            raise Violation("liveness", "the cluster does not start without faults")
+            raise Violation("liveness", "the cluster did not start, even without faults")
         for client in self.clients:
             client.start()
         world.is_busy = True
@@ -149,7 +154,7 @@ class Simulation:
             self.faults.lost_batches,
         )
 
-    # ---- what the seed draws ----
+    # ---- settings chosen by the seed ----
 
     def _create_cluster(self) -> SimulatedCluster:
         random = self.world.random
@@ -195,7 +200,7 @@ class Simulation:
             sync_us=random.pick((500, 8_000, 60_000)),
         )
 
-    # ---- started, converged ----
+    # ---- startup and convergence checks ----
 
     def _has_started(self) -> bool:
         pd_leader = self.shared.pd_leader()
@@ -215,13 +220,13 @@ class Simulation:
         return not self._why_not_converged()
 
     def _why_not_converged(self) -> str:
-        """The conditions that do not hold yet."""
+        """Describe the first unmet convergence condition, or return "" if the cluster has converged."""
         waiting = [str(client) for client in self.clients if not client.served.kinds >= MEMBERS_SERVED]
         if waiting:
-            return f"{', '.join(waiting)} are not served"
+            return f"requests from {', '.join(waiting)} have not succeeded"
         pd_leader = self.shared.pd_leader()
         if pd_leader is None:
-            return "no PD leads"
+            return "PD has no leader"
         if any(pd.raft.applied != pd_leader.raft.applied for pd in self.shared.pds.values()):
             return "the PDs have not all applied the same commands"
         regions = [unpack_region(meta) for meta in pd_leader.cluster.regions]
@@ -232,15 +237,15 @@ class Simulation:
         reached = b""
         for place, region in enumerate(regions):
             if region.start != reached or (not region.end and place + 1 < len(regions)):
-                return f"PD knows no region at {reached!r}"
+                return f"PD has no region at key {reached!r}"
             reached = region.end
-        return "" if regions and not reached else f"PD knows no region at {reached!r}"
+        return "" if regions and not reached else f"PD has no region at key {reached!r}"
 
     def _wrong_replica(self, regions: list[Region]) -> str:
         full = min(self.shared.pd_settings.placing.max_replicas, len(self.shared.stores))
         for region in regions:
             if len(region.peers) != full or any(peer.role is not RegionPeerRole.VOTER for peer in region.peers):
-                return f"{region} is not full"
+                return f"{region} has the wrong number of peers, or a peer that is not a voter"
             states = set()
             leaders = 0
             for peer in region.peers:
@@ -253,7 +258,7 @@ class Simulation:
                 leaders += replica.is_leader
                 states.add((replica.raft.applied, member.pairs_of(region)))
             if leaders != 1 or len(states) != 1:
-                return f"{region} has {leaders} leaders and {len(states)} states"
+                return f"{region} has {leaders} leaders and {len(states)} distinct replica states"
         return ""
 
     def _leftover_replica(self, regions: list[Region]) -> str:

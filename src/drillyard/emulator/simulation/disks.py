@@ -1,10 +1,11 @@
-"""A simulated disk: batches written in order, some of them durable, the rest lost at a crash.
+"""A simulated disk that can lose unsynced writes in a crash.
 
-Rules: a batch is whole or not there. What was written is seen at once; a sync makes durable what was written before it
-began. A crash keeps all that was synced and, of the batches since, any number of the first: the system may or may not
-have written them back by itself. The disk remembers how to undo what is not durable, so it holds everything only once.
+Batches are atomic and readable immediately. A sync persists everything that was written before it started. A crash
+keeps all synced batches plus a random prefix of the unsynced ones, since the OS may already have written those back.
+Unsynced batches are tracked in an undo log, so the data is only stored once.
 
-It holds records (under a name and a number) and the users' pairs by family; for the pure store it is the `State`.
+The disk holds metadata records, keyed by name and number, and user key-value pairs, grouped by column family. It
+implements the store's `State` interface.
 """
 
 from __future__ import annotations
@@ -23,12 +24,12 @@ from drillyard.emulator.store.messages import Merging
 from drillyard.emulator.store.region import Region
 from drillyard.emulator.store.state import FAMILIES, ColumnFamily, Pair, Span
 
-NORMAL, INSTALLING, TOMBSTONE = "normal", "installing", "tombstone"  # of a replica's record
+NORMAL, INSTALLING, TOMBSTONE = "normal", "installing", "tombstone"  # states of a replica record
 _ABSENT = object()
 
 
 class LogRecord(Struct, frozen=True):
-    """One group's log and hard state, as a value."""
+    """An immutable copy of a Raft group's log and hard state."""
 
     hard_state: HardState = field(default_factory=HardState)
     before: int = 0
@@ -43,7 +44,9 @@ class LogRecord(Struct, frozen=True):
         if ready.entries:
             first = ready.entries[0].index
             if not before < first <= before + len(entries) + 1:
-                raise ValueError(f"entries from {first} do not join a log that ends at {before + len(entries)}")
+                raise ValueError(
+                    f"entries from {first} are not contiguous with a log that ends at {before + len(entries)}"
+                )
             entries = entries[: first - before - 1] + ready.entries
         return LogRecord(hard_state, before, before_term, entries)
 
@@ -61,8 +64,8 @@ class SimulatedDisk:
     def __init__(self) -> None:
         self.records: dict[tuple[str, int], Any] = {}
         self.pairs: dict[ColumnFamily, dict[bytes, bytes]] = {family: {} for family in FAMILIES}
-        self.written = 0  # batches
-        self.wanted = 0  # the last of them that is to be synced for its own sake
+        self.written = 0  # number of batches written
+        self.wanted = 0  # sequence number of the last non-lazy batch
         self.synced = 0
         self._undo: deque[list[tuple[dict[Any, Any], Any, Any]]] = deque()
         self._open: list[tuple[dict[Any, Any], Any, Any]] = []
@@ -85,7 +88,7 @@ class SimulatedDisk:
     def named(self, name: str) -> list[tuple[int, Any]]:
         return sorted((key[1], value) for key, value in self.records.items() if key[0] == name)
 
-    # ---- pairs: the pure store's State ----
+    # ---- key-value pairs (the store's State interface) ----
 
     def get(self, key: bytes, family: ColumnFamily = ColumnFamily.DEFAULT) -> bytes | None:
         return self.pairs[family].get(key)
@@ -108,7 +111,7 @@ class SimulatedDisk:
         for key in [key for key in pairs if span.has(key)]:
             self._set(pairs, key, _ABSENT)
 
-    # ---- replicas: with the pairs, the pure store's RegionBatch ----
+    # ---- replica records (the rest of the store's RegionBatch interface) ----
 
     def put_log(self, region_id: int, ready: Ready) -> None:
         self.write("log", region_id, self.log(region_id).staged(ready))
@@ -139,7 +142,7 @@ class SimulatedDisk:
             where[key] = value
 
     def end_batch(self, *, lazily: bool = False) -> None:
-        """End a batch. `lazily`: its durability is not promised (see `Storage.write`)."""
+        """Finish the current batch. With `lazily`, the batch does not trigger a sync (see `Storage.write`)."""
         if self._open:
             self._undo.append(self._open)
             self._open = []
@@ -153,7 +156,7 @@ class SimulatedDisk:
             self.synced += 1
 
     def cut_power(self, random: Random) -> int:
-        """Loses what a crash may lose; the number of batches lost."""
+        """Simulate a power loss by undoing a random suffix of the unsynced batches. Return how many were lost."""
         self.end_batch()
         kept = random.below(len(self._undo) + 1)
         lost = len(self._undo) - kept
@@ -169,7 +172,7 @@ class SimulatedDisk:
 
 
 class Syncer:
-    """A member's one thread that syncs: each sync covers what is written when it begins."""
+    """Simulates a member's syncer thread. Each sync persists the batches written before it started."""
 
     def __init__(self, member: SimulatedMember, disk: SimulatedDisk) -> None:
         self._member = member
@@ -178,13 +181,16 @@ class Syncer:
         self._is_syncing = False
 
     def when_durable(self, call: Callable[[], object]) -> None:
-        """Once all that is written so far, but for lazy batches, is durable; in order. Somebody has to `begin`."""
+        """Queue `call` to run once all non-lazy batches written so far are durable.
+
+        Callbacks run in order. This does not start a sync; call `begin` for that.
+        """
         self._waiting.append((self._disk.wanted, call))
 
     def begin(self) -> None:
-        """A turn is over: what was written in it shares a sync, unless one is running; that one is followed by another.
+        """Start one sync for all pending writes, and run the callbacks whose writes are already durable.
 
-        What waits for nothing is called now.
+        If a sync is already running, the next one starts when it finishes.
         """
         disk = self._disk
         while self._waiting and not self._is_syncing:

@@ -1,15 +1,15 @@
-"""An asyncio event loop on virtual time: a member's shipped code runs on it unchanged, and a seed decides the rest.
+"""A deterministic asyncio event loop on virtual time, which runs the members' production code unchanged.
 
-Each member of a simulation that runs asyncio code is a `Process`, and each life of a process has a loop of its own. So
-members run beside each other as operating system processes do: what one has planned for "soon" comes in its order, and
-anything may happen elsewhere, or arrive, in between. A crash takes the loop away: nothing on it runs any further, not
-even a `finally`.
+A simulated member that runs asyncio code is a `Process`, and gets a new loop each time it starts. Members therefore
+interleave like OS processes: each runs its own callbacks in order, while other members may run and messages may
+arrive in between. A crash discards the loop, so nothing more runs on it, not even `finally` blocks.
 
-What asyncio leaves open is drawn by the seed: how long the loop is busy, and the order of what arrived meanwhile and
-of timers that are due at the same time. What it promises is kept: callbacks of `call_soon` run in their order, before
-what arrives and before timers; timers run in the order of their times, and never early.
+The seed decides everything that asyncio leaves unspecified: how long the loop is busy, the order of external events
+that arrive in the meantime, and the order of timers with the same deadline. asyncio's guarantees still hold.
+`call_soon` callbacks run in FIFO order, before external events and timers. Timers run in deadline order and never
+early.
 
-Not there: threads, sockets, subprocesses, signals.
+Threads, sockets, subprocesses and signals are not supported.
 """
 
 from __future__ import annotations
@@ -36,10 +36,10 @@ class EventLoop(asyncio.AbstractEventLoop):
         self._ready: deque[asyncio.Handle] = deque()
         self._arrived: list[asyncio.Handle] = []
         self._timers: list[tuple[int, int, asyncio.TimerHandle]] = []
-        self._wakes_us = -1  # when the next turn is planned; -1: none is
+        self._wakes_us = -1  # time of the next scheduled wake-up, or -1 if there is none
         self._is_running = False
 
-    # ---- what asyncio and its users call ----
+    # ---- asyncio event loop interface ----
 
     def time(self) -> float:
         return self._world.now_us / SECOND_US
@@ -71,14 +71,14 @@ class EventLoop(asyncio.AbstractEventLoop):
         self, when: float, callback: Callable[..., object], *args: Any, context: Context | None = None
     ) -> asyncio.TimerHandle:
         handle = asyncio.TimerHandle(when, callback, args, self, context)
-        due_us = int(when * SECOND_US) + 1  # `time` has then passed it, however it was rounded
+        due_us = int(when * SECOND_US) + 1  # round up, so that `time()` is past `when` once the timer fires
         heappush(self._timers, (due_us, self._world.random.below(1 << 32), handle))
         if not self._is_running:
             self._plan(due_us)
         return handle
 
     def _timer_handle_cancelled(self, handle: asyncio.TimerHandle) -> None:
-        """It is dropped when its time has come."""
+        """Do nothing. A cancelled timer is discarded when it reaches the top of the heap."""
 
     def create_future(self) -> asyncio.Future[Any]:
         return asyncio.Future(loop=self)
@@ -90,20 +90,20 @@ class EventLoop(asyncio.AbstractEventLoop):
         name: str | None = None,
         context: Context | None = None,
     ) -> asyncio.Task[Result]:
-        if self.is_closed():  # a `finally` of what is being forgotten
+        if self.is_closed():  # called from a `finally` block during teardown
             coro.close()
             return self.create_future()  # type: ignore[return-value]
         return asyncio.Task(coro, loop=self, name=name, context=context)
 
     def call_exception_handler(self, context: dict[str, Any]) -> None:
-        """An exception that nothing handled ends the process here; elsewhere it is only logged."""
+        """Fail the simulation on an unhandled exception, which a normal asyncio loop would only log."""
         if not self.is_closed():
             self._process.fail(context.get("exception"), str(context.get("message")))
 
-    # ---- what the simulation calls ----
+    # ---- methods called by the simulation ----
 
     def arrive(self, callback: Callable[..., object], *args: Any) -> None:
-        """Something has come from outside: a message, the end of a sync."""
+        """Schedule a callback for an external event, such as an incoming message or a completed sync."""
         self._arrived.append(asyncio.Handle(callback, args, self, None))
         if not self._is_running:
             self._plan(self._world.now_us)
@@ -116,11 +116,14 @@ class EventLoop(asyncio.AbstractEventLoop):
         self._process.later(max(at_us - now_us, 0) + self._process.draw_busy_us(), self._turn)
 
     def _turn(self) -> None:
-        """Some rounds of the loop: each runs what is ready at its beginning. Elsewhere nothing happens in between."""
+        """Run a random number of loop iterations without letting other members run in between.
+
+        Each iteration runs the callbacks that were ready when it started.
+        """
         world, ready, timers = self._world, self._ready, self._timers
         now_us = world.now_us
         if self._wakes_us < 0 or self._wakes_us > now_us:
-            return  # an earlier turn has done it
+            return  # an earlier wake-up has already done this work
         self._wakes_us = -1
         if self._arrived:
             arrived, self._arrived = self._arrived, []
@@ -152,23 +155,25 @@ class EventLoop(asyncio.AbstractEventLoop):
 
 
 def forget(processes: Iterable[Process]) -> None:
-    """The simulation is over: ends all that still hangs on the processes' loops, quietly."""
+    """Silently close all tasks that remain on the processes' loops when the simulation is over."""
     for process in processes:
         process.end_life()
         for loop in (*process.past, process.loop):
             for task in asyncio.all_tasks(loop):
-                with contextlib.suppress(RuntimeError):  # it waits for something in a `finally`
+                with contextlib.suppress(RuntimeError):  # the coroutine awaited something in a `finally` block
                     task.get_coro().close()
 
 
 class Process(SimulatedMember):
-    """A member that runs asyncio code."""
+    """A simulated member that runs asyncio code."""
 
     def __init__(self, name: str, address: int, world: World) -> None:
         super().__init__(name, address, world)
         self.loop = self._create_loop()
         self._failure: Violation | None = None
-        self.past: list[EventLoop] = []  # kept: what hangs on them must not be notified of its end while time goes on
+        # Loops from before each restart. They are kept alive so that garbage collection cannot run their tasks'
+        # `finally` blocks during the simulation.
+        self.past: list[EventLoop] = []
 
     def begin_life(self) -> None:
         super().begin_life()
@@ -176,16 +181,16 @@ class Process(SimulatedMember):
         self.loop = self._create_loop()
 
     def _create_loop(self) -> EventLoop:
-        return EventLoop(self)  # type: ignore[abstract]  # sockets, signals and subprocesses are not there
+        return EventLoop(self)  # type: ignore[abstract]  # sockets, signals and subprocesses are unsupported
 
     def run(self, work: Coroutine[Any, Any, Result]) -> asyncio.Task[Result]:
-        """Starts the work on the loop of this life. Its exception ends the simulation."""
+        """Run `work` as a task on the current loop. If the task raises, the simulation fails."""
         task = self.loop.create_task(work)
         task.add_done_callback(self._ended)
         return task
 
     def draw_busy_us(self) -> int:
-        """Until the loop comes round to what is due."""
+        """Return a random delay before the loop runs the callbacks that are due."""
         world = self.world
         return world.random.below(world.fault_rates.turn_us + 1)
 
@@ -194,7 +199,7 @@ class Process(SimulatedMember):
             self.fail(task.exception(), "a task failed")
 
     def fail(self, error: BaseException | None, what: str) -> None:
-        """To be raised when the loop's turn is over: asyncio would catch it here."""
+        """Store a failure to raise after the loop yields. If it were raised here, asyncio would catch it."""
         if self._failure is None:
             failure = error if isinstance(error, Violation) else Violation("no exception", f"{self}: {what}: {error!r}")
             failure.__cause__ = failure.__cause__ or (error if error is not failure else None)

@@ -1,11 +1,12 @@
 """Fault injection for a simulated cluster, and a scheduler that sends random changes to the stores.
 
-Rules: faults are injected at random times and at *failpoints*: when something delicate has begun (an election, a step
-of PD's, an installation), at the member that began it or around it. Each seed injects much of some faults and none of
-others, because one fault can hide a bug that another one shows. All faults end when the cluster is healed.
+Faults are injected at random times and at *failpoints*. A member hits a failpoint when it starts a risky operation
+(an election, a scheduling step or a snapshot installation), and may then be crashed, stalled or partitioned. Each
+seed favours some kinds of fault and omits others, because one fault can mask a bug that another would expose. Healing
+the cluster removes all faults.
 
-The random scheduler sends splits, merges, moves, transfers and removals as PD would: for a region as PD knows it now
-or knew it a while ago. Whether they make sense does not matter.
+The random scheduler sends splits, merges, peer moves, leader transfers and peer removals, based on PD's current or
+stale view of a region. The steps do not have to be sensible.
 """
 
 from __future__ import annotations
@@ -37,7 +38,7 @@ class FaultInjector:
         wanted: tuple[str, ...] | None = None,
         steps: tuple[str, ...] = KINDS,
     ) -> None:
-        """`wanted`: names of methods here, without the underscore, instead of what the seed draws."""
+        """If `wanted` lists fault methods (without the leading underscore), use those instead of a random mix."""
         self._shared = shared
         self._world = shared.world
         self._clients = clients
@@ -98,7 +99,7 @@ class FaultInjector:
         else:
             self._cut_around([member, *self._random_subset(self._all_members())])
 
-    # ---- links ----
+    # ---- network faults ----
 
     def _servers(self) -> list[Server]:
         return [*self._shared.pds.values(), *self._shared.stores]
@@ -114,7 +115,7 @@ class FaultInjector:
         network.reconnect()
         others = [member for member in self._all_members() if member not in side]
         network.cut(side, others)
-        self._world.log(f"cut off together: {', '.join(map(str, side)) or 'nobody'}")
+        self._world.log(f"partitioned from the rest: {', '.join(map(str, side)) or 'nobody'}")
         if self._world.random.happens(800):
             self._world.after((1 + self._world.random.below(22)) * TICK_US, self._reconnect)
 
@@ -125,13 +126,13 @@ class FaultInjector:
         self._cut_around([self._world.random.pick(self._servers()), *self._random_subset(self._clients)])
 
     def _isolate_leader(self) -> None:
-        """With some clients, who then go on talking to it."""
+        """Isolate a leader together with some clients, which keep sending requests to it."""
         leader = self._random_leader()
         if leader is not None:
             self._cut_around([leader, *self._random_subset(self._clients)])
 
     def _strand_leader(self) -> None:
-        """A region gets another leader, and before the old one learns of it, it is cut off with some clients."""
+        """Start a leader transfer, then isolate the old leader with some clients before it learns the result."""
         store = self._world.random.pick(self._shared.stores)
         led = [each for each in store.store.replicas.values() if each.is_leader] if store.store is not None else []
         if not led:
@@ -153,7 +154,7 @@ class FaultInjector:
     def _reconnect(self) -> None:
         self._shared.network.reconnect()
 
-    # ---- members ----
+    # ---- member faults ----
 
     def _crash_store(self) -> None:
         self._crash(self._world.random.pick(self._shared.stores))
@@ -167,13 +168,13 @@ class FaultInjector:
             self._crash(leader)
 
     def _stall_leader(self) -> None:
-        """When it wakes it still believes that it leads."""
+        """Pause a leader, so that it still considers itself the leader when it resumes."""
         leader = self._random_leader()
         if leader is not None:
             self._stall_one(leader)
 
     def _random_leader(self) -> Server | None:
-        """A store that leads some region, or the PD that leads."""
+        """Pick the PD leader or a store that leads a region. Return None if there are no leaders."""
         pds: list[Server] = [pd for pd in self._shared.pds.values() if pd.is_up and pd.leader_state is not None]
         stores: list[Server] = [store for store in self._shared.stores if store.leads_any]
         leaders = pds if not stores or self._world.random.happens(300) else stores
@@ -219,7 +220,7 @@ class FaultInjector:
     def _jump_clock(self) -> None:
         pd = self._world.random.pick(list(self._shared.pds.values()))
         pd.offset_us += self._world.random.between(-8, 8) * SECOND_US // 2
-        self._world.log(f"{pd} has its clock {pd.offset_us / SECOND_US:+} s off")
+        self._world.log(f"the clock of {pd} is off by {pd.offset_us / SECOND_US:+} s")
 
     def _move_pd_leader(self) -> None:
         pd_leader = self._shared.pd_leader()
@@ -227,7 +228,7 @@ class FaultInjector:
             pd_leader.transfer_leader(self._world.random.pick(sorted(self._shared.pds)))
 
     def heal(self) -> None:
-        """Ends all faults: from now on only earlier ones can keep the cluster from working."""
+        """Remove all partitions, resume stalled members and restart crashed ones."""
         self._shared.network.reconnect()
         for member in self._servers():
             member.wakes_us = 0
@@ -236,13 +237,13 @@ class FaultInjector:
 
 
 class RandomScheduler:
-    """Sends steps for regions as PD knows them now or knew them a while ago."""
+    """Sends random scheduling steps to the stores, based on PD's current or stale view of the regions."""
 
     def __init__(self, shared: SimulatedCluster, kinds: tuple[str, ...]) -> None:
         self._shared = shared
         self._kinds = kinds
         self._random = shared.world.random
-        self._known: list[tuple[Region, Peer]] = []  # what PD said, the last of it at the end
+        self._known: list[tuple[Region, Peer]] = []  # recent (region, leader) pairs from PD, newest last
         self._every_ms = shared.world.random.pick((80, 250, 1_000))
         self.steps = 0
 
@@ -293,7 +294,7 @@ class RandomScheduler:
         if kind == "split":
             inside = [key for key in KEYS if region.has_key(key) and key > region.start]
             if self._random.happens(200):
-                return Split(())  # in the middle
+                return Split(())  # with no keys given, the store splits the region in the middle
             return Split((self._random.pick(inside),)) if inside else None
         if kind == "transfer":
             return TransferLeader(self._random.pick(region.peers))
@@ -307,8 +308,9 @@ class RandomScheduler:
                 return None
             return ChangePeers((PeerChange(ChangeKind.ADD_VOTER, self._random.pick(learners)),))
         if kind == "remove":
-            # One voter of two is never removed at once, nor does PD: it is gone for good before the other one has made
-            # sure of it, and that one, after a power cut, asks it for its vote for ever. PD makes it a learner first.
+            # Never remove one of two voters directly; PD also demotes it to a learner first. The removed voter could
+            # be destroyed before the other voter has persisted the change. After a power loss, the survivor would
+            # then wait forever for its vote.
             leaving = learners if len(region.peers) - len(learners) == 2 else others
             return ChangePeers((PeerChange(ChangeKind.REMOVE, self._random.pick(leaving)),)) if leaving else None
         if kind == "move" and learners and len(others) > len(learners):

@@ -1,6 +1,7 @@
-"""A simulated member of PD's Raft group: the shipped `Replication` on a simulated disk, network and clock.
+"""A member of PD's Raft group that runs the production `Replication` on a simulated disk, network and clock.
 
-So the order of write, sync, send and apply is the one that ships. Subclasses add clients and checks.
+The simulation therefore tests the real order of writing, syncing, sending and applying. Subclasses add clients and
+invariant checks.
 """
 
 from __future__ import annotations
@@ -43,10 +44,10 @@ class GroupMember(SimulatedMember):
         self._group = group
         self._tick_us = tick_us
 
-    # ---- life ----
+    # ---- lifecycle ----
 
     def load(self, founders: Configuration, options: RaftOptions, policy: SnapshotPolicy) -> None:
-        """Begin a life with what is on the disk."""
+        """Start the member from the state on its disk."""
         self.begin_life()
         meta, cluster = SnapshotMeta(0, 0, founders), ClusterState()
         kept = self.disk.record("snapshot")
@@ -61,7 +62,7 @@ class GroupMember(SimulatedMember):
         self.later(self.world.random.below(self._tick_us), self._tick)
 
     def crash(self) -> int:
-        """End this life; the number of batches that the disk lost."""
+        """Crash the member and return the number of unsynced batches that were lost."""
         self.end_life()
         return self.disk.cut_power(self.world.random)
 
@@ -92,7 +93,7 @@ class GroupMember(SimulatedMember):
             raise Violation("a member stopped itself", f"{self}: {broken}") from broken
         self._syncer.begin()
 
-    # ---- what the replication asks for ----
+    # ---- callbacks from `Replication` ----
 
     def wake(self) -> None:
         if not self._is_woken and self.raft.has_ready():
@@ -128,13 +129,13 @@ class GroupMember(SimulatedMember):
         self._network.transfer(self, to, deliver, partial(self.replication.report_snapshot, message.to))
 
     def entry_applied(self, entry: LogEntry, outcome: CommandOutcome) -> None:
-        """For subclasses."""
+        """Hook for subclasses, called after an entry has been applied."""
 
     def advanced(self) -> None:
-        """Nobody waits for it here."""
+        """Do nothing, because no simulated code waits for replication progress."""
 
     def installed(self, meta: SnapshotMeta) -> None:
-        self.world.log(f"{self} installs PD's state as of {meta.index}")
+        self.world.log(f"{self} installs a PD snapshot at index {meta.index}")
 
     def role_changed(self) -> None:
-        """For subclasses."""
+        """Hook for subclasses, called when the member's Raft role changes."""

@@ -1,18 +1,20 @@
-"""The witness of a whole cluster: it sees every store and every PD at once.
+"""Checks safety invariants across all stores and PDs of a simulated cluster.
 
-What it holds them to, at every moment:
+These invariants must hold at all times:
 
-- a region has at most one leader in a term;
-- a version of a region's range is the same wherever it is applied, and the newest ranges tile the key space;
-- two regions on one store do not overlap;
-- replicas that have applied the same entry hold the same pairs and the same region;
-- a peer id names one replica of one region on one store for ever; a peer that left its region does not come back, one
-  that was destroyed stays dead, and none is destroyed that its region still counts on;
-- timestamps only rise: one is above every other that was received before it was asked for, and none comes twice;
-- no id is given away twice;
-- what PD knows of a region never goes back, its regions do not overlap, and its members agree after each command.
+- A region has at most one leader per term.
+- A given region version has the same key range on every store, and the newest ranges cover the key space without gaps
+  or overlaps.
+- Regions on the same store do not overlap.
+- Replicas with the same applied index have the same data and region metadata.
+- A peer id permanently identifies one replica of one region on one store.
+- A removed or destroyed peer never comes back, and a peer is never destroyed while it still belongs to its region.
+- Timestamps are unique, and each is greater than every timestamp that was received before it was requested.
+- No id is allocated twice.
+- In PD, region epochs never decrease, regions do not overlap, and all members have the same state after the same
+  command.
 
-Whether the clients' histories are linearizable is judged by somebody else, afterwards.
+Client histories are checked for linearizability separately, after the run.
 """
 
 from __future__ import annotations
@@ -25,19 +27,19 @@ from drillyard.emulator.simulation.world import Violation
 from drillyard.emulator.store.region import Region
 from drillyard.emulator.store.state import Pair
 
-AGREEMENT_EVERY = 8  # commands: comparing whole states is dear
+AGREEMENT_EVERY = 8  # comparing PD states is expensive, so only do it once per this many commands
 
 
 class Witness:
     def __init__(self) -> None:
-        self._leaders: dict[tuple[int, int], int] = {}  # by region and term
-        self._ranges: dict[tuple[int, int], tuple[bytes, bytes]] = {}  # by region and version
+        self._leaders: dict[tuple[int, int], int] = {}  # (region id, term) -> leader's peer id
+        self._ranges: dict[tuple[int, int], tuple[bytes, bytes]] = {}  # (region id, version) -> key range
         self._tiles: dict[int, Region] = {}
-        self._newest: dict[int, Region] = {}  # by region: the one with the highest conf_ver that anybody applied
-        self._left: set[int] = set()  # peers
-        self._homes: dict[int, tuple[int, int]] = {}  # by peer: its region and store
-        self._states: dict[tuple[int, int], tuple[Region, tuple[Pair, ...]]] = {}  # by region and index
-        self._dead: dict[tuple[int, int], int] = {}  # by store and region: the highest peer that is dead
+        self._newest: dict[int, Region] = {}  # region id -> the region with the highest conf_ver applied so far
+        self._left: set[int] = set()  # ids of peers that were removed from their region
+        self._homes: dict[int, tuple[int, int]] = {}  # peer id -> (region id, store id)
+        self._states: dict[tuple[int, int], tuple[Region, tuple[Pair, ...]]] = {}  # keyed by (region id, index)
+        self._dead: dict[tuple[int, int], int] = {}  # (store id, region id) -> highest destroyed peer id
         self._stamps: set[tuple[int, int]] = set()
         self.last_stamp = (0, 0)
         self._ids: set[int] = set()
@@ -50,7 +52,7 @@ class Witness:
     # ---- stores ----
 
     def see_leader(self, region_id: int, term: int, peer_id: int) -> bool:
-        """Whether this leader is new."""
+        """Check that the region has no other leader in this term. Return True if the leader is new."""
         known = self._leaders.setdefault((region_id, term), peer_id)
         if known != peer_id:
             raise Violation("one leader a term", f"{known} and {peer_id} both lead region {region_id} in term {term}")
@@ -60,7 +62,7 @@ class Witness:
         return True
 
     def see_regions(self, regions: tuple[Region, ...]) -> None:
-        """Record the regions that one entry changed, as it was applied on some store."""
+        """Check and record the regions that changed when a store applied one log entry."""
         is_new = False
         for region in regions:
             if not region.is_initialized:
@@ -70,7 +72,9 @@ class Witness:
             key = (region.id, region.epoch.version)
             known = self._ranges.setdefault(key, bounds)
             if known != bounds:
-                raise Violation("one range a version", f"region {key} is {bounds} here and {known} there")
+                raise Violation(
+                    "one range a version", f"region {key} has the range {bounds} on one store and {known} on another"
+                )
             newest = self._tiles.get(region.id)
             if newest is None or newest.epoch.version < region.epoch.version:
                 is_new |= self._lay(region)
@@ -91,16 +95,19 @@ class Witness:
                 raise Violation("who left a region does not come back", f"{peer.id} is a peer of {region} again")
             home = (region.id, peer.store_id)
             if self._homes.setdefault(peer.id, home) != home:
-                raise Violation("a peer id names one replica", f"{peer.id} is {home} and {self._homes[peer.id]}")
+                raise Violation(
+                    "a peer id names one replica",
+                    f"peer {peer.id} is at (region, store) {home} and also at {self._homes[peer.id]}",
+                )
 
     def _lay(self, region: Region) -> bool:
-        """Puts the newest range of a region down; what it covers must be older."""
+        """Record a region's newest key range, replacing the older regions it overlaps. Return False if stale."""
         covered = [tile for tile in self._tiles.values() if tile.id != region.id and tile.overlaps(region)]
         if any(tile.epoch.version >= region.epoch.version for tile in covered):
             if region.id in self._tiles:
                 newer = max(covered, key=lambda tile: tile.epoch.version)
                 raise Violation("ranges tile the key space", f"{region} covers {newer}, which is not older")
-            return False  # a region that was merged away meanwhile, or has been cut up since, is applied late somewhere
+            return False  # a lagging store reported a region that has since been merged or split
         self.merges += bool(covered) and region.id in self._tiles
         for tile in covered:
             del self._tiles[tile.id]
@@ -112,13 +119,15 @@ class Witness:
         reached = b""
         for place, tile in enumerate(tiles):
             if tile.start != reached or (not tile.end and place + 1 < len(tiles)):
-                raise Violation("ranges tile the key space", f"at {reached!r} comes {tile}")
+                raise Violation(
+                    "ranges tile the key space", f"gap or overlap at key {reached!r}: the next region is {tile}"
+                )
             reached = tile.end
         if reached:
-            raise Violation("ranges tile the key space", f"nothing begins at {reached!r}")
+            raise Violation("ranges tile the key space", f"no region starts at key {reached!r}")
 
     def see_store(self, store_id: int, regions: Iterable[Region]) -> None:
-        """All regions of one store, when one of them has changed its range."""
+        """Check that a store's regions do not overlap. Called whenever one of their ranges changes."""
         ordered = sorted((region for region in regions if region.is_initialized), key=lambda region: region.start)
         for left, right in pairwise(ordered):
             if left.overlaps(right):
@@ -127,24 +136,28 @@ class Witness:
     def see_state(self, applied: int, region: Region, pairs: tuple[Pair, ...]) -> None:
         known = self._states.setdefault((region.id, applied), (region, pairs))
         if known[0] != region:
-            raise Violation("equal replicas", f"after entry {applied} one has {region}, another {known[0]}")
+            raise Violation(
+                "equal replicas", f"after entry {applied}, one replica has {region} and another has {known[0]}"
+            )
         if known[1] != pairs:
             lost = set(known[1]) ^ set(pairs)
             raise Violation("equal replicas", f"region {region.id} differs after entry {applied} in {sorted(lost)}")
 
     def see_written(self, store_id: int, region_id: int, peer_id: int) -> None:
-        """A replica that is not destroyed wrote something."""
+        """Check that a peer that writes to disk was not destroyed earlier."""
         if peer_id <= self._dead.get((store_id, region_id), 0):
-            raise Violation("a destroyed peer stays dead", f"{peer_id} of region {region_id} is back on {store_id}")
+            raise Violation(
+                "a destroyed peer stays dead", f"peer {peer_id} of region {region_id} reappeared on store {store_id}"
+            )
 
     def see_condemned(self, region_id: int, peer_id: int) -> None:
-        """A replica is about to be destroyed."""
+        """Check that a peer that is about to be destroyed no longer belongs to its region."""
         newest = self._newest.get(region_id)
         if newest is not None and region_id in self._tiles and newest.peer(peer_id) is not None:
-            raise Violation("no living peer is destroyed", f"{peer_id} is a peer of {newest}")
+            raise Violation("no living peer is destroyed", f"{peer_id} is still a peer of {newest}")
 
     def see_destroyed(self, store_id: int, region_id: int, peer_id: int) -> None:
-        """Its tombstone is durable."""
+        """Record that a peer was destroyed and that its tombstone is durable."""
         key = (store_id, region_id)
         self._dead[key] = max(self._dead.get(key, 0), peer_id)
 
@@ -156,23 +169,23 @@ class Witness:
 
     def see_id(self, given: int) -> None:
         if given in self._ids:
-            raise Violation("no id is given twice", f"{given} was given before")
+            raise Violation("no id is given twice", f"id {given} was already allocated")
         self._ids.add(given)
 
     def see_stamp(self, stamp: tuple[int, int], floor: tuple[int, int]) -> None:
-        """`floor`: the highest that anybody had received when this one was asked for."""
+        """Check that a timestamp is unique and above `floor`, the highest one received before it was requested."""
         if stamp in self._stamps:
-            raise Violation("timestamps rise", f"{stamp} was given twice")
+            raise Violation("timestamps rise", f"{stamp} was issued twice")
         if stamp <= floor:
-            raise Violation("timestamps rise", f"{stamp} was given after {floor} had been received")
+            raise Violation("timestamps rise", f"{stamp} was issued after {floor} had been received")
         self._stamps.add(stamp)
 
     def received(self, stamp: tuple[int, int]) -> None:
-        """A client has it: whoever asks from now on has to get a later one."""
+        """Record that a client received a timestamp. All later requests must get a higher one."""
         self.last_stamp = max(self.last_stamp, stamp)
 
     def see_pd(self, member: str, index: int, cluster: ClusterState) -> None:
-        """A member has applied this command."""
+        """Check a PD member's state after it has applied the command at `index`."""
         if index % AGREEMENT_EVERY == 0:
             state = cluster.to_message().SerializeToString()
             if self._pd_states.setdefault(index, state) != state:
@@ -185,8 +198,10 @@ class Witness:
             epoch = (region.region_epoch.version, region.region_epoch.conf_ver)
             known = self._pd_epochs.get(region.id, epoch)
             if epoch[0] < known[0] or epoch[1] < known[1]:
-                raise Violation("PD never goes back", f"region {region.id} was at {known} and is at {epoch}")
+                raise Violation(
+                    "PD never goes back", f"the epoch of region {region.id} went from {known} back to {epoch}"
+                )
             self._pd_epochs[region.id] = epoch
             if last is not None and (not reached or region.start_key < reached):
-                raise Violation("PD's regions do not overlap", f"{last} and {region.id}")
+                raise Violation("PD's regions do not overlap", f"regions {last} and {region.id} overlap")
             reached, last = region.end_key, region.id

@@ -1,4 +1,4 @@
-"""A simulated cluster with its members, as its clients and faults reach them."""
+"""The registry through which clients and the fault injector look up a simulated cluster's members."""
 
 from __future__ import annotations
 
@@ -13,15 +13,16 @@ from drillyard.wire import pdpb
 
 
 class SimulatedCluster(SharedState):
-    pds: dict[int, SimulatedPd] = field(default_factory=dict)  # by member id
+    pds: dict[int, SimulatedPd] = field(default_factory=dict)  # keyed by member id
     stores: list[SimulatedStore] = field(default_factory=list)
-    known: dict[int, SimulatedStore] = field(default_factory=dict)  # those that have an id, by it
+    # stores that have been assigned an id, keyed by id
+    known: dict[int, SimulatedStore] = field(default_factory=dict)
 
     def store(self, store_id: int) -> SimulatedStore | None:
         return self.known.get(store_id)
 
     def pd_leader(self) -> SimulatedPd | None:
-        """The PD that serves: of those that believe they lead, the one with the latest term."""
+        """Return the PD leader, or None. If several members claim to be leader, the highest term wins."""
         leading = [pd for pd in self.pds.values() if pd.is_up and pd.leader_state is not None]
         return max(leading, key=lambda pd: pd.raft.term, default=None)
 

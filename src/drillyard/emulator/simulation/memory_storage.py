@@ -1,7 +1,6 @@
-"""A storage in memory with the interface of `emulator.storage`, as far as reading goes: places in order, and views.
+"""An in-memory storage with the read interface of `emulator.host.storage`: ordered keys and snapshot views.
 
-A view shows the storage as it was when the view was taken. It costs nothing until something is written while it is
-open: then it keeps what was there before.
+Views are copy-on-write. Creating one is free, and each later write saves the old value in all open views.
 """
 
 from __future__ import annotations
@@ -19,7 +18,7 @@ Value = TypeVar("Value")
 class MemoryView:
     def __init__(self, storage: MemoryStorage) -> None:
         self._storage = storage
-        self.before: dict[bytes, bytes | None] = {}  # what was written since, as it was
+        self.before: dict[bytes, bytes | None] = {}  # old values of the keys written since the view was created
 
     def get(self, place: bytes) -> bytes | None:
         return self.before[place] if place in self.before else self._storage.get(place)
@@ -43,7 +42,7 @@ class MemoryView:
 
 class MemoryStorage:
     def __init__(self) -> None:
-        self.changes = 0  # how often something was written
+        self.changes = 0  # number of writes so far
         self.views: dict[int, MemoryView] = {}
         self._values: dict[bytes, bytes] = {}
         self._places: list[bytes] = []
@@ -61,7 +60,7 @@ class MemoryStorage:
         return [(place, values[place]) for place in chosen]
 
     async def past_marks(self, read: Callable[..., Awaitable[Value]], *arguments: object) -> Value:
-        """Nothing leaves a mark here."""
+        """Call `read` once. This storage has no tombstones, so it never needs to compact and retry."""
         return await read(*arguments)
 
     def view(self, end: bytes | None = None, *, reverse: bool = False, may_stop: bool = False) -> MemoryView:
@@ -70,7 +69,7 @@ class MemoryStorage:
         return view
 
     def put(self, place: bytes, value: bytes | None) -> None:
-        """None deletes."""
+        """Set a key, or delete it if `value` is None."""
         self.changes += 1
         before = self._values.get(place)
         for view in self.views.values():
@@ -89,7 +88,7 @@ class MemoryStorage:
 
 
 class StoredPairs:
-    """The users' pairs in a storage, as the pure store reads and writes them."""
+    """Adapts a `MemoryStorage` to the interface through which the store reads and writes user data."""
 
     def __init__(self, storage: MemoryStorage) -> None:
         self._storage = storage

@@ -1,8 +1,9 @@
-"""The links between members: each direction may be cut by itself; messages get lost, doubled, late and out of order.
+"""A simulated network that loses, duplicates, delays and reorders messages, and can cut links in either direction.
 
-Rules: a message carries a call that happens at the receiver, if that is up and the link still stands. It is notified
-nothing of what became of it, except for a transfer (a snapshot's), which like a stream ends well or badly, and the
-sender learns that if it lives. A question is two messages; its asker must live with never being answered.
+A message is a callback that runs at the receiver, provided that the receiver is up and the link has not been cut. The
+sender gets no delivery confirmation. Snapshot transfers are the exception: like a stream, they report success or
+failure, unless the sender has crashed. A request and its response are two separate messages, so a response may never
+arrive.
 """
 
 from __future__ import annotations
@@ -27,7 +28,7 @@ class SimulatedNetwork:
     def send(
         self, sender: SimulatedMember, to: SimulatedMember, call: Callable[[], object], *, once: bool = False
     ) -> bool:
-        """Whether the link stands, as the sender may notice. `once`: a request or an answer, never doubled."""
+        """Send a message, and return False if the link is cut. With `once`, the message is never duplicated."""
         world = self.world
         fault_rates, random = world.fault_rates, world.random
         link = (sender.address, to.address)
@@ -64,7 +65,10 @@ class SimulatedNetwork:
         question: Callable[[Callable[[Any], None]], None],
         answered: Callable[[Any], None],
     ) -> None:
-        """`question` is put to the asked member with the way back; an asker that died meanwhile receives nothing."""
+        """Send a request, and pass its response to `answered` unless the sender has crashed in the meantime.
+
+        `question` runs at the receiver and is given a callback for sending the response.
+        """
         life = asker.life
 
         def settle(answer: Any) -> None:
@@ -79,7 +83,10 @@ class SimulatedNetwork:
     def transfer(
         self, sender: SimulatedMember, to: SimulatedMember, deliver: Callable[[], bool], done: Callable[[bool], None]
     ) -> None:
-        """Something large, in pieces: it arrives whole or not at all. `deliver` says whether it was wanted."""
+        """Send a large payload, such as a snapshot, that arrives completely or not at all.
+
+        `deliver` returns whether the receiver accepted it, and `done` reports the result to the sender.
+        """
         world = self.world
         life = sender.life
         link, back = (sender.address, to.address), (to.address, sender.address)
@@ -104,7 +111,7 @@ class SimulatedNetwork:
 
         world.after(2 * MILLISECOND_US + 3 * self._delay_us(), arrive)
 
-    # ---- cuts ----
+    # ---- partitions ----
 
     def cut(self, one: Iterable[SimulatedMember], other: Iterable[SimulatedMember], *, both_ways: bool = True) -> None:
         others = [member.address for member in other]

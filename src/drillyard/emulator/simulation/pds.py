@@ -1,10 +1,10 @@
-"""A simulated PD member: what `consensus`, `member`, `leadership` and `grpc` do, on a simulated disk.
+"""A simulated PD member, which replaces the I/O layer in `emulator.pd`.
 
-The part in the Raft group, the replicated state, the coordinator and the oracle are the shipped ones. This drives them
-by the same rules: leadership begins with the first entry of its term, a timestamp is granted only after a round has
-shown that this member still leads, and all state of a leadership is thrown away with it.
+It drives the production Raft replication, replicated state, coordinator and timestamp oracle by the same rules as
+that layer. A leader starts serving once the first entry of its term is applied. It grants a timestamp only after a
+quorum has confirmed its leadership, and it discards all leader state when it steps down.
 
-Requests come with a callback for their reply. A request that is lost with the leadership is never answered.
+Each request carries a reply callback. Requests that are in flight when leadership is lost get no reply.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ CLUSTER_ID = 7
 
 
 class PdReply(Struct, frozen=True):
-    """`term` is the term in which the member leads, 0 if it does not; then `leader` is who might."""
+    """A reply from PD. `term` is the leader's term. A non-leader sets `term` to 0 and gives a hint in `leader`."""
 
     term: int
     leader: int
@@ -53,14 +53,14 @@ Reply = Callable[[PdReply], None]
 
 
 class PdLeaderState:
-    """The state of a PD member while it leads."""
+    """State that a PD member only has while it is the leader."""
 
     def __init__(self, coordinator: Coordinator, oracle: Oracle, term: int) -> None:
         self.coordinator = coordinator
         self.oracle = oracle
         self.term = term
         self.is_raising = False
-        self.waiting: list[Callable[[], None]] = []  # for the bound to rise
+        self.waiting: list[Callable[[], None]] = []  # requests waiting for the timestamp upper bound to be raised
 
 
 class SimulatedPd(GroupMember):
@@ -72,13 +72,13 @@ class SimulatedPd(GroupMember):
         send_to_store: Callable[[SimulatedPd, int, pdpb.RegionHeartbeatResponse], None],
     ) -> None:
         super().__init__(f"pd{number}", number, shared.network, pds, TICK_US)
-        self.offset_us = 0  # of the wall clock
+        self.offset_us = 0  # injected wall-clock offset
         self.leader_state: PdLeaderState | None = None
         self._shared = shared
         self._pds = pds
         self._send_to_store = send_to_store
 
-    # ---- life ----
+    # ---- lifecycle ----
 
     def start(self) -> None:
         self.leader_state = None
@@ -96,7 +96,7 @@ class SimulatedPd(GroupMember):
     def now_ns(self) -> int:
         return (EPOCH_US + self.world.now_us + self.offset_us) * 1000
 
-    # ---- requests of stores and clients ----
+    # ---- requests from stores and clients ----
 
     def _answer(self, value: Any = None, refusal: str = "") -> PdReply:
         if self.leader_state is None:
@@ -118,9 +118,9 @@ class SimulatedPd(GroupMember):
         self._process_output()
 
     def give_ids(self, count: int, reply: Reply) -> None:
-        """All of them, or none until there are more."""
+        """Reply with `count` new ids, or with an error if that many are not available yet."""
         ids = self.take_ids(count)
-        reply(self._answer(ids, "" if ids else "no ids at hand"))
+        reply(self._answer(ids, "" if ids else "no ids available"))
 
     def take_ids(self, count: int) -> tuple[int, ...]:
         leader_state = self.leader_state
@@ -134,7 +134,7 @@ class SimulatedPd(GroupMember):
         return ids if all(ids) else ()
 
     def ask_split(self, region: metapb.Region, count: int, reply: Reply) -> None:
-        """The ids for a split: for each new region its own and those of its peers."""
+        """Allocate the ids for a split: one for each new region and one for each of its peers."""
         if stale := self.cluster.regions.staleness(region):
             reply(self._answer(refusal=stale))
             return
@@ -142,13 +142,13 @@ class SimulatedPd(GroupMember):
         ids = self.take_ids(count * width)
         if self.leader_state is not None and ids:
             self.leader_state.coordinator.placement.record_split([region.id, *ids[::width]], self.now_ns)
-        reply(self._answer(ids, "" if ids else "no ids at hand"))
+        reply(self._answer(ids, "" if ids else "no ids available"))
 
     def is_bootstrapped(self, reply: Reply) -> None:
         reply(self._answer(self.cluster.bootstrapped))
 
     def submit(self, command: drillpb.PdCommand, reply: Reply) -> None:
-        """A command for the replicated state, answered with its outcome."""
+        """Propose a command to PD's replicated state, and reply with its outcome."""
         if self.leader_state is None:
             reply(self._answer())
             return
@@ -161,7 +161,7 @@ class SimulatedPd(GroupMember):
         self._propose(command, done)
 
     def locate(self, key: bytes, reply: Reply) -> None:
-        """The region that holds a key, and its leader if that is known."""
+        """Reply with the region that contains `key`, and its leader if known."""
         found = None
         if self.leader_state is not None:
             region = self.cluster.regions.find(key)
@@ -170,7 +170,7 @@ class SimulatedPd(GroupMember):
         reply(self._answer(found))
 
     def find(self, ids: tuple[int, ...], key: bytes, reply: Reply) -> None:
-        """The regions of these ids and the one that has the key, as far as they are known."""
+        """Reply with the known regions among `ids`, and the region that contains `key`."""
         regions = self.cluster.regions
         known = [found for region_id in ids if (found := regions.get(region_id)) is not None]
         reply(self._answer((known, regions.find(key)) if self.leader_state is not None else None))
@@ -217,7 +217,7 @@ class SimulatedPd(GroupMember):
 
     def role_changed(self) -> None:
         if self.leader_state is not None and (not self.replication.leads or self.raft.term != self.leader_state.term):
-            self.world.log(f"{self} leads PD no longer")
+            self.world.log(f"{self} is no longer the PD leader")
             self.leader_state = None
         if self.replication.leads and self.leader_state is None:
             self._shared.witness.see_leader(GROUP, self.raft.term, self.number)
@@ -269,7 +269,7 @@ class SimulatedPd(GroupMember):
             leader_state.coordinator.settle(proposal, outcome, self.now_ns)
             self._process_output()
 
-    # ---- the group ----
+    # ---- Raft replication ----
 
     def _propose(self, command: drillpb.PdCommand, done: Callable[[CommandOutcome | None], None]) -> None:
         def settled(outcome: object) -> None:
@@ -288,5 +288,5 @@ class SimulatedPd(GroupMember):
 
 
 def _words(fields: dict[str, Any]) -> str:
-    """Without an operator's details."""
+    """Format log fields as name=value pairs, omitting the details of scheduling operators."""
     return " ".join(f"{name}={str(value).partition(' (kind:')[0]}" for name, value in fields.items())

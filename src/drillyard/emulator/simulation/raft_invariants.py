@@ -1,7 +1,7 @@
-"""Every promise of Raft that can be checked across all members of a group at once.
+"""Checks Raft's safety properties across all members of a group.
 
-The witness keeps what any member has ever written, decided, voted or led. It raises a `Violation` as soon as a promise
-is broken, long before a client could notice.
+The checker records every log entry, commit, vote and leader. It raises `Violation` as soon as a property is violated,
+long before a client could notice.
 """
 
 from __future__ import annotations
@@ -11,16 +11,15 @@ from drillyard.emulator.simulation.world import Violation
 
 
 class RaftWitness:
-    """Every promise of Raft that can be checked across all nodes at once."""
+    """Observes all nodes of a Raft group and checks Raft's safety properties."""
 
     def __init__(self) -> None:
-        self._leaders: dict[int, int] = {}  # by term
-        self._votes: dict[tuple[int, int], int] = {}  # by term and voter
-        self._entries: dict[
-            tuple[int, int], tuple[int | None, LogEntry]
-        ] = {}  # by index and term: the term before, entry
-        self._decided: dict[int, tuple[LogEntry, int]] = {}  # by index: the entry, and the term by which it was decided
-        self._configurations: dict[int, Configuration] = {}  # by the index of the change
+        self._leaders: dict[int, int] = {}  # term -> leader
+        self._votes: dict[tuple[int, int], int] = {}  # (term, voter) -> candidate
+        # (index, term) -> (previous term, entry)
+        self._entries: dict[tuple[int, int], tuple[int | None, LogEntry]] = {}
+        self._decided: dict[int, tuple[LogEntry, int]] = {}  # index -> (entry, term in which it was first applied)
+        self._configurations: dict[int, Configuration] = {}  # log index of a membership change -> its result
         self.last_decided = 0
 
     @property
@@ -28,7 +27,10 @@ class RaftWitness:
         return len(self._leaders)
 
     def see_leader(self, raft: Raft) -> bool:
-        """Whether this leader is new. Leader completeness: what was decided in an earlier term is in its log."""
+        """Check election safety and leader completeness. Return True if the leader is new.
+
+        Leader completeness means that the leader's log contains every entry committed in an earlier term.
+        """
         known = self._leaders.setdefault(raft.term, 0)
         if known not in (0, raft.node):
             raise Violation("election safety", f"{known} and {raft.node} both lead term {raft.term}")
@@ -44,15 +46,17 @@ class RaftWitness:
     def see_vote(self, message: Message) -> None:
         known = self._votes.setdefault((message.term, message.sender), message.to)
         if known != message.to:
-            raise Violation("one vote a term", f"{message.sender} voted for {known} and {message.to}, {message.term}")
+            raise Violation(
+                "one vote a term", f"{message.sender} voted for both {known} and {message.to} in term {message.term}"
+            )
 
     def see_entries(self, raft: Raft, entries: tuple[LogEntry, ...]) -> None:
-        """Log matching, by induction: an index and term name one entry, after an entry of one term."""
+        """Check log matching by induction: an (index, term) pair determines the entry and its predecessor's term."""
         before = raft.term_at(entries[0].index - 1)
         for entry in entries:
             known_before, known = self._entries.setdefault((entry.index, entry.term), (before, entry))
             if known != entry or (before is not None and known_before is not None and known_before != before):
-                raise Violation("log matching", f"{raft.node} holds {entry} where another holds {known}")
+                raise Violation("log matching", f"{raft.node} has {entry}, but another node has {known}")
             before = entry.term
 
     def see_installed(self, raft: Raft, snapshot: SnapshotMeta, applied: int) -> None:
@@ -62,9 +66,11 @@ class RaftWitness:
     def see_applied(self, raft: Raft, entry: LogEntry) -> None:
         known, _ = self._decided.setdefault(entry.index, (entry, raft.term))
         if known != entry:
-            raise Violation("state machine safety", f"{raft.node} applied {entry} where another applied {known}")
+            raise Violation("state machine safety", f"{raft.node} applied {entry}, but another node applied {known}")
         self.last_decided = max(self.last_decided, entry.index)
         if entry.change is not None and self._configurations.setdefault(entry.index, raft.configuration) != (
             raft.configuration
         ):
-            raise Violation("state machine safety", f"{raft.node} changed to another membership at {entry.index}")
+            raise Violation(
+                "state machine safety", f"{raft.node} disagrees about the membership at index {entry.index}"
+            )

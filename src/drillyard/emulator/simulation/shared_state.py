@@ -1,4 +1,4 @@
-"""State that the members of one simulated cluster share: the world, the network, the witness, and the settings."""
+"""State shared by all members of a simulated cluster: virtual time, network, invariant checker and settings."""
 
 from __future__ import annotations
 
@@ -23,4 +23,4 @@ class SharedState(Struct):
     store_settings: StoreSettings
     pd_settings: PdOptions
     pd_raft: RaftOptions
-    keys: int  # of `clients.KEYS`, that clients begin their operations at
+    keys: int  # how many of `clients.KEYS` the clients use as start keys

@@ -1,10 +1,10 @@
-"""A simulated store: what `engine`, `heartbeats` and `server` do around the pure store, on a simulated disk.
+"""A simulated store, which replaces the I/O layer in `emulator.tikv` and runs the store logic on a simulated disk.
 
-The order of work is the shipped one, `store.execution`. Snapshots are installed in several batches, and a restart goes
-on with one that was interrupted. A fresh store asks PD for its identity and, if nobody has done so, founds the first
-region.
+The production `store.execution` module determines the order of work. A snapshot is installed in several batches, and
+an interrupted installation resumes after a restart. A new store gets its id from PD and bootstraps the first region
+if no other store has.
 
-All that the store says goes past the witness.
+All of the store's state changes are reported to the invariant checker.
 """
 
 from __future__ import annotations
@@ -46,7 +46,7 @@ from drillyard.wire import drillpb, metapb, pdpb
 RETRY_US = 300 * MILLISECOND_US
 MEASURE_US = 1_000 * MILLISECOND_US
 VALIDATE_US = 2_000 * MILLISECOND_US
-PART_PAIRS = 3  # of one part of a snapshot: small, so that an installation has many batches
+PART_PAIRS = 3  # key-value pairs per snapshot chunk; small, so that an installation takes many batches
 Parts = tuple[tuple[tuple[ColumnFamily, bytes, bytes], ...], ...]
 
 
@@ -60,13 +60,13 @@ class SimulatedStore(SimulatedMember):
         self.store_id = 0
         self._shared = shared
         self._pds = pds
-        self._known = known  # the stores that have an id, by it
+        self._known = known  # stores that have been assigned an id, keyed by id
 
     @property
     def leads_any(self) -> bool:
         return self.store is not None and any(replica.is_leader for replica in self.store.replicas.values())
 
-    # ---- life ----
+    # ---- lifecycle ----
 
     def start(self) -> None:
         self.begin_life()
@@ -77,7 +77,7 @@ class SimulatedStore(SimulatedMember):
         self._arriving: set[int] = set()
         self._splitting: set[int] = set()
         self._pd = self.world.random.pick(sorted(self._pds))
-        self._pd_term = 0  # of the leadership to which all regions were reported
+        self._pd_term = 0  # term of the last PD leader that was sent a report of all regions
         self._pd_answered_us = self.world.now_us
         self._become(self.disk.record("identity") or 0)
         if self.store_id:
@@ -110,7 +110,7 @@ class SimulatedStore(SimulatedMember):
             self._known[store_id] = self
 
     def _come_up(self) -> None:
-        """Bootstraps the cluster if nobody has, and loads what is on disk."""
+        """Bootstrap the cluster if necessary, then load the store from disk."""
         if self.disk.record("founded") is not None:
             self._offer_first_region()
             return
@@ -142,7 +142,7 @@ class SimulatedStore(SimulatedMember):
             return
 
         def answered(answer: PdReply) -> None:
-            if answer.refusal:  # perhaps because this store did it itself, and got no answer
+            if answer.refusal:  # this store's earlier attempt may have succeeded, with the response lost
                 self._ask(lambda pd, reply: pd.locate(b"", reply), compared)
             elif answer.term:
                 self._settle_first_region(region, is_taken=True)
@@ -162,7 +162,7 @@ class SimulatedStore(SimulatedMember):
         self.disk.erase("founded", 0)
         if is_taken:
             self._shared.witness.see_regions((region,))
-            self.world.log(f"{self} founded the first region {region.id}")
+            self.world.log(f"{self} bootstrapped the first region {region.id}")
         else:
             for name in ("log", "replica", "applied"):
                 self.disk.erase(name, region.id)
@@ -224,7 +224,7 @@ class SimulatedStore(SimulatedMember):
 
         again()
 
-    # ---- time ----
+    # ---- periodic work ----
 
     def _tick(self) -> None:
         self.later(TICK_US - 500 + self.world.random.below(1000), self._tick)
@@ -265,13 +265,13 @@ class SimulatedStore(SimulatedMember):
     def _ask(
         self, question: Callable[[SimulatedPd, Callable[[PdReply], None]], None], answered: Callable[[PdReply], None]
     ) -> None:
-        """Asks the PD that this store takes for the leader; who does not lead says who may."""
+        """Send a request to the presumed PD leader. A follower replies with a leader hint."""
 
         def on_answer(answer: PdReply) -> None:
             self._on_term(answer)
             answered(answer)
 
-        if self.world.now_us - self._pd_answered_us > 3 * RETRY_US:  # silence: try another
+        if self.world.now_us - self._pd_answered_us > 3 * RETRY_US:  # no response for a while, so try another PD
             self._pd_answered_us = self.world.now_us
             self._pd = self.world.random.pick(sorted(self._pds))
         pd = self._pds[self._pd]
@@ -282,7 +282,7 @@ class SimulatedStore(SimulatedMember):
             self._pd = answer.leader or self.world.random.pick(sorted(self._pds))
             return
         self._pd_answered_us = self.world.now_us
-        if answer.term > self._pd_term:  # a new leader knows nothing
+        if answer.term > self._pd_term:  # a new PD leader has no region heartbeats yet
             self._pd_term = answer.term
             if self.store is not None:
                 self._report(self._led())
@@ -331,7 +331,7 @@ class SimulatedStore(SimulatedMember):
         reason = store.apply_step(step)
         self.world.note(f"{self} applies {step.region_id} {step.action}: {reason or 'yes'}")
         if not reason:
-            self.world.log(f"{self} takes a step for region {step.region_id}: {step.action}")
+            self.world.log(f"{self} applies a scheduling step to region {step.region_id}: {step.action}")
             self._failpoint(step.region_id, "step")
         if not reason and isinstance(step.action, Split) and not step.action.parts:
             self._ask_split(step, step.action)
@@ -364,7 +364,7 @@ class SimulatedStore(SimulatedMember):
         self._ask(lambda pd, reply: pd.ask_split(meta, count, reply), given)
 
     def _validate(self) -> None:
-        """Asks PD about replicas that have had no leader for long."""
+        """Check with PD whether replicas that have long been without a leader are stale."""
         self.later(VALIDATE_US, self._validate)
         assert self.store is not None
         for region, peer_id in self.store.leaderless():
@@ -384,7 +384,7 @@ class SimulatedStore(SimulatedMember):
 
     def write(self, context: Context, command: Write | CompareAndSwap, reply: Callable[[object], None]) -> None:
         if self.store is None:
-            return  # nobody listens yet: the client gets no answer
+            return  # the store is not serving yet, so the client gets no response
         error = self.store.requests.write(reply, context, command)
         if error is not None:
             reply(error)
@@ -416,7 +416,7 @@ class SimulatedStore(SimulatedMember):
         take: Callable[[SimulatedDisk, Region], list[Pair]],
         reply: Callable[[object], None],
     ) -> None:
-        """From this store's replica, which need not lead: its leader names the entry that must have been applied."""
+        """Serve a follower read: get a read index from the leader, wait until it is applied, then read locally."""
         if self.store is None:
             return
         leader = self.store.requests.leader_for(context)
@@ -475,7 +475,7 @@ class SimulatedStore(SimulatedMember):
             self._transmit(to, partial(to.on_store_message, message))
 
     def _transmit(self, to: SimulatedStore, deliver: Callable[[], None]) -> None:
-        """A connection that broke may be noticed, and only some of the time."""
+        """Send a message to another store. A broken connection is only occasionally reported to Raft."""
         is_broken = not self._shared.network.send(self, to, deliver) or not to.is_up
         if is_broken and self.store is not None and self.world.random.happens(100):
             self.soon(partial(self._guard, self.store.report_unreachable, to.store_id))
@@ -492,7 +492,7 @@ class SimulatedStore(SimulatedMember):
                 self._check_leases(region_id)
 
     def send_snapshot(self, envelope: Envelope) -> None:
-        """The view is taken now; it travels for a while."""
+        """Capture the region's data now, and deliver it to the peer after a transfer delay."""
         assert envelope.region is not None
         to = self._known.get(envelope.to.store_id)
         region_id, peer_id = envelope.region_id, envelope.to.id
@@ -546,7 +546,7 @@ class SimulatedStore(SimulatedMember):
         self._syncer.when_durable(partial(self.soon, begin))
 
     def _finish_install(self, region: Region, peer_id: int) -> None:
-        """Moves what has arrived into place, in several batches."""
+        """Replace the region's data with the received snapshot chunks, in several batches."""
         for span in spans_of(region):
             self.disk.delete_range(span)
         self.disk.end_batch()
@@ -561,7 +561,7 @@ class SimulatedStore(SimulatedMember):
         applied = self.disk.record("applied", region.id)
         self._shared.witness.see_state(applied, region, self.pairs_of(region))
 
-    # ---- turns ----
+    # ---- processing the store's output ----
 
     def wake(self) -> None:
         if not self._is_woken and self.store is not None and self.store.has_output:
@@ -606,14 +606,13 @@ class SimulatedStore(SimulatedMember):
         for region, peer_id in gone:
             self._shared.witness.see_destroyed(self.store_id, region.id, peer_id)
 
-    # ---- the witness ----
+    # ---- invariant checks ----
 
     def _show(self, work: RegionReady) -> None:
         witness, region = self._shared.witness, work.region
         if work.destroyed:
-            witness.see_regions(
-                (*(made.region for made in work.made), region)
-            )  # it may be the first to apply its removal
+            # This peer may be the first to apply its own removal, so record the new region first.
+            witness.see_regions((*(made.region for made in work.made), region))
             witness.see_condemned(region.id, work.peer_id)
             self.world.log(f"{self} destroys peer {work.peer_id} of region {region.id}")
             return
@@ -624,9 +623,9 @@ class SimulatedStore(SimulatedMember):
             witness.see_regions((*(made.region for made in work.made), region))
             witness.see_store(self.store_id, (replica.region for replica in store.replicas.values()))
             for source, peer_id in work.merged:
-                self.world.log(f"{self} has peer {peer_id} of region {source.id} merged into region {region.id}")
+                self.world.log(f"{self} merged peer {peer_id} of region {source.id} into region {region.id}")
             if region.is_initialized:
-                self.world.log(f"{self} has {_show(region)} as of {work.applied}")
+                self.world.log(f"{self} has {_show(region)} at index {work.applied}")
         if work.applied and not work.install:
             witness.see_state(work.applied, region, self.pairs_of(region))
         ready = work.ready
@@ -642,12 +641,14 @@ class SimulatedStore(SimulatedMember):
                 self._failpoint(region.id, "election")
 
     def _check_leases(self, region_id: int) -> None:
-        """A stale read needs a client at the wrong moment; the lease that would allow it is seen without one."""
+        """Check that no deposed leader holds a lease. This finds possible stale reads even if no client hits one."""
         stores = [member.store for member in self._known.values() if member.store is not None]
         leaders = [store.replicas[region_id] for store in stores if store.leads(region_id)]
         for leader in leaders:
             if leader.has_lease and any(other.raft.term > leader.raft.term for other in leaders):
-                raise Violation("no lease for a deposed leader", f"peer {leader.me.id} of region {region_id} has one")
+                raise Violation(
+                    "no lease for a deposed leader", f"peer {leader.me.id} of region {region_id} still holds a lease"
+                )
 
     def pairs_of(self, region: Region) -> tuple[Pair, ...]:
         return tuple(self.disk.scan(Span(region.start, region.end), 1 << 30))

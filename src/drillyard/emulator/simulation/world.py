@@ -1,11 +1,13 @@
-"""Virtual time, random numbers and fault rates of a simulated cluster, and the life cycle of its members.
+"""The core of the simulation: virtual time, random numbers, fault rates and the member lifecycle.
 
-Rules: no clock and no random numbers but the ones here, so a seed decides everything; events at the same time happen in
-the order in which they were planned. A member that is down receives nothing, and nothing of an earlier life reaches a
-later one. A member that is stalled (a process that was stopped) misses nothing: all of it waits until it wakes, in any
-order, and the member knows nothing of the time that went by.
+This module is the only source of time and randomness, so the seed determines the whole run. Simultaneous events run
+in the order in which they were scheduled.
 
-Everything that happens goes into one hash, the trace. The log keeps the lines that a person would want to read.
+A member that is down receives nothing, and callbacks that it scheduled before a crash never run after the restart. A
+stalled member behaves like a paused process: its events wait until it resumes and then run in random order, and it is
+not told that time has passed.
+
+All events are fed into a single hash, the trace. Notable events are also kept in a human-readable log.
 """
 
 from __future__ import annotations
@@ -26,7 +28,7 @@ T = TypeVar("T")
 
 
 class Violation(Exception):
-    """A promise was broken; `invariant` names it."""
+    """Raised when an invariant is violated. `invariant` is the invariant's name."""
 
     def __init__(self, invariant: str, what: str) -> None:
         super().__init__(f"{invariant}: {what}")
@@ -34,7 +36,7 @@ class Violation(Exception):
 
 
 class Random(RandomNumbers):
-    """All random numbers of a simulation, from one seed."""
+    """The simulation's seeded random number generator."""
 
     __slots__ = ()
 
@@ -49,15 +51,15 @@ class Random(RandomNumbers):
 
 
 class FaultRates(Struct, frozen=True):
-    """The faults of one seed: frequencies in permille, and maximum times, each drawn anew."""
+    """Fault settings for one run. Rates are per thousand, and times in microseconds are limits for random delays."""
 
     loss: int = 0
     duplication: int = 0
     delay_us: int = 1_000
-    straggling: int = 0  # messages that take twenty times as long
+    straggling: int = 0  # rate of messages that take twenty times as long
     fault_every_ms: int = 400
-    failpoint: int = 0  # how often a fault follows when something delicate has begun
-    turn_us: int = 200  # until a member comes round to its work
+    failpoint: int = 0  # rate at which reaching a failpoint triggers a fault
+    turn_us: int = 200  # maximum delay before a member processes pending work
     sync_us: int = 2_000
 
 
@@ -65,7 +67,7 @@ FAULT_FREE = FaultRates()
 
 
 class World:
-    """Time and random numbers for one seed."""
+    """The virtual clock, event queue and random number generator of one simulation run."""
 
     def __init__(self, seed: int) -> None:
         self.seed = seed
@@ -73,7 +75,7 @@ class World:
         self.now_us = 0
         self.fault_rates = FAULT_FREE
         self.in_fault_phase = False
-        self.is_busy = False  # clients do all that they do, and not only what they must
+        self.is_busy = False  # if true, clients run the full workload; otherwise they only check liveness
         self.log_lines: list[tuple[int, str]] = []
         self.failpoint: Callable[[str, SimulatedMember], None] = lambda occasion, member: None
         self._trace = blake2b(digest_size=16)
@@ -91,22 +93,26 @@ class World:
     def after(
         self, delay_us: int, call: Callable[[], object], member: SimulatedMember | None = None, life: int = 0
     ) -> None:
-        """A call of a member's happens only in that life of it, and not while it is stalled."""
+        """Schedule `call` to run after `delay_us`.
+
+        If `member` is given, the call is postponed while that member is stalled, and dropped if the member has
+        crashed or restarted since (its `life` counter has changed).
+        """
         self._planned += 1
         heappush(self._plan, (self.now_us + delay_us, self._planned, member, life, call))
 
     def note(self, text: str) -> None:
-        """Into the trace only."""
+        """Add an event to the trace hash without logging it."""
         self._trace.update(f"{self.now_us} {text}\n".encode())
 
     def log(self, text: str) -> None:
-        """Into the trace and the log."""
+        """Add an event to both the trace hash and the log."""
         self.note(text)
         if len(self.log_lines) < LOG_LINES_KEPT:
             self.log_lines.append((self.now_us, text))
 
     def run(self, until_us: int, is_enough: Callable[[], bool] | None = None, check_every_us: int = 0) -> bool:
-        """Lets time pass, at most until then; True as soon as it is enough."""
+        """Advance virtual time to `until_us`. Stop early and return True if `is_enough` returns True."""
         if is_enough is None:
             self._pass(until_us)
             return False
@@ -131,7 +137,7 @@ class World:
 
 
 class SimulatedMember:
-    """A PD, a store or a client: a name, an address in the network, and a life cycle."""
+    """Base class for simulated PDs, stores and clients, which can be started, stalled and crashed."""
 
     def __init__(self, name: str, address: int, world: World) -> None:
         self.name = name
@@ -139,7 +145,7 @@ class SimulatedMember:
         self.world = world
         self.is_up = False
         self.life = 0
-        self.wakes_us = 0  # stalled until then
+        self.wakes_us = 0  # the member is stalled until this time
 
     def __str__(self) -> str:
         return self.name
@@ -158,7 +164,7 @@ class SimulatedMember:
         self.wakes_us = self.world.now_us + for_us
 
     def later(self, delay_us: int, call: Callable[[], object]) -> None:
-        """In this life, and not while stalled."""
+        """Schedule `call` after a delay. It is postponed while the member is stalled, and dropped on a crash."""
         self.world.after(delay_us, call, self, self.life)
 
     def soon(self, call: Callable[[], object]) -> None:
@@ -166,7 +172,7 @@ class SimulatedMember:
         world.after(world.random.below(world.fault_rates.turn_us + 1), call, self, self.life)
 
     def take(self, call: Callable[[], object]) -> None:
-        """Something has arrived from outside: taken now, when awake, or never."""
+        """Deliver an external event. It is postponed if the member is stalled, and dropped if the member is down."""
         if self.is_up:
             if self.wakes_us <= self.world.now_us:
                 call()
@@ -174,6 +180,6 @@ class SimulatedMember:
                 self.put_off(call)
 
     def put_off(self, call: Callable[[], object]) -> None:
-        """Until it wakes."""
+        """Postpone `call` until the stalled member resumes."""
         world = self.world
         self.later(self.wakes_us - world.now_us + world.random.below(MILLISECOND_US), call)
