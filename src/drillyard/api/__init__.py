@@ -1,13 +1,13 @@
-"""The Python API: clusters as contexts, and the yard of deployments on this machine. The CLI is its first user.
+"""The public Python API. The command line is built on it.
 
-    async with drillyard.cluster() as c:           # six members, proven healthy, gone when the block ends
+    async with drillyard.cluster() as c:  # six healthy members, removed when the block exits
         print(c.pd_endpoints)
         await c.kill("tikv1")
         report = await c.verify()
 
     with drillyard.cluster_sync(name="mine", keep=True) as c: ...
 
-Nothing is decided here, only put together.
+This package is a thin layer over `operations`, `actions`, `faults` and `drills`, which contain the logic.
 """
 
 from __future__ import annotations

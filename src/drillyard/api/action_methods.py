@@ -1,4 +1,4 @@
-"""A method for each action of the table, with the action's signature. The stub beside this file is generated."""
+"""Generates one `Cluster` method for each action. `./yard docs pages` writes the matching type stub."""
 
 from __future__ import annotations
 
@@ -9,15 +9,15 @@ from typing import Any
 from drillyard.actions.table import Action, actions
 from drillyard.inputs.quantities import has_unit
 
-OWN = ("logs",)  # `Cluster` has other methods of these names
+OWN = ("logs",)  # `Cluster` defines these methods itself
 
 
 class ActionMethods:
-    """For a class with an asynchronous `act(action, **arguments)`."""
+    """Mixin that adds the action methods to a class with an async `act(action, **arguments)`."""
 
 
 class BlockingActionMethods:
-    """For a class with a blocking `act(action, **arguments)`."""
+    """Mixin that adds the action methods to a class with a blocking `act(action, **arguments)`."""
 
 
 def _method(action: Action, *, is_blocking: bool) -> Callable[..., Any]:
@@ -40,7 +40,7 @@ def _method(action: Action, *, is_blocking: bool) -> Callable[..., Any]:
 
 
 def _plain(action: Action, declared: inspect.Parameter) -> str:
-    """The type of a parameter without what is for help and checks."""
+    """Return a parameter's type annotation without its help text and validation metadata."""
     parameter = next(one for one in action.parameters if one.name == declared.name)
     types = (*parameter.types, str) if has_unit(parameter.name) else parameter.types
     return " | ".join([*(one.__name__ for one in types), *(["None"] if declared.default is None else [])])

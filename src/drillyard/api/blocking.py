@@ -1,4 +1,4 @@
-"""The API for code without an event loop."""
+"""The synchronous API, for code that does not use asyncio."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from drillyard.api.yard import Yard
 from drillyard.health.report import DownReport, Report
 from drillyard.inputs.quantities import Duration
 
-if TYPE_CHECKING:  # what few programs ask for is imported when they do: every command pays for imports
+if TYPE_CHECKING:  # imported lazily at run time, to keep start-up fast
     from drillyard.faults.fault import InjectedFault
     from drillyard.load import Line, LoadPlan, LoadResult, RunningLoad
 
@@ -31,7 +31,7 @@ T = TypeVar("T")
 def _blocking(
     method: Callable[Concatenate[Cluster, P], Coroutine[Any, Any, T]],
 ) -> Callable[Concatenate[SyncCluster, P], T]:
-    """The same method for code without an event loop, with the same parameters and result."""
+    """Wrap an async `Cluster` method as a blocking method with the same signature."""
 
     def call(self: SyncCluster, /, *args: P.args, **kwargs: P.kwargs) -> T:
         return self._loop.run(method(self._handle, *args, **kwargs))
@@ -41,7 +41,7 @@ def _blocking(
 
 
 class SyncCluster(BlockingActionMethods):
-    """The same cluster for code without an event loop: every call blocks until it is done."""
+    """The synchronous version of `Cluster`. Every call blocks until it has finished."""
 
     def __init__(self, loop: _LoopThread, handle: Cluster) -> None:
         self._loop = loop
@@ -100,7 +100,7 @@ class SyncCluster(BlockingActionMethods):
 
     @contextmanager
     def load(self, plan: LoadPlan | None = None) -> Iterator[SyncLoad]:
-        """Put load on it for a block; `stop` ends it and gives the verdict on its data. See docs/drills.md."""
+        """Run a workload during a `with` block. Call `stop()` on it to find out whether any data was lost."""
         context = self._handle.load(plan)
         running = self._loop.run(_entered(context))
         try:
@@ -110,7 +110,7 @@ class SyncCluster(BlockingActionMethods):
 
 
 class SyncLoad:
-    """A load that runs beside the block."""
+    """A workload that runs in the background, started by `SyncCluster.load`."""
 
     def __init__(self, loop: _LoopThread, running: RunningLoad) -> None:
         self._loop = loop
@@ -118,15 +118,15 @@ class SyncLoad:
 
     @property
     def latest(self) -> Line | None:
-        """The last second: `operations`, `failed`, `p50_ms`, `p95_ms`, `p99_ms`; None before there was one."""
+        """Statistics for the last second (`operations`, `failed`, `p50_ms`, `p95_ms`, `p99_ms`), or None at first."""
         return self._running.latest
 
     def ready(self) -> None:
-        """Wait until the records are written and the load has begun."""
+        """Wait until the initial records are written and the workload has started."""
         self._loop.run(self._running.ready())
 
     def stop(self) -> LoadResult:
-        """End the load, and take its verdict."""
+        """Stop the workload, check the data, and return the result."""
         return self._loop.run(self._running.stop())
 
 
@@ -140,7 +140,7 @@ async def _left(context: AbstractAsyncContextManager[object]) -> None:
 
 @contextmanager
 def cluster_sync(name: str | None = None, **options: Unpack[ContextKwargs]) -> Iterator[SyncCluster]:
-    """`cluster` for code without an event loop; takes the same options."""
+    """Start a cluster for the duration of a `with` block. This is the synchronous version of `cluster`."""
     with _LoopThread() as loop:
         context = cluster(name, **options)
         handle = loop.run(context.__aenter__())
@@ -154,13 +154,16 @@ def cluster_sync(name: str | None = None, **options: Unpack[ContextKwargs]) -> I
 
 
 def down_orphans_sync() -> tuple[DownReport, ...]:
-    """`Yard.down_orphans` for code without an event loop."""
+    """The synchronous version of `Yard.down_orphans`."""
     with _LoopThread() as loop:
         return loop.run(Yard().down_orphans())
 
 
 class _LoopThread:
-    """An event loop in a thread of its own. What interrupts a caller cancels its call and waits for its clean-up."""
+    """An event loop in a background thread.
+
+    If the calling thread is interrupted, for example by Ctrl-C, its call is cancelled and allowed to clean up.
+    """
 
     def __init__(self) -> None:
         self._loop = asyncio.new_event_loop()
@@ -186,7 +189,7 @@ class _LoopThread:
             raise
 
     def _settle(self) -> None:
-        """Wait until every cancelled call has cleaned up after itself."""
+        """Wait until all cancelled tasks have finished cleaning up."""
 
         async def rest() -> None:
             others = [task for task in asyncio.all_tasks() if task is not asyncio.current_task()]

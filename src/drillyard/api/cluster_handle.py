@@ -1,4 +1,4 @@
-"""The handle on one deployment."""
+"""`Cluster`, the object through which a program inspects and operates one cluster."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ from drillyard.runtimes.releases import check_start
 from drillyard.runtimes.trials import check_no_trial
 from drillyard.system.waiting import to_its_end
 
-if TYPE_CHECKING:  # what few programs ask for is imported when they do: every command pays for imports
+if TYPE_CHECKING:  # imported lazily at run time, to keep start-up fast
     from drillyard.actions.executor import ActionExecutor
     from drillyard.actions.requests import Policy
     from drillyard.faults.fault import InjectedFault
@@ -43,8 +43,11 @@ T = TypeVar("T")
 
 @released.with_old_attributes
 class Cluster(ActionMethods):
-    """One deployment. Each action of `drillyard act` is a method, too, and asks for no consent.
-    `report` is what its last proof found, None before there was one."""
+    """A handle for inspecting and operating one cluster.
+
+    Every action of `drillyard act` is also available as a method, and runs without asking for consent. The attribute
+    `report` holds the result of the latest health check, or None if there has been none.
+    """
 
     def __init__(self, scope: Scope, name: str, report: Report | None = None) -> None:
         self._scope = scope
@@ -65,53 +68,66 @@ class Cluster(ActionMethods):
 
     @property
     def pd_endpoints(self) -> tuple[str, ...]:
-        """Where clients connect: host:port of every PD."""
+        """The `host:port` address of every PD member. Pass these to your TiKV client."""
         plan = self._scope.runtime.remembered(self.name)
         return plan.topology.pd_endpoints if plan is not None else ()
 
     async def verify(self, wait_s: Duration | None = None) -> Report:
-        """Judge it from outside: once, or for at most `wait_s` seconds until it is ready. The result is in the
-        report, also that it is down. Raises `NoSuchDeployment`."""
+        """Run the health checks once, or repeat them for up to `wait_s` seconds until they pass.
+
+        An unhealthy or stopped cluster is described in the returned report and raises no error. Raises
+        `NoSuchDeployment` if the cluster does not exist.
+        """
         self.report = await self._run(up.verify, None if wait_s is None else timeout(wait_s, "wait_s"))
         return self.report
 
     async def concerns(self) -> tuple[Cause, ...]:
-        """Causes that need not close a gate, such as a setting that keeps PD from repairing. See docs/causes.md."""
+        """Return warnings: problems that may fail no health check, such as a setting that disables replica repair."""
         from drillyard.operations.survey import concerns
 
         return await self._run(concerns)
 
     async def diagnose(self) -> Diagnosis:
-        """Observe everything once and keep it as evidence, with a page to read, whatever is found."""
+        """Run the health checks and save an evidence bundle with an HTML report, even if the cluster is healthy."""
         diagnosis = await self._run(up.diagnose)
         self.report = diagnosis.report
         return diagnosis
 
     async def status(self) -> DeploymentStatus:
-        """Each member's state, and how many failures the cluster still tolerates, with a second for each answer.
-        Raises `NoSuchDeployment`."""
+        """Return each member's state, and how many more failures the cluster can tolerate.
+
+        Each query times out after one second. Raises `NoSuchDeployment` if the cluster does not exist.
+        """
         return await self._run(status.status)
 
     async def connection(self) -> Connection:
-        """Where clients connect, and what of that works from this machine."""
+        """Return the addresses that clients connect to, and whether they are reachable from this machine."""
         return await self._run(status.connection)
 
     @asynccontextmanager
     async def forward(self) -> AsyncIterator[Connection]:
-        """For a block, clients on this machine reach members that are pods, by the names of `write_hosts`."""
+        """Forward ports to the members' Kubernetes pods during a `with` block.
+
+        Clients on this machine can then connect using the host names that `write_hosts` writes.
+        """
         async with self._access() as cluster, status.forwarding(cluster) as connection:
             yield connection
 
     async def write_hosts(self, path: str | os.PathLike[str]) -> None:
-        """Write the names of members that are containers into a hosts file, such as /etc/hosts, in place of those of an
-        earlier deployment. `down` removes them."""
+        """Add the host names of the members' containers to a hosts file, such as /etc/hosts.
+
+        Entries written for an earlier cluster are replaced. `down` removes the entries.
+        """
         from drillyard.operations import hosts_file
 
         await self._run(hosts_file.write, Path(path))
 
     async def scrape_config(self, interval_s: Duration = 5, watch_port: int | None = None, rules: str = "") -> str:
-        """A configuration with which Prometheus scrapes every member, and `drillyard watch --metrics` if its port is
-        given. `rules` is the path of a rule file for it."""
+        """Return a Prometheus configuration that scrapes every member.
+
+        If `watch_port` is given, it also scrapes `drillyard watch --metrics` on that port. `rules` is the path of a
+        rule file to load.
+        """
         from drillyard.monitoring.scraping import PURPOSE, scrape_config
 
         members = (await self._run(status.standing)).members
@@ -123,12 +139,14 @@ class Cluster(ActionMethods):
         return scrape_config(self.name, targets, whole_seconds(interval_s, "interval_s"), watch_port, rules, secured)
 
     async def operate(self, operation: Operation, member: str) -> MemberRow:
-        """Start, stop, restart, kill, pause or resume; the member as it is afterwards."""
+        """Start, stop, restart, kill, pause or resume a member, and return its new state."""
         return await self._run(operate.operate, operation, member)
 
     async def act(self, /, action: str, member: str = "", **arguments: Any) -> Any:
-        """Any action by its name, such as "kill" or "evict-leaders". Raises `Misuse` when it cannot be done now, and
-        `RuntimeRefusal` when it failed."""
+        """Run an action by name, such as "kill" or "evict-leaders".
+
+        Raises `Misuse` if the action is not possible in the current state, and `RuntimeRefusal` if it fails.
+        """
         wanted = action_named(action)
         if member or any(one.name == "member" and one.is_required for one in wanted.parameters):
             arguments["member"] = member
@@ -137,7 +155,7 @@ class Cluster(ActionMethods):
         if not wanted.parameters:
             arguments.pop("member", None)
         arguments |= {name: timeout(value, name) for name, value in arguments.items() if name.endswith("_s")}
-        done = await self._run(wanted.run, **arguments)  # the runtime's journal records it
+        done = await self._run(wanted.run, **arguments)  # recorded in the runtime's journal
         if isinstance(done, Report):
             self.report = done
         return done
@@ -152,7 +170,10 @@ class Cluster(ActionMethods):
         return answer.value
 
     async def act_on_each(self, action: str, members: Iterable[str]) -> AsyncIterator[MemberRow | Report]:
-        """`act` on several members, one after the other. Raises `NoSuchMember` before anything is done."""
+        """Run an action on several members in turn.
+
+        If a name is unknown, raise `NoSuchMember` before acting on any.
+        """
         names = tuple(dict.fromkeys(members))
         deployment = await self._scope.runtime.deployment(self.name)
         for name in names:
@@ -165,27 +186,33 @@ class Cluster(ActionMethods):
     async def measure(
         self, operation: Operation | str, member: str, *, timeout_s: Duration = TIMEOUT_S, watch_s: Duration = 0.0
     ) -> OutageReport:
-        """Do it, and measure what clients lose by it: kill, stop, pause or restart. `timeout_s` is how long the service
-        may be away, `watch_s` how long after it is back PD is given to notice."""
+        """Kill, stop, pause or restart a member, and measure the outage that clients experience.
+
+        `timeout_s` is how long to wait for the service to recover. `watch_s` is how long to wait after that for PD to
+        notice the change.
+        """
         from drillyard.operations.measure_outage import OutageRequest, measure
 
         times = timeout(timeout_s, "timeout_s"), timeout(watch_s, "watch_s")
         return await self._run(measure, OutageRequest(self.name, Operation(operation), member, *times))
 
     async def get(self, key: bytes) -> bytes | None:
-        """The value of a key (RawKV), or None if there is no such key. Raises `NotServed`, as `put` and `scan` do."""
+        """Return the value of a RawKV key, or None if the key does not exist.
+
+        Like `put` and `scan`, this raises `NotServed` if the cluster cannot serve the request.
+        """
         from drillyard.operations import keys
 
         return await self._run(keys.get, key)
 
     async def put(self, key: bytes, value: bytes) -> None:
-        """Write a key (RawKV)."""
+        """Write a RawKV key."""
         from drillyard.operations import keys
 
         await self._run(keys.put, key, value)
 
     async def scan(self, start: bytes = b"", end: bytes = b"", limit: int = 100) -> tuple[tuple[bytes, bytes], ...]:
-        """The first keys from `start` up to `end` (empty: no end), with their values (RawKV)."""
+        """Return up to `limit` RawKV pairs from `start` up to, but excluding, `end`. An empty `end` is unbounded."""
         from drillyard.operations import keys
 
         return await self._run(keys.scan, start, end, limit)
@@ -200,8 +227,10 @@ class Cluster(ActionMethods):
         force: bool = False,
         **options: str | float | bool,
     ) -> AsyncIterator[InjectedFault]:
-        """Bring a fault about for a block, and undo it at its end, also when this program is killed. Which kinds there
-        are, and their options, is in docs/faults.md. `force` allows what would take a quorum."""
+        """Inject a fault for the duration of a `with` block. The fault is healed even if this program is killed.
+
+        `drillyard fault add --help` lists the kinds and their options. `force` allows the cluster to lose quorum.
+        """
         from drillyard.faults.fault import Fault
         from drillyard.faults.inject import during
 
@@ -220,7 +249,7 @@ class Cluster(ActionMethods):
         force: bool = False,
         **options: str | float | bool,
     ) -> InjectedFault:
-        """Bring a fault about that stays after this program, until its time is over or it is healed."""
+        """Inject a fault that outlives this program. It lasts for `for_s` seconds, or until you heal it."""
         from drillyard.faults.fault import Fault
         from drillyard.faults.inject import add
 
@@ -229,14 +258,14 @@ class Cluster(ActionMethods):
         return await self._run(add, wanted, is_kept=True, force=force)
 
     async def faults(self) -> tuple[InjectedFault, ...]:
-        """Every fault that is not undone."""
+        """Return the faults that have not been healed."""
         from drillyard.faults.inject import active
 
         self._check_no_trial()
         return await active(self._scope, self.name)
 
     async def heal(self, fault_id: int | None = None) -> tuple[InjectedFault, ...]:
-        """Undo one fault, or all, and return once nothing of them is left."""
+        """Heal the given fault, or all faults, and wait until they are completely removed."""
         from drillyard.faults.inject import heal, heal_all
 
         self._check_no_trial()
@@ -246,8 +275,10 @@ class Cluster(ActionMethods):
 
     @asynccontextmanager
     async def load(self, plan: LoadPlan | None = None) -> AsyncIterator[RunningLoad]:
-        """Put load on it for a block, from a process of its own; `stop` ends it and gives the verdict on its data. See
-        docs/drills.md."""
+        """Run a workload in a subprocess during a `with` block.
+
+        Call `stop()` on it to find out whether any data was lost.
+        """
         from drillyard.load import LoadPlan
         from drillyard.operations.loading import loading
 
@@ -255,7 +286,7 @@ class Cluster(ActionMethods):
             yield running
 
     async def watch(self) -> AsyncIterator[IncidentEvent | Health]:
-        """Incidents as they open and close, and the cluster's health after each observation, without end."""
+        """Watch the cluster indefinitely. Yields incidents as they start and end, and the health after each check."""
         from drillyard.watch.watcher import watching
 
         async with self._access() as cluster, watching(cluster) as watcher:
@@ -264,8 +295,10 @@ class Cluster(ActionMethods):
 
     @asynccontextmanager
     async def executor(self, policy: Policy | str = "safe") -> AsyncIterator[ActionExecutor]:
-        """The actions of an operator, each checked, allowed by the policy, and recorded: what `drillyard act` uses. The
-        block ends when every change that has begun is finished."""
+        """Provide the executor behind `drillyard act`, which validates actions, applies `policy` and records them.
+
+        On exit, the `with` block waits for any actions that are still running.
+        """
         from drillyard.actions.audit import record_for
         from drillyard.actions.executor import ActionExecutor
         from drillyard.actions.requests import Policy
@@ -281,26 +314,35 @@ class Cluster(ActionMethods):
     async def logs(
         self, member: str | None = None, lines: int = 100, since: float | None = None
     ) -> tuple[LogLine, ...]:
-        """The last lines of each log, of one member or of all; also of a deployment that is down. `since` leaves out
-        what was written before that time (seconds since the epoch)."""
+        """Return the last log lines of one member, or of all members. This also works on a stopped cluster.
+
+        Lines written before `since`, a Unix timestamp, are omitted.
+        """
         return await self._run(status.logs, member, lines, since)
 
     def follow(self, member: str | None = None) -> AsyncIterator[LogLine]:
-        """Every line that is written from now on, without end."""
+        """Yield new log lines as they are written, like `tail -f`."""
         return status.follow(self._access(), member)
 
     async def reset(self, timeout_s: Duration = TIMEOUT_S) -> ResetReport:
-        """Bring every member back and delete ALL keys: as it was when it was new, proven by all gates and a scan."""
+        """Bring back any stopped or paused members and delete ALL keys, then verify that the cluster is healthy and
+        empty.
+        """
         done = await self._run(reset, timeout(timeout_s, "timeout_s"))
         self.report = done.report
         return done
 
     async def save_evidence(self, reason: str) -> Path:
-        """Write an evidence bundle now, and return its directory. `reason` is a part of its name. Raises
-        `EvidenceLost`."""
+        """Save an evidence bundle (logs, configuration and cluster state) and return its directory.
+
+        `reason` becomes part of the directory name. Raises `EvidenceLost` if the bundle cannot be written.
+        """
         return await self._run(operate.save_evidence, reason)
 
     async def down(self, *, delete_data: bool = False) -> DownReport:
-        """Stop all members and prove that nothing is left. Data and logs go only if they are to be deleted and the
-        evidence of an unexpected exit could be saved before; evidence stays in any case."""
+        """Stop all members and verify that their processes and ports are released.
+
+        `delete_data` also deletes the data and logs, unless a member crashed and its evidence could not be saved.
+        Evidence bundles are always kept.
+        """
         return await self._run(operate.down, delete_data=delete_data)

@@ -1,10 +1,4 @@
-"""A cluster for the length of a block.
-
-Rules: a cluster without a name is made for the block and removed with its data after it, also when the program is
-killed; one that was there before is left as it was found; `keep` leaves what was made. What cannot be made ready raises
-`NotReady` with the whole report. Before anything is removed after a failure, also one of the block, its evidence is
-saved.
-"""
+"""`cluster()`, the context manager that starts a cluster and cleans it up afterwards."""
 
 from __future__ import annotations
 
@@ -14,7 +8,7 @@ from contextlib import (
     asynccontextmanager,
     nullcontext,
 )
-from typing import TYPE_CHECKING, Unpack
+from typing import Unpack
 
 from drillyard.api.cluster_handle import Cluster
 from drillyard.api.options import ClusterKwargs, ClusterOptions, new_name
@@ -24,12 +18,9 @@ from drillyard.health.report import ProgressListener, Report, ReportOutcome
 from drillyard.operations import status
 from drillyard.system.waiting import to_its_end
 
-if TYPE_CHECKING:  # what few programs ask for is imported when they do: every command pays for imports
-    pass
-
 
 class NotReady(DrillyardError):
-    """A requested cluster did not become ready. `report` has all that is known."""
+    """The cluster did not become healthy. The attribute `report` has the details."""
 
     def __init__(self, report: Report) -> None:
         trouble = report.trouble
@@ -47,7 +38,15 @@ async def cluster(
     listener: ProgressListener | None = None,
     **wanted: Unpack[ClusterKwargs],
 ) -> AsyncIterator[Cluster]:
-    """A cluster for the block; what is wanted is as in `ClusterOptions`. Raises `NotReady`, or a refusal with its fix."""
+    """Start a cluster, wait until it is healthy, and remove it when the `async with` block exits.
+
+    The keyword arguments are the fields of `ClusterOptions`. A new cluster is removed with its data, even if this
+    program is killed, unless you pass `keep=True`. If a cluster called `name` already exists, it keeps its data, and
+    stays running if it was running before. If the block raises an exception, an evidence bundle is saved before
+    anything is removed.
+
+    Raises `NotReady` if the cluster does not become healthy, and `RuntimeRefusal` if it cannot be started.
+    """
     yard = Yard(home, listener)
     chosen = name or new_name("cluster")
     handle = yard.cluster(chosen)
@@ -75,11 +74,11 @@ async def cluster(
 
 
 async def _save_for(handle: Cluster, error: BaseException) -> bool:
-    """Save evidence for a block that failed and note on its error where; whether the data may now be removed."""
+    """Save an evidence bundle and add its path to `error` as a note. Return True if it was saved."""
     try:
         bundle = await handle.save_evidence("block-failed")
     except (EvidenceLost, RuntimeRefusal) as lost:
         error.add_note(f"drillyard: {lost}")
         return False
-    error.add_note(f"drillyard: evidence is in {bundle}")
+    error.add_note(f"drillyard: evidence saved in {bundle}")
     return True

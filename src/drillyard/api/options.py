@@ -1,4 +1,4 @@
-"""A request for a cluster, as programs and the command line give it."""
+"""`ClusterOptions`, which describes the cluster to start, and its conversion into a runtime request."""
 
 from __future__ import annotations
 
@@ -19,7 +19,10 @@ from drillyard.runtimes.registry import entry_named
 
 @dataclass(frozen=True, slots=True)
 class ClusterOptions:
-    """A request for a cluster. Counts, profile and file are left open to take an existing deployment as it is."""
+    """Options for starting a cluster. They correspond to the options of `drillyard up`.
+
+    Leave `pd`, `tikv`, `profile` and `topology` unset to start an existing cluster unchanged.
+    """
 
     pd: int | None = None
     tikv: int | None = None
@@ -42,7 +45,7 @@ class ClusterOptions:
         except BadInput as error:
             raise TopologyError([TopologyProblem("timeout", error.problem, error.fix)]) from None
         if not timeout_s > 0:
-            wrong = f"must be above 0, not {timeout_s:g}"
+            wrong = f"must be greater than 0, got {timeout_s:g}"
             raise TopologyError([TopologyProblem("timeout", wrong, "give a number of seconds")])
         return UpRequest(
             name=name,
@@ -67,7 +70,7 @@ class ClusterOptions:
         counts = (self.pd, self.tikv, self.profile)
         if self.topology is not None and any(value is not None for value in counts):
             problem = TopologyProblem(
-                "topology", "a topology and counts or a profile were given", "give one or the other"
+                "topology", "a topology cannot be combined with member counts or a profile", "give one or the other"
             )
             raise TopologyError([problem])
         if isinstance(self.topology, Topology):
@@ -83,7 +86,7 @@ class ClusterOptions:
 
 
 class ClusterKwargs(TypedDict, total=False):
-    """The fields of `ClusterOptions` as options of `cluster`."""
+    """The fields of `ClusterOptions`, as keyword arguments."""
 
     pd: int | None
     tikv: int | None
@@ -102,7 +105,7 @@ class ClusterKwargs(TypedDict, total=False):
 
 
 class ContextKwargs(ClusterKwargs, total=False):
-    """The options of `cluster_sync`: those of `cluster`."""
+    """All keyword arguments of `cluster` and `cluster_sync`."""
 
     keep: bool
     home: str | os.PathLike[str] | None
@@ -110,7 +113,7 @@ class ContextKwargs(ClusterKwargs, total=False):
 
 
 def new_name(stem: str) -> str:
-    """A deployment name that nobody else chooses."""
+    """Return a unique cluster name that starts with `stem`."""
     return f"{stem}-{secrets.token_hex(4)}"
 
 
@@ -126,12 +129,12 @@ def _read_topology(path: Path, usual: Profile) -> Topology:
 
 
 def usual_profile(runtime: str | None) -> Profile:
-    """The timings that are taken when none are asked for."""
+    """Return the runtime's default timing profile."""
     return entry_named(runtime).profile
 
 
 def render_compose(wanted: ClusterOptions) -> str:
-    """The Compose file of the topology that is wanted; the usual one is subjects/tikv/docker-compose.yaml."""
+    """Render a Compose file. With default options, the result is subjects/tikv/docker-compose.yaml."""
     from drillyard.runtimes.compose import compose_file
 
     topology = wanted.request(DEFAULT_NAME).topology
@@ -139,7 +142,7 @@ def render_compose(wanted: ClusterOptions) -> str:
 
 
 def render_kubernetes(wanted: ClusterOptions, name: str) -> str:
-    """The objects that `up` makes for a new deployment of this name."""
+    """Render the Kubernetes manifests that `up` would apply for a new cluster called `name`."""
     from drillyard.runtimes.home import check_name
     from drillyard.runtimes.kubernetes import manifests, plans
     from drillyard.runtimes.yaml_text import documents

@@ -1,4 +1,4 @@
-"""The deployments of one home."""
+"""`Yard`, which manages all clusters in a Drillyard home directory and runs drills."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ from drillyard.operations.status import DeploymentList, DeploymentStatus
 from drillyard.runtimes.contract import AttachRequest
 from drillyard.runtimes.trials import is_in_trial
 
-if TYPE_CHECKING:  # what few programs ask for is imported when they do: every command pays for imports
+if TYPE_CHECKING:  # imported lazily at run time, to keep start-up fast
     from drillyard.conformance.results import ConformanceReport
     from drillyard.drills.replay import Replay
     from drillyard.drills.run import GradedTrial
@@ -36,21 +36,27 @@ if TYPE_CHECKING:  # what few programs ask for is imported when they do: every c
 
 
 class Yard:
-    """Every deployment under one home (DRILLYARD_HOME, or this user's state directory)."""
+    """Manages the clusters in one Drillyard home directory, and runs drills.
+
+    The directory defaults to `DRILLYARD_HOME` or, if that is unset, to a folder in the user's state directory.
+    """
 
     def __init__(self, home: str | os.PathLike[str] | None = None, listener: ProgressListener | None = None) -> None:
         self._scope = Scope.of(Path(home) if home is not None else None, listener)
 
     async def up(self, wanted: ClusterOptions | None = None, name: str = DEFAULT_NAME) -> Report:
-        """Bring up, or take as it runs, and wait for all six gates. The report says how that ended; what cannot
-        be started at all is raised (`RuntimeRefusal`, `TopologyError`)."""
+        """Start a cluster, unless it is already running, and wait until the health checks pass.
+
+        The returned report says whether they did. Raises `RuntimeRefusal` or `TopologyError` if the cluster cannot be
+        started at all.
+        """
         async with self._scope.access(name) as cluster:
             report = await up_to_size(cluster, (wanted or ClusterOptions()).request(name))
-        await self.recover()  # a fault in the data of a cluster that was down can be undone now
+        await self.recover()  # faults in a cluster's data can only be healed while it is running
         return report
 
     async def recover(self) -> tuple[InjectedFault, ...]:
-        """Undo the faults of killed programs that no guard undoes."""
+        """Heal faults that were left behind because both their program and the fault guard were killed."""
         home = self._scope.runtime.home
         if not home.has_faults:
             return ()
@@ -58,13 +64,16 @@ class Yard:
 
         try:
             undone = await recover(self._scope)
-        except RuntimeRefusal:  # it stays in the ledger, and the next call tries again
+        except RuntimeRefusal:  # the fault stays in the ledger, so the next call retries
             return ()
         return tuple(one for one in undone if not is_in_trial(home.directory(one.deployment)))
 
     async def prove(self, wanted: ClusterOptions | None = None, name: str | None = None) -> ProofReport:
-        """The whole procedure: a new deployment up, proven, and down with nothing left. Raises refusals before anything
-        is started, `Misuse` for a name that is there already; the report has what happens afterwards."""
+        """Run an end-to-end test: start a new cluster, verify it, remove it, and check that nothing is left behind.
+
+        Raises `Misuse` if a cluster called `name` already exists. Failures after the start are described in the
+        report.
+        """
         request = (wanted or ClusterOptions()).request(name or new_name("prove"))
         async with self._scope.access(request.name) as cluster:
             return await prove(cluster, request)
@@ -72,9 +81,11 @@ class Yard:
     async def adopt(
         self, project: str, name: str, *, context: str | None = None, namespace: str | None = None
     ) -> DeploymentStatus:
-        """Take a Compose project that was started without drillyard as the deployment `name`; with a `context` or
-        `namespace` of Kubernetes, a cluster of TiDB Operator. Raises `Misuse` when there is no such project, or a
-        deployment of this name."""
+        """Manage an existing Compose project as the cluster `name`.
+
+        With a Kubernetes `context` or `namespace`, `project` is a TiDB Operator cluster instead. Raises `Misuse` if
+        the project does not exist or `name` is taken.
+        """
         return await operate.adopt(self._scope.access(name), project, context, namespace)
 
     async def attach(
@@ -88,8 +99,11 @@ class Yard:
         allow_writes: bool = False,
         allow_actions: bool = False,
     ) -> DeploymentStatus:
-        """Take a cluster that runs elsewhere as the deployment `name`. `pd` is HOST:PORT of one PD or more; without
-        it, only the permissions of an attached cluster are set. Raises `Misuse`, and `NotServed` when no PD answers."""
+        """Register a cluster that runs elsewhere under `name`. Access is read-only by default.
+
+        `pd` is the `host:port` of one or more PD members. Omit it to change the permissions of a cluster that is
+        already attached. Raises `Misuse` for invalid arguments, and `NotServed` if no PD responds.
+        """
         paths = [str(Path.cwd() / path) for path in (cacert, cert, key) if path is not None]
         if 0 < len(paths) < len(TLS_KEYS[Role.PD]):
             raise Misuse("TLS needs three files", "give --cacert, --cert and --key")
@@ -100,7 +114,7 @@ class Yard:
 
     @property
     def home(self) -> Path:
-        """Where its deployments, tapes and ledger are."""
+        """The directory that contains the clusters, tapes and fault ledger."""
         return self._scope.home
 
     async def drill(
@@ -121,11 +135,16 @@ class Yard:
         calls: int | None = None,
         operator_options: OperatorOptions | None = None,
     ) -> GradedTrial:
-        """Test an operator on a cluster made for it, and grade it. `drill` is a name of the catalogue or a file;
-        `operator` one of the command line's, or a function of yours that is called with its `OperatorSession`.
-        `hear` is called with each event of the tape, which is written to the folder `tapes`. A `topology` has the
-        drill's members, with settings of your own. `grade="outcome"` leaves the diagnosis out. `time_limit_s` and
-        `calls` replace the operator's time and budget. `operator_options` are for `exec:COMMAND` and `mcp`."""
+        """Run one trial of a drill on a new cluster, and return its grade and tape.
+
+        `drill` is the name of a built-in drill or the path of a drill file. `operator` is any value that `drill run
+        --operator` accepts, or an async function that takes an `OperatorSession`. The tape is written to the folder
+        `tapes`, and the callback `hear` receives each event as it is recorded.
+
+        `topology` lets you change settings, but must have the same members as the drill. `grade="outcome"` skips
+        grading the diagnosis. `time_limit_s` and `calls` override the operator's time limit and call budget.
+        `operator_options` applies to the operators `exec:COMMAND` and `mcp`.
+        """
         from drillyard.drills.run import TrialOrder, fresh_seed, run_drill
         from drillyard.drills.trial.options import TrialOptions
         from drillyard.operators.registry import NO_OPTIONS, Operator, operator_of
@@ -150,8 +169,10 @@ class Yard:
         drill: str | None = None,
         topology: Topology | str | os.PathLike[str] | None = None,
     ) -> Replay:
-        """Run the operator's calls of a trial on virtual time again, to confirm its grade. `drill` is its file if it
-        is not in the catalogue, `topology` the one that the trial had."""
+        """Replay the operator's calls from the tape of a virtual-time trial, to confirm its grade.
+
+        Pass `drill` if the trial used your own drill file, and `topology` if it used a custom topology.
+        """
         from drillyard.drills.replay import replay
 
         return await replay(self._scope, Path(tape), drill, ClusterOptions(topology=topology).request("drill").topology)
@@ -163,54 +184,59 @@ class Yard:
         programs: Sequence[str] = (),
         duration_s: Duration = 180.0,
     ) -> ConformanceReport:
-        """Run third-party programs on clusters made for it: official clients, JuiceFS, pd-ctl and a real PD, or only
-        the `programs` that are named. Those that run while members fail do so for `duration_s`. `report` is where the
-        table is written as a page."""
+        """Test the emulator with third-party programs: the official clients, JuiceFS, pd-ctl and a real PD.
+
+        `programs` selects a subset. Tests that inject faults run for `duration_s` seconds. If `report` is given, the
+        results are also written to that Markdown file.
+        """
         from drillyard.conformance.results import markdown
         from drillyard.conformance.suite import SuiteOptions, conformance
 
         wanted = SuiteOptions(tuple(programs), timeout(duration_s, "duration_s"))
-        wanted.names()  # refuses unknown ones before the page is touched
+        wanted.names()  # rejects unknown programs before the report file is created
         page = Path(report) if report is not None else None
         if page is not None:
-            await asyncio.to_thread(page.touch)  # a long run must not end with a path that cannot be written
+            # fail now, rather than after a long run, if the path is not writable
+            await asyncio.to_thread(page.touch)
         found = await conformance(self._scope, wanted)
         if page is not None:
             await asyncio.to_thread(page.write_text, markdown(found), "utf-8")
         return found
 
     def conformance_programs(self, programs: Sequence[str] = (), duration_s: Duration = 180.0) -> tuple[str, ...]:
-        """The programs that `conformance` with these arguments would run."""
+        """Return the names of the programs that `conformance` would run with these arguments."""
         from drillyard.conformance.suite import SuiteOptions
 
         return SuiteOptions(tuple(programs), timeout(duration_s, "duration_s")).names()
 
     async def down_orphans(self) -> tuple[DownReport, ...]:
-        """Take down what `cluster` made for programs that were killed meanwhile."""
+        """Remove temporary clusters whose owning program was killed."""
         return await operate.down_orphans(self._scope)
 
     async def down_all(self, *, delete_data: bool = False) -> tuple[DownReport, ...]:
-        """Take down every deployment, one after the other."""
+        """Stop all clusters, one at a time."""
         return await operate.down_all(self._scope, delete_data=delete_data)
 
     def remove_hosts(self, path: str | os.PathLike[str]) -> None:
-        """Remove what `write_hosts` wrote into the file, for whichever deployment."""
+        """Remove all entries that `Cluster.write_hosts` added to a hosts file."""
         from drillyard.operations import hosts_file
 
         hosts_file.remove(Path(path))
 
     def own(self, name: str) -> AbstractContextManager[None]:
-        """A deployment that is made under this name in the block ends with this process."""
+        """Tie a cluster to this process: if `name` is started inside the `with` block, it stops when the process
+        exits.
+        """
         return self._scope.runtime.own(name, may_exist=True)
 
     async def list(self) -> DeploymentList:
-        """Every deployment, with the state of its members."""
+        """Return all clusters with the state of their members."""
         return await status.listing(self._scope)
 
     def cluster(self, name: str = DEFAULT_NAME) -> Cluster:
-        """A handle on a deployment, which need not exist until it is used."""
+        """Return a handle for the cluster `name`. The cluster does not have to exist yet."""
         return Cluster(self._scope, name)
 
     def exists(self, name: str) -> bool:
-        """Whether there is a deployment of this name, up or down."""
+        """True if a cluster called `name` exists, whether it is running or stopped."""
         return self._scope.runtime.remembered(name) is not None

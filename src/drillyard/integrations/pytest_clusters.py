@@ -1,11 +1,10 @@
-"""The fixtures of the pytest plugin: one cluster for the session, others for one test, and the story of each
-when a test fails.
+"""Starts, resets and removes the clusters behind the pytest fixtures.
 
-Rules: a shared cluster is reset before it is given to the next test, and replaced by a new one when it cannot be, when
-other options are wanted, or when a test has scaled it. Evidence is saved while the cluster is as the failed test left
-it. All clusters belong to this process: they end with it, however it ends. Nothing that goes wrong here is a traceback
-to the user: what keeps a test from its cluster fails the test in words; what happens beside the tests is a note for the
-summary.
+The shared cluster is reset before each test. It is replaced if the reset fails, the options change, or a test has
+scaled it. All clusters stop when this process exits, even if it is killed.
+
+Users never see a traceback from this module. If a cluster cannot be provided, the test fails with a plain message.
+Other problems are noted in the terminal summary.
 """
 
 from __future__ import annotations
@@ -45,21 +44,21 @@ class FailureReport:
 
 
 class Clusters:
-    """The clusters of one pytest process; `note` takes a line for the summary at its end."""
+    """The clusters of one pytest process. The callback `note` adds a line to the terminal summary."""
 
     def __init__(self, keep: bool, worker: str, note: Note) -> None:
         self._keep = keep
         self._stem = "-".join(("pytest", *re.findall("[a-z0-9]{1,8}", worker.lower())[:1]))
         self._note = note
         self._shared: _Begun | None = None
-        self._in_use: dict[str, SyncCluster] = {}  # by the test that runs now, until its report is written
+        self._in_use: dict[str, SyncCluster] = {}  # the current test's clusters, by name
         self._unreported: list[FailureReport] = []
         for gone in down_orphans_sync():
-            words = "was removed: the program that it belonged to was killed"
+            words = "was removed because the program that started it had been killed"
             note(f"{gone.deployment} {words}{_evidence(gone.evidence)}")
 
     def shared(self, test: str, options: Mapping[str, Any]) -> SyncCluster:
-        """The session's cluster, as new."""
+        """Return the session's shared cluster, reset to an empty and healthy state."""
         if self._shared is not None:
             why = self._reset(self._shared, test) if self._shared.options == options else "other options"
             if why:
@@ -80,7 +79,7 @@ class Clusters:
             self._end(begun)
 
     def reports(self, test: str, reason: str) -> list[FailureReport]:
-        """The facts about the test that runs now. Saves evidence, once a test."""
+        """Save evidence and return a report for each cluster of the current test. Later calls return nothing."""
         reports = [*self._unreported, *(_failure_report(cluster, reason) for cluster in self._in_use.values())]
         for report in reports:
             self._note(f"{test}: {reason}{_evidence(report.evidence)}")
@@ -95,7 +94,7 @@ class Clusters:
         self._end_shared()
 
     def _reset(self, begun: _Begun, test: str) -> str:
-        """Why the cluster could not be reset, or empty."""
+        """Reset the cluster. Return the reason why it must be replaced, or an empty string if it can be reused."""
         name = begun.cluster.name
         try:
             done = begun.cluster.reset(begun.timeout_s)
@@ -103,7 +102,7 @@ class Clusters:
             why = str(refused)
         else:
             if done.evidence:
-                self._note(f"{name}: a member had ended unexpectedly before {test}{_evidence(done.evidence)}")
+                self._note(f"{name}: a member exited unexpectedly before {test}{_evidence(done.evidence)}")
             is_scaled = _members(done.report) != begun.members
             if done.ending is ReportOutcome.OK:
                 return "other members" if is_scaled else ""
@@ -115,7 +114,9 @@ class Clusters:
         known = [field.name for field in fields(ClusterOptions)]
         for name in options:
             if name not in known:
-                pytest.fail(f"tikv_cluster_options: {name!r} is no option; there are {', '.join(known)}", pytrace=False)
+                pytest.fail(
+                    f"tikv_cluster_options: unknown option {name!r}; valid options: {', '.join(known)}", pytrace=False
+                )
         context = cluster_sync(new_name(self._stem), keep=self._keep, listener=_CutShortListener(self._note), **options)
         try:
             cluster = context.__enter__()
@@ -126,7 +127,7 @@ class Clusters:
             why = str(error)
         else:
             return _Begun(cluster, context, dict(options), _members(cluster.report))
-        pytest.fail(f"no cluster for {test}: {why}", pytrace=False)
+        pytest.fail(f"could not start a cluster for {test}: {why}", pytrace=False)
 
     def _end_shared(self) -> None:
         begun, self._shared = self._shared, None
@@ -134,7 +135,7 @@ class Clusters:
             self._end(begun)
 
     def _end(self, begun: _Begun) -> None:
-        """Take it down and see that it is gone; or say that it stays."""
+        """Remove the cluster or, with --drillyard-keep, note that it is still running."""
         name = begun.cluster.name
         try:
             if self._keep:
@@ -149,15 +150,15 @@ class Clusters:
     def _down(self, cluster: SyncCluster) -> None:
         try:
             down = cluster.down(delete_data=True)
-        except NoSuchDeployment:  # its test took it down already
+        except NoSuchDeployment:  # the test has already removed it
             return
         except RuntimeRefusal as refused:
-            self._note(f"{cluster.name} could not be taken down: {refused}")
+            self._note(f"{cluster.name} could not be stopped: {refused}")
             return
         if down.evidence:
-            self._note(f"{cluster.name}: a member had ended unexpectedly{_evidence(down.evidence)}")
+            self._note(f"{cluster.name}: a member exited unexpectedly{_evidence(down.evidence)}")
         if not down.is_clean:
-            self._note(f"{cluster.name} is not down: left are {', '.join(down.left)}")
+            self._note(f"{cluster.name} did not stop completely; still present: {', '.join(down.left)}")
 
 
 @dataclass(frozen=True, slots=True)
@@ -173,7 +174,7 @@ class _Begun:
 
 
 class _CutShortListener(Silence):
-    """Receives the path of the evidence of an interrupted start."""
+    """Adds the evidence path to the terminal summary when a cluster's start is interrupted."""
 
     def __init__(self, note: Note) -> None:
         self._note = note

@@ -1,15 +1,13 @@
-"""The pytest plugin: fixtures that give a test a proven cluster, and reports that show how it was when a test failed.
+"""The pytest plugin: its fixtures, options and hooks.
 
     def test_something(tikv_cluster):
         client = connect(tikv_cluster.pd_endpoints)
-        tikv_cluster.kill("tikv1")
+        tikv_cluster.kill(tikv_cluster.leader_of(b"key"))
 
-Rules: it is loaded in every pytest of the environment in which drillyard is installed, so this module imports pytest
-and a table of options; `pytest_clusters` comes in when a fixture is first used. For the same reason hooks are marked as
-every pluggy since 1.0 knows it. Options are taken from the command line, then from the configuration file; a
-`tikv_cluster_options` fixture of the user's takes their place.
+Once Drillyard is installed, every pytest run in that environment loads this module. It therefore imports almost
+nothing until a fixture is used, and declares its hooks in a way that pluggy 1.0 supports.
 
-Not here: what is done with clusters.
+Command-line options override the configuration file, and a user's `tikv_cluster_options` fixture overrides both.
 """
 
 from __future__ import annotations
@@ -27,7 +25,7 @@ if TYPE_CHECKING:
     from drillyard.api import SyncCluster
     from drillyard.integrations.pytest_clusters import Clusters
 
-KEEP = "leave the clusters up, with their data, when the tests are done"
+KEEP = "Keep the clusters running, with their data, after the tests have finished."
 
 CLUSTERS = pytest.StashKey["Clusters"]()
 NOTES = pytest.StashKey[list[str]]()
@@ -54,11 +52,11 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 def pytest_configure(config: pytest.Config) -> None:
     config.stash[NOTES] = []
-    _options_of(config)  # a wrong value is an error before any test runs
+    _options_of(config)  # report invalid values before any test runs
 
 
 def _options_of(config: pytest.Config) -> dict[str, Any]:
-    """The requested values, by the fields of `ClusterOptions`; the others are left out."""
+    """Return the cluster options that the user has set, keyed by `ClusterOptions` field."""
     found: dict[str, Any] = {}
     for one in WANTED:
         name = one.name
@@ -90,7 +88,7 @@ def _timeout(text: str, name: str) -> float:
 
 @pytest.fixture(scope="session")
 def tikv_cluster_options(pytestconfig: pytest.Config) -> dict[str, Any]:
-    """The cluster that the tests get: fields of `drillyard.api.Wanted`. Override it to ask for another."""
+    """Options for the test clusters, as a dict of `drillyard.ClusterOptions` fields. Override it to change them."""
     return _options_of(pytestconfig)
 
 
@@ -110,8 +108,7 @@ def _drillyard_clusters(pytestconfig: pytest.Config) -> Iterator[Clusters]:
 def tikv_cluster(
     request: pytest.FixtureRequest, _drillyard_clusters: Clusters, tikv_cluster_options: dict[str, Any]
 ) -> SyncCluster:
-    """A cluster that is as new: proven, empty, every member running. One for the session (under xdist for each worker),
-    brought up at its first use and reset before each test that uses it."""
+    """A healthy, empty cluster. It is started once per session (or xdist worker) and reset before each test."""
     return _drillyard_clusters.shared(request.node.nodeid, tikv_cluster_options)
 
 
@@ -119,14 +116,14 @@ def tikv_cluster(
 def fresh_tikv_cluster(
     request: pytest.FixtureRequest, _drillyard_clusters: Clusters, tikv_cluster_options: dict[str, Any]
 ) -> Iterator[SyncCluster]:
-    """A cluster for this test only, gone with its data after it."""
+    """A new cluster for this test only. It is removed with its data afterwards."""
     with _drillyard_clusters.fresh(request.node.nodeid, tikv_cluster_options) as cluster:
         yield cluster
 
 
 @pytest.fixture
 def tikv_client(tikv_cluster: SyncCluster) -> Iterator[Any]:
-    """A client that is connected to `tikv_cluster`: a `tikv.RawClient` of the package tikv-python."""
+    """A `tikv.RawClient`, from the package tikv-python, connected to `tikv_cluster`."""
     try:
         import tikv
     except ImportError:
@@ -150,7 +147,7 @@ def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, Any, None]:
 
 @pytest.hookimpl(hookwrapper=True)
 def pytest_runtest_protocol(item: pytest.Item) -> Generator[None, Any, None]:
-    """Evidence comes before everything else, also when the whole session is interrupted."""
+    """Save evidence before the clusters are torn down if the session is interrupted during a test."""
     outcome = yield
     if (clusters := item.config.stash.get(CLUSTERS, None)) is None:
         return
@@ -168,7 +165,7 @@ def pytest_sessionfinish(session: pytest.Session) -> None:
 
 @pytest.hookimpl(optionalhook=True)
 def pytest_testnodedown(node: Any) -> None:
-    """A worker of xdist is done: its results go into the one summary."""
+    """Add the notes of a finished xdist worker to the terminal summary."""
     node.config.stash[NOTES].extend(getattr(node, "workeroutput", {}).get("drillyard_notes", ()))
 
 

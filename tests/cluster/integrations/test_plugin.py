@@ -153,7 +153,7 @@ def test_a_cluster_that_does_not_become_ready_is_told_in_words(suite: Suite) -> 
     assert ran.code == 1, ran.out
     assert "Traceback" not in ran.out.partition("ERROR at setup")[2].partition("drillyard: evidence")[0]
     assert "it ran" not in ran.out
-    told = ran.line("no cluster for test_start.py::test_never_runs: ")
+    told = ran.line("could not start a cluster for test_start.py::test_never_runs: ")
     assert "is not ready: " in told
     for words in ("drillyard: gates", "drillyard: members", "drillyard: last lines of tikv0", "\nno such flag"):
         assert words in ran.out, ran.out
@@ -205,7 +205,7 @@ def test_has_its_old_size(tikv_cluster):
     assert "is not ready: " in ran.line(replaced.format("test_takes_it_down"))
     ran.evidence(replaced.format("test_takes_it_down"))
     assert "there is no deployment" in ran.line(replaced.format("test_crashes_a_member"))
-    ran.evidence("a member had ended unexpectedly before test_replaced.py::test_scales_it; evidence: ")
+    ran.evidence("a member exited unexpectedly before test_replaced.py::test_scales_it; evidence: ")
 
 
 def test_options_by_file_by_command_line_and_by_fixture(suite: Suite) -> None:
@@ -241,7 +241,7 @@ def test_never_runs(tikv_cluster):
     ran = suite.run("--drillyard-tikv=2", "--drillyard-keep")
     assert ran.code == 1
     assert "2 passed, 1 error" in ran.out
-    assert "tikv_cluster_options: 'stores' is no option; there are pd, tikv, profile" in ran.out
+    assert "tikv_cluster_options: unknown option 'stores'; valid options: pd, tikv, profile" in ran.out
     assert "Traceback" not in ran.out
     kept = [line for line in ran.out.splitlines() if " is kept: `drillyard status --name pytest-" in line]
     assert len(kept) == 2
@@ -267,7 +267,8 @@ def test_a_cluster_that_cannot_be_had_is_refused_in_words(suite: Suite) -> None:
     ran = suite.run("--drillyard-tikv=0", "--drillyard-profile=fast")
     assert ran.code == 1
     assert (
-        "no cluster for test_refused.py::test_never_runs: tikv: 0 TiKV members; give a number from 1 to 50" in ran.out
+        "could not start a cluster for test_refused.py::test_never_runs: tikv: 0 TiKV members; give a number from 1 to 50"
+        in ran.out
     )
     assert suite.deployments() == {}
 
