@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import json
-import urllib.request
 from collections.abc import Callable
 
 import pytest
@@ -43,16 +41,7 @@ def test_a_name_that_would_mix_two_items_is_refused() -> None:
 
 
 def leading_store(cluster: Cluster) -> str:
-    """The TiKV that leads the first region, by the word of PD."""
-    stores, regions = (ask_pd(cluster, path) for path in ("stores", "regions"))
-    leader = regions["regions"][0]["leader"]["store_id"]
-    address = next(one["store"]["address"] for one in stores["stores"] if one["store"]["id"] == leader)
-    return next(row.name for row in cluster.status().members if row.addresses["client"] == address)
-
-
-def ask_pd(cluster: Cluster, path: str) -> dict:
-    with urllib.request.urlopen(f"http://{cluster.pd_endpoints[0]}/pd/api/v1/{path}", timeout=10) as answer:
-        return json.load(answer)
+    return cluster.leader_of(b"stock/bolts/")
 
 
 def leading_pd(cluster: Cluster) -> str:

@@ -74,6 +74,7 @@ class SyncCluster(BlockingActionMethods):
     get = _blocking(Cluster.get)
     put = _blocking(Cluster.put)
     scan = _blocking(Cluster.scan)
+    leader_of = _blocking(Cluster.leader_of)
     reset = _blocking(Cluster.reset)
     save_evidence = _blocking(Cluster.save_evidence)
     down = _blocking(Cluster.down)

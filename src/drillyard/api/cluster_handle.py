@@ -217,6 +217,17 @@ class Cluster(ActionMethods):
 
         return await self._run(keys.scan, start, end, limit)
 
+    async def leader_of(self, key: bytes, *, transactional: bool = False, timeout_s: Duration = 30.0) -> str:
+        """Return the name of the TiKV member that currently leads the key's region, such as "tikv1".
+
+        Kill that member to test a failover. The key does not have to exist. Pass `transactional=True` for a key that
+        you use in transactions, because those are encoded differently from RawKV keys. Waits up to `timeout_s` seconds
+        for an election, and then raises `NotServed`.
+        """
+        from drillyard.operations.key_leader import find_leader
+
+        return await self._run(find_leader, key, timeout(timeout_s, "timeout_s"), transactional=transactional)
+
     @asynccontextmanager
     async def fault(
         self,

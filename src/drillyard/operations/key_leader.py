@@ -1,0 +1,60 @@
+"""Finds the TiKV member that leads the region of a key.
+
+PD's record of a leader can be out of date, for example just after a store has died. So the key is read, and the
+answer is the store that serves the read.
+"""
+
+from __future__ import annotations
+
+from drillyard.access import ClusterAccess
+from drillyard.clients.api_versions import negotiate_transactions
+from drillyard.clients.calls import CallFailed
+from drillyard.errors import Misuse, NotServed
+from drillyard.model.deployment import name_option
+from drillyard.system.waiting import Deadline, until
+from drillyard.wire import kvrpcpb
+
+REQUEST_TIMEOUT_S = 2.0
+
+
+async def find_leader(cluster: ClusterAccess, key: bytes, timeout_s: float, *, transactional: bool = False) -> str:
+    """Return the leader's member name, waiting up to `timeout_s` for an election. Raises `NotServed`."""
+    if not isinstance(key, bytes):
+        raise Misuse(f"the key must be bytes, not {type(key).__name__}", 'pass a value such as b"cart"')
+    deployment = await cluster.running()
+    read = _read_transactional if transactional else _read_raw
+    reason = "no store responded"
+
+    async def attempt() -> str | None:
+        nonlocal reason
+        try:
+            address = await read(cluster, key)
+        except CallFailed as failure:
+            reason = failure.text
+            return None
+        reason = f"the store at {address} is not a member of {cluster.name}"
+        return next((member.name for member in deployment.members if member.address == address), None)
+
+    leader = await until(attempt, Deadline.after(cluster.clock, timeout_s))
+    if leader is None:
+        fix = f"run `drillyard verify{name_option(cluster.name)}` to find the cause"
+        raise NotServed(f"found no leader for the key within {timeout_s:g} s: {reason}", fix)
+    return leader
+
+
+async def _read_raw(cluster: ClusterAccess, key: bytes) -> str:
+    """Read a RawKV key, and return the address of the store that served it."""
+    async with cluster.raw(REQUEST_TIMEOUT_S) as client:
+        result = await client.get(key)
+    if not result.is_ok:
+        raise CallFailed(result.kind, result.reason)
+    return result.store
+
+
+async def _read_transactional(cluster: ClusterAccess, key: bytes) -> str:
+    """Read a transactional key, and return the address of the store that served it."""
+    async with cluster.transactions(REQUEST_TIMEOUT_S) as client:
+        key = await negotiate_transactions(client.requests, key, client.until()) + key
+        # No lock can block a read at the oldest timestamp.
+        await client.requests.ask(key, "get", kvrpcpb.GetRequest(key=key, version=1), client.until())
+        return (await client.requests.find(key)).address
