@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import contextlib
 import re
+import time
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import AbstractContextManager, contextmanager
 from dataclasses import dataclass, fields
@@ -21,26 +22,16 @@ import pytest
 from drillyard.api import ClusterOptions, NotReady, SyncCluster, cluster_sync
 from drillyard.api.blocking import down_orphans_sync
 from drillyard.api.options import new_name
-from drillyard.errors import EvidenceLost, NoSuchDeployment, RuntimeRefusal
+from drillyard.errors import NoSuchDeployment, RuntimeRefusal
 from drillyard.health.report import Problem, Report, ReportOutcome, Silence
 from drillyard.inputs.quantities import timeout
+from drillyard.integrations.pytest_report import FailureReport, report_failed_start, report_failed_test
 from drillyard.model.deployment import name_option
 from drillyard.model.topology import TopologyError
-from drillyard.output import console
 
-TAIL_LINES = 6
-LINE_LENGTH = 240
 REFUSALS = (RuntimeRefusal, TopologyError)
 
 Note = Callable[[str], object]
-
-
-@dataclass(frozen=True, slots=True)
-class FailureReport:
-    """How a cluster was when its test failed: sections for the test's report, and the bundle's directory."""
-
-    sections: tuple[tuple[str, str], ...]
-    evidence: str = ""
 
 
 class Clusters:
@@ -51,7 +42,7 @@ class Clusters:
         self._stem = "-".join(("pytest", *re.findall("[a-z0-9]{1,8}", worker.lower())[:1]))
         self._note = note
         self._shared: _Begun | None = None
-        self._in_use: dict[str, SyncCluster] = {}  # the current test's clusters, by name
+        self._in_use: dict[SyncCluster, float] = {}  # the current test's clusters, and when it received each
         self._unreported: list[FailureReport] = []
         for gone in down_orphans_sync():
             words = "was removed because the program that started it had been killed"
@@ -65,22 +56,24 @@ class Clusters:
                 self._end_shared()
         if self._shared is None:
             self._shared = self._begin(test, options)
-        self._in_use[self._shared.cluster.name] = self._shared.cluster
+        self._in_use[self._shared.cluster] = time.time()
         return self._shared.cluster
 
     @contextmanager
     def fresh(self, test: str, options: Mapping[str, Any]) -> Iterator[SyncCluster]:
         begun = self._begin(test, options)
-        self._in_use[begun.cluster.name] = begun.cluster
+        self._in_use[begun.cluster] = time.time()
         try:
             yield begun.cluster
         finally:
-            self._in_use.pop(begun.cluster.name, None)
+            self._in_use.pop(begun.cluster, None)
             self._end(begun)
 
     def reports(self, test: str, reason: str) -> list[FailureReport]:
         """Save evidence and return a report for each cluster of the current test. Later calls return nothing."""
-        reports = [*self._unreported, *(_failure_report(cluster, reason) for cluster in self._in_use.values())]
+        reports = self._unreported + [
+            report_failed_test(cluster, reason, since) for cluster, since in self._in_use.items()
+        ]
         for report in reports:
             self._note(f"{test}: {reason}{_evidence(report.evidence)}")
         self.end_test()
@@ -121,7 +114,7 @@ class Clusters:
         try:
             cluster = context.__enter__()
         except NotReady as error:
-            self._unreported.append(_report_of_error(error.report))
+            self._unreported.append(report_failed_start(error.report))
             why = str(error)
         except REFUSALS as error:
             why = str(error)
@@ -181,37 +174,6 @@ class _CutShortListener(Silence):
 
     def cut_short(self, trouble: Problem) -> None:
         self._note(_trouble_words(trouble))
-
-
-def _failure_report(cluster: SyncCluster, reason: str) -> FailureReport:
-    """Save evidence of the cluster as it is, and report how its members are and what they said last."""
-    evidence, words = "", ""
-    try:
-        evidence = words = str(cluster.save_evidence(reason))
-    except (EvidenceLost, RuntimeRefusal) as lost:
-        words = f"none: {lost}"
-    sections = [(f"drillyard: evidence of {cluster.name}", words)]
-    with contextlib.suppress(RuntimeRefusal):
-        rows = cluster.status().members
-        sections.append(("drillyard: members", "\n".join(console.member_lines(rows))))
-        lines = [console.cut(f"{one.member:<8} {one.text}", LINE_LENGTH) for one in cluster.logs(lines=TAIL_LINES)]
-        sections.append(("drillyard: last lines of the logs", "\n".join(lines)))
-    return FailureReport(tuple(sections), evidence)
-
-
-def _report_of_error(report: Report) -> FailureReport:
-    """The story of a cluster that did not become ready, and is gone."""
-    trouble = report.trouble
-    sections = [("drillyard: members", "\n".join(console.member_lines(report.members)))]
-    gates = [f"{gate.gate:<11} {gate.status:<8} {gate.text}".rstrip() for gate in report.gates]
-    sections.append(("drillyard: gates", "\n".join(gates)))
-    if trouble is None:
-        return FailureReport(tuple(sections))
-    sections.insert(0, (f"drillyard: evidence of {report.deployment}", trouble.evidence))
-    if trouble.log_lines:
-        title = f"drillyard: last lines of {trouble.culprit}"
-        sections.append((title, "\n".join(console.cut(line, LINE_LENGTH) for line in trouble.log_lines)))
-    return FailureReport(tuple(sections), trouble.evidence if trouble.is_saved else "")
 
 
 def _members(report: Report | None) -> tuple[str, ...]:

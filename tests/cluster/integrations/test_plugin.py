@@ -22,6 +22,7 @@ def test_breaks_it(tikv_cluster):
     with client(tikv_cluster) as kv:
         kv.put(b"k", b"v")
         kv.put(b"\\xff" * 8, b"v")
+    assert tikv_cluster.leader_of(b"k") in ("tikv0", "tikv1", "tikv2")
     tikv_cluster.kill("tikv1")
     tikv_cluster.stop("pd2")
     tikv_cluster.pause("tikv2")
@@ -100,14 +101,15 @@ def test_without_a_cluster():
     assert "Welcome to TiKV" in (bundle / "logs" / "tikv0.log").read_text()
     assert '"signal_name": "SIGKILL"' in (bundle / "members.json").read_text()
     call = ran.out.partition("_ test_call _")[2].partition("\n____")[0]
-    for words in (f"\n{bundle}\n", "stopped (SIGKILL, requested)", "\ntikv0    [2", "\npd0      [2"):
+    for words in (f"report: {bundle}\n", "Members running: 1 of 2\ntikv0: stopped (SIGKILL, requested)"):
         assert words in call, call
-    assert len(call.splitlines()) < 60, "bounded"
+    assert len(call.splitlines()) < 25
+    assert "[INFO]" not in call
     ran.evidence("test_failures.py::test_teardown: test-failed; evidence: ")
     both = [line for line in ran.out.splitlines() if line.startswith("test_failures.py::test_both: test-failed")]
     assert len({Path(line.rpartition(": ")[2]).parents[1] for line in both}) == 2
     assert "paused" in ran.out.partition("_ test_both _")[2]
-    assert ran.out.count("drillyard: members") == 4
+    assert ran.out.count("drillyard: cluster ") == 4
     assert suite.leftovers() == {"evidence"}, "all else is gone"
     properties = ElementTree.parse(suite.directory / "report.xml").findall(".//testcase[@name='test_call']//property")
     assert [(one.get("name"), one.get("value")) for one in properties] == [("drillyard_evidence", str(bundle))]
@@ -138,7 +140,7 @@ def test_side_by_side(tikv_cluster, mine, other):
     assert sorted(name.rpartition("-")[0] for name, _ in seen) == ["pytest-gw0", "pytest-gw1"]
     assert seen[0][1] != seen[1][1]
     for name, _ in seen:
-        assert f"drillyard: evidence of {name}" in ran.out, "sections come over from the workers"
+        assert f"drillyard: cluster {name}" in ran.out, "sections come over from the workers"
     for case in ("a-b", "b-a"):
         ran.evidence(f"test_workers.py::test_side_by_side[{case}]: test-failed; evidence: ")
     assert suite.leftovers() == {"evidence"}
@@ -151,11 +153,11 @@ def test_a_cluster_that_does_not_become_ready_is_told_in_words(suite: Suite) -> 
     suite.write("test_start.py", "def test_never_runs(tikv_cluster):\n    raise AssertionError('it ran')\n")
     ran = suite.run()
     assert ran.code == 1, ran.out
-    assert "Traceback" not in ran.out.partition("ERROR at setup")[2].partition("drillyard: evidence")[0]
+    assert "Traceback" not in ran.out.partition("ERROR at setup")[2].partition("drillyard: cluster")[0]
     assert "it ran" not in ran.out
     told = ran.line("could not start a cluster for test_start.py::test_never_runs: ")
     assert "is not ready: " in told
-    for words in ("drillyard: gates", "drillyard: members", "drillyard: last lines of tikv0", "\nno such flag"):
+    for words in ("did not pass: ", "tikv0: exited", "drillyard: last log lines of tikv0", "\nno such flag"):
         assert words in ran.out, ran.out
     ran.evidence("test_start.py::test_never_runs: test-failed; evidence: ")
     assert suite.leftovers() == {"evidence"}
@@ -267,8 +269,8 @@ def test_a_cluster_that_cannot_be_had_is_refused_in_words(suite: Suite) -> None:
     ran = suite.run("--drillyard-tikv=0", "--drillyard-profile=fast")
     assert ran.code == 1
     assert (
-        "could not start a cluster for test_refused.py::test_never_runs: tikv: 0 TiKV members; give a number from 1 to 50"
-        in ran.out
+        "could not start a cluster for test_refused.py::test_never_runs: "
+        "tikv: 0 TiKV members; give a number from 1 to 50" in ran.out
     )
     assert suite.deployments() == {}
 
