@@ -22,6 +22,7 @@ from tests.support.ports import free_ports
 
 RELEASE = Path(__file__).parent / "release_0_1_0"
 SECOND = Path(__file__).parent / "release_ba2a10a"
+THIRD = Path(__file__).parent / "release_3817b689"
 FORMAT_2 = Path(__file__).parent / "drills_08eaa28"  # tapes and drill files of format 2, as that commit wrote them
 CAMPAIGN = Path(__file__).parent / "campaign_08e5917c"  # a folder of format 1, and its report
 COMMAND = Path(sys.executable).with_name("drillyard")
@@ -76,6 +77,23 @@ def test_commands_and_names_of_ba2a10a() -> None:
 
 def test_imports_of_ba2a10a() -> None:
     run(sys.executable, SECOND / "imports.py")
+
+
+def test_commands_and_names_of_3817b689() -> None:
+    run(sys.executable, THIRD / "surface.py")
+
+
+def test_imports_of_3817b689() -> None:
+    run(sys.executable, THIRD / "imports.py")
+
+
+def test_the_mcp_bridge_runs_under_its_old_module_name() -> None:
+    unused_url = f"http://127.0.0.1:{free_ports(1)[0]}/mcp"
+    request = '{"jsonrpc": "2.0", "id": 7, "method": "ping"}\n'
+    command = [sys.executable, "-m", "drillyard.operators.bridge", unused_url]
+    response = json.loads(subprocess.check_output(command, input=request, text=True))
+    assert response["id"] == 7
+    assert "error" in response
 
 
 def test_home_tapes_and_operators_of_ba2a10a(tmp_path: Path) -> None:
