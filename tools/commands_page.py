@@ -1,4 +1,4 @@
-"""docs/commands.md: every command and option, asked of the command line itself."""
+"""Generates docs/commands.md, the command reference, from the Click definitions."""
 
 from __future__ import annotations
 
@@ -11,21 +11,25 @@ from drillyard.cli.main import EXIT_CODES, app
 INTRODUCTION = """\
 # Commands
 
-`./yard COMMAND` in a checkout, `drillyard COMMAND` once it is installed. Results go to stdout and errors, with their
-fix, to stderr; with `--json` there is exactly one document on stdout, which [JSON and exit codes](json.md) describes.
-A deployment that is not named is called `default`.
+Run `./yard COMMAND` in a checkout, or `drillyard COMMAND` after installing the package. Results go to stdout, and
+errors go to stderr with a suggested fix. With `--json`, a command prints one JSON document, as described in
+[JSON and exit codes](json.md). Commands act on the cluster named `default` unless you pass `--name`.
 """
 
 
 def text() -> str:
     commands = dict(walk())
     index = [f"| [`{path}`](#{anchor(path)}) | {first_line(command)} |" for path, command in commands.items()]
-    parts = [INTRODUCTION, "\n".join(["| command | |", "| --- | --- |", *index, ""]), f"{_flat(EXIT_CODES)}\n"]
+    parts = [
+        INTRODUCTION,
+        "\n".join(["| command | description |", "| --- | --- |", *index, ""]),
+        f"{_flat(EXIT_CODES)}\n",
+    ]
     return "\n".join([*parts, *(_section(path, command) for path, command in commands.items())])
 
 
 def walk() -> Iterator[tuple[str, click.Command]]:
-    """Every command that does something, by the words that call it, in the order of the help."""
+    """Yield the full name and definition of every command that is not a group, in help order."""
     yield from _below("", app)
 
 
@@ -56,7 +60,7 @@ def _section(path: str, command: click.Command) -> str:
     told = [_flat(paragraph) for paragraph in (command.help or "").split("\n\n")]
     lines = [f"## {path}", "", *"\n\n".join(told).splitlines(), "", "```text", usage, "```", ""]
     if rows:
-        lines += ["| option | | default |", "| --- | --- | --- |"]
+        lines += ["| option | description | default |", "| --- | --- | --- |"]
         lines += [f"| {name} | {_cell(about)} | {default} |" for name, about, default in rows]
         lines.append("")
     return "\n".join(lines)
@@ -74,7 +78,7 @@ def _option(option: click.Option) -> str:
 
 
 def _default(option: click.Option) -> str:
-    value = option.default  # where there is none: None, or a mark of Click's own
+    value = option.default  # None or a Click sentinel if the option has no default
     if option.is_flag or not isinstance(value, str | int | float):
         return ""
     return f"`{value:g}`" if isinstance(value, float) else f"`{value}`"

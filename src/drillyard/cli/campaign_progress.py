@@ -1,4 +1,4 @@
-"""The progress of a campaign on stderr: a bar on a terminal, else a line for each trial."""
+"""Shows a campaign's progress on stderr: a progress bar on a terminal, otherwise one line per trial."""
 
 from __future__ import annotations
 
@@ -15,12 +15,15 @@ from drillyard.output import console
 
 @contextmanager
 def progress(done: int, total: int, *, is_quiet: bool) -> Iterator[Callable[[TrialAttempt, bool], None]]:
-    """Gives what to call with each attempt, and whether its trial is over. `done` trials were over before."""
+    """Yield a callback that reports each attempt; its second argument is True if the trial is finished.
+
+    `done` is the number of trials that an earlier run already finished.
+    """
     if is_quiet or done == total:
         yield lambda attempt, is_over: None
         return
     before, began = done, time.monotonic()
-    console.complain(f"{total} trials" + (f"; with a result already: {done}" if done else ""))
+    console.complain(console.format_count(total, "trial") + (f", {done} already finished" if done else ""))
     with _bar(done, total) if sys.stderr.isatty() else _lines(total) as show:
 
         def on_attempt(attempt: TrialAttempt, is_over: bool) -> None:

@@ -1,11 +1,11 @@
-"""The exit codes of the command line, each with one meaning. They are part of the interface and documented."""
+"""The CLI's exit codes. They are part of the documented public interface."""
 
 from __future__ import annotations
 
 from drillyard.health.report import ReportOutcome
 
 OK = 0
-FAULT = 1  # ours: a bug
+FAULT = 1  # a bug in Drillyard
 BAD_INPUT = 2
 COULD_NOT_START = 3
 NOT_READY = 4
@@ -22,6 +22,6 @@ OF_ENDING = {
     ReportOutcome.NOT_READY: NOT_READY,
     ReportOutcome.MEMBER_EXITED: MEMBER_EXITED,
     ReportOutcome.NOT_CLEAN: NOT_CLEAN,
-    ReportOutcome.WRITES_LOST: NOT_READY,  # the cluster is not as it was promised, which no wait will fix
+    ReportOutcome.WRITES_LOST: NOT_READY,  # shares this code, although waiting will not bring the writes back
     ReportOutcome.INTERRUPTED: INTERRUPTED,
 }

@@ -1,8 +1,8 @@
-"""The command line. It translates words into calls of the Python API and records into text or JSON, nothing more.
+"""The CLI entry point. Commands only call the Python API and format its results as text or JSON.
 
-Rules: results go to stdout and errors to stderr; `--json` puts exactly one document on stdout (`logs -f`: one a line);
-every way to end has its documented exit code (`cli/exit_codes.py`), which a command returns. The commands are in
-`faces/commands`; imported at the start are Click and the table of their names, so that help comes at once.
+Results go to stdout and errors to stderr. With `--json`, stdout holds exactly one document, or one per line for
+streaming commands such as `logs -f`. Every command returns a code from `cli/exit_codes.py`. To keep startup fast, the
+modules in `cli/commands` are imported on demand.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ try:
 
     from drillyard import __version__
     from drillyard.cli.commands import COMMANDS, command_of
-except KeyboardInterrupt:  # somebody changed their mind at once: no traceback
+except KeyboardInterrupt:  # Ctrl-C during the imports should not print a traceback
     raise SystemExit(130) from None
 
 EXIT_CODES = """Exit codes: 0 done; 1 a bug in drillyard; 2 bad input; 3 could not start; 4 not ready (in time); 5 a
@@ -26,7 +26,7 @@ not pass a drill; 130 interrupted; 143 terminated."""
 
 
 class Commands(click.Group):
-    """The commands of the table, each from its module when it is asked for."""
+    """The top-level command group, which imports each command on demand."""
 
     def list_commands(self, ctx: click.Context) -> list[str]:
         return list(COMMANDS)
@@ -49,10 +49,10 @@ def app() -> None:
 
 
 def main() -> None:
-    """The entry point. Misuse of the command line itself is reported here; everything else by the runner."""
+    """Run the CLI and exit. Usage errors are reported here, and all other errors in `cli.runner`."""
     for stream in (sys.stdout, sys.stderr):
         if isinstance(stream, io.TextIOWrapper):
-            stream.reconfigure(errors="backslashreplace")  # logs may hold what the terminal cannot show
+            stream.reconfigure(errors="backslashreplace")  # logs may contain characters the terminal cannot encode
     try:
         code = app(prog_name=os.environ.get("DRILLYARD_CALLED_AS") or "drillyard", standalone_mode=False)
     except click.ClickException as error:
@@ -63,17 +63,17 @@ def main() -> None:
 
 
 def _leave(code: int) -> NoReturn:
-    """Ends the process without the interpreter's own cleaning up, a sixth of what a command costs."""
+    """Flush the output and exit, skipping interpreter shutdown, which takes a sixth of a command's run time."""
     try:
         sys.stdout.flush()
         sys.stderr.flush()
-    except OSError:  # nobody takes the output: the interpreter reports that in its own way
+    except OSError:  # for example a broken pipe; exit normally so that the interpreter reports it
         sys.exit(code)
     os._exit(code)
 
 
 def _misused(error: Any) -> int:
-    """Report a command line that cannot be read; a bare command asks for its help, which is no error."""
+    """Report a usage error and return the exit code. A group called without arguments prints its help and succeeds."""
     if type(error).__name__ == "NoArgsIsHelpError":
         print(error.format_message())
         return 0
@@ -92,13 +92,13 @@ def _misused(error: Any) -> int:
 
 
 def _fix(path: str) -> str:
-    """The fix for a command line that cannot be read."""
-    hint = "say how long with --timeout DURATION; " if _gives_wait_a_length(sys.argv[1:]) else ""
+    """Return the advice to print with a usage error."""
+    hint = "set the time limit with --timeout DURATION; " if _gives_wait_a_length(sys.argv[1:]) else ""
     return f"{hint}see {path} --help"
 
 
 def _gives_wait_a_length(words: list[str]) -> bool:
-    """Whether somebody wrote `--wait 3`: a likely guess."""
+    """True if the `--wait` flag was given a number, as in `--wait 3`, which is a common mistake."""
     for word, following in zip(words, [*words[1:], ""], strict=True):
         option, _, value = word.partition("=")
         if option == "--wait":

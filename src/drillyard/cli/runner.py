@@ -1,8 +1,8 @@
-"""Runs one command of the command line: its loop, its signals, and the output for every way to end.
+"""Runs a CLI command in an event loop, handles signals, and reports the result or error.
 
-Rules: no traceback reaches the user. A refusal is printed with its fix and its exit code; an interruption (Ctrl-C, or
-the SIGTERM of a CI job) cancels the work, waits for its evidence, and says where that is; a fault of ours is reported
-as such, with the traceback in a file. With --json stdout holds exactly one document, also when it reports an error.
+Users never see a traceback. Expected errors are printed with a suggested fix. Ctrl-C or SIGTERM cancels the command,
+waits for the evidence bundle to be saved, and prints its path. Unexpected exceptions are reported as bugs, with the
+traceback written to a file. With --json, stdout holds exactly one document, even after an error.
 """
 
 from __future__ import annotations
@@ -32,13 +32,13 @@ READER_POLL_S = 0.2
 
 @dataclass(slots=True)
 class CommandRun:
-    """One command as it was asked for: its name, and how its output is printed."""
+    """One invocation of a command, with its output settings."""
 
     name: str
     is_json: bool
-    is_long: bool = False  # it waits, so that progress is worth showing
-    has_picture: bool = True  # there are members and gates to draw on the way
-    is_endless: bool = False  # only an interruption ends it
+    is_long: bool = False  # runs long enough to show progress
+    has_picture: bool = True  # progress can be drawn as a table of members and health checks
+    is_endless: bool = False  # runs until it is interrupted
     began: float = field(default_factory=time.time)
     listener: console.Lines = field(init=False)
 
@@ -51,7 +51,10 @@ class CommandRun:
             self.listener = console.Lines(self.began)
 
     def end(self, exit_code: int, show: Callable[[], object], trouble: Problem | None = None, /, **parts: Any) -> int:
-        """Report the result: one document, with the trouble as its error if there is one, or what `show` writes."""
+        """Print the result and return `exit_code`.
+
+        In JSON mode, print a document made of `parts`, with `trouble` as its error. Otherwise call `show`.
+        """
         self.listener.stop()
         if trouble is not None:
             parts["error"] = json_output.of_trouble(trouble)
@@ -62,7 +65,7 @@ class CommandRun:
         return exit_code
 
     def refuse(self, exit_code: int, kind: str, error: DrillyardError) -> int:
-        """Print an error that has no report, and where evidence was saved, if it was."""
+        """Print an error with its fix and the path of any saved evidence, and return `exit_code`."""
         error_record = json_output.of_error(kind, error.problem, error.fix)
         if error.cause:
             error_record["cause"] = cause_record(Cause(error.cause, error.problem, KEPT, error.fix))
@@ -79,7 +82,7 @@ class CommandRun:
 
 
 def run(command: CommandRun, work: Callable[[], Awaitable[int]]) -> int:
-    """Run the work to its exit code."""
+    """Run `work` and return its exit code, converting exceptions and signals into error reports."""
     stopped_by: list[int] = []
 
     async def guarded() -> int:
@@ -105,7 +108,7 @@ def run(command: CommandRun, work: Callable[[], Awaitable[int]]) -> int:
         return command.refuse(exit_codes.COULD_NOT_START, ReportOutcome.COULD_NOT_START.value, error)
     except OSError as error:
         wrong = f"{error.filename}: {error.strerror}" if error.filename else str(error.strerror or error)
-        fix = "see that the directory of DRILLYARD_HOME can be written and has space"
+        fix = "check that the Drillyard home directory (DRILLYARD_HOME) is writable and has free space"
         return command.refuse(
             exit_codes.COULD_NOT_START, ReportOutcome.COULD_NOT_START.value, DrillyardError(wrong, fix)
         )
@@ -114,7 +117,7 @@ def run(command: CommandRun, work: Callable[[], Awaitable[int]]) -> int:
 
 
 async def while_read(work: Coroutine[Any, Any, None]) -> None:
-    """Do the work until it is done or nobody reads stdout any more, which must be checked while nothing is printed."""
+    """Run `work` until it finishes or the reader closes stdout. Polling detects this even when nothing is printed."""
     working = asyncio.ensure_future(work)
     try:
         while not working.done() and console.is_read():
@@ -138,5 +141,5 @@ def _fault(command: CommandRun, error: Exception) -> int:
     handle, path = tempfile.mkstemp(prefix="drillyard-fault-", suffix=".txt")
     with os.fdopen(handle, "w") as file:
         file.write(f"command: {command.name}\n\n{''.join(traceback.format_exception(error))}")
-    wrong = f"this is a fault in drillyard: {type(error).__name__}: {error}"
-    return command.refuse(exit_codes.FAULT, "fault", DrillyardError(wrong, f"please report it with {Path(path)}"))
+    wrong = f"this is a bug in Drillyard: {type(error).__name__}: {error}"
+    return command.refuse(exit_codes.FAULT, "fault", DrillyardError(wrong, f"please report it and attach {Path(path)}"))

@@ -1,7 +1,7 @@
-"""The options of a cluster that is brought up: one table for the command line, the Python API and pytest.
+"""The options for starting a cluster, shared by the CLI, the Python API and the pytest plugin.
 
-The names are the fields of `api.Wanted`. Standard library only: every pytest of an environment with drillyard
-imports it.
+The names match the fields of `api.ClusterOptions`. Import only the standard library here, because every pytest run
+loads this module once Drillyard is installed.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from typing import NamedTuple
 class Option(NamedTuple):
     name: str
     type: type
-    metavar: str | None  # None: a flag without a value
+    metavar: str | None  # None for a flag that takes no value
     about: str
     default: float | None = None
     is_file: bool = False
@@ -27,24 +27,29 @@ class Option(NamedTuple):
 
 
 SHAPE = (
-    Option("pd", int, "N", "Number of PD members (3)."),
-    Option("tikv", int, "N", "Number of TiKV members (3)."),
-    Option("topology", str, "FILE", "A topology file (TOML).", is_file=True),
-    Option("profile", str, "NAME", "Timings: laptop or upstream."),
+    Option("pd", int, "N", "Number of PD members (default: 3)."),
+    Option("tikv", int, "N", "Number of TiKV members (default: 3)."),
+    Option("topology", str, "FILE", "TOML file that describes the members and their settings.", is_file=True),
+    Option("profile", str, "NAME", "Timing profile: laptop (short timeouts) or upstream (the PD and TiKV defaults)."),
 )
 IMAGES = (
-    Option("version", str, "TAG", "Version of both images."),
-    Option("pd_image", str, "IMAGE", "The image of PD."),
-    Option("tikv_image", str, "IMAGE", "The image of TiKV."),
+    Option("version", str, "TAG", "Tag of the PD and TiKV container images."),
+    Option("pd_image", str, "IMAGE", "Container image for PD."),
+    Option("tikv_image", str, "IMAGE", "Container image for TiKV."),
 )
 WANTED = (
     *SHAPE,
-    Option("port", int, "PORT", "Client port of the first PD; the others follow."),
-    Option("pd_binary", str, "FILE", "Run this real pd-server.", is_file=True),
-    Option("tikv_binary", str, "FILE", "Run this real tikv-server.", is_file=True),
-    Option("relays", bool, None, "Put relays before real servers, for link faults.", default=False),
-    Option("runtime", str, "NAME", "What runs it: local, compose, kubernetes; for drills also virtual."),
-    Option("context", str, "NAME", "The context of Kubernetes; it is remembered."),
+    Option("port", int, "PORT", "Client port of the first PD member. The other PD members use the ports after it."),
+    Option("pd_binary", str, "FILE", "Run this pd-server binary instead of the emulator.", is_file=True),
+    Option("tikv_binary", str, "FILE", "Run this tikv-server binary instead of the emulator.", is_file=True),
+    Option("relays", bool, None, "Put proxies in front of real servers, to allow network faults.", default=False),
+    Option(
+        "runtime",
+        str,
+        "NAME",
+        "Where the members run: local, compose or kubernetes. Drills also accept virtual (simulated time).",
+    ),
+    Option("context", str, "NAME", "Kubernetes context. Later commands on this cluster reuse it."),
     *IMAGES,
-    Option("timeout_s", float, "DURATION", "How long to wait for all gates.", default=60.0),
+    Option("timeout_s", float, "DURATION", "How long to wait for the health checks to pass.", default=60.0),
 )

@@ -1,7 +1,7 @@
-"""Records as text: plain lines for pipes and logs, a live table on a terminal.
+"""Prints results as text: plain lines for pipes and logs, or a live table on a terminal.
 
-Rules: results go to stdout, errors to stderr. The words about the cluster are those of the records. Rich is imported
-only when a live table is drawn, because it costs an eighth of a second.
+Results go to stdout and errors to stderr. Descriptions of the cluster come from the reports and are only laid out
+here. Rich takes about 125 ms to import, so it is loaded only for the live table.
 """
 
 from __future__ import annotations
@@ -39,15 +39,15 @@ from drillyard.operations.status import Connection, DeploymentStatus
 if TYPE_CHECKING:
     from rich.live import Live
 
-NO_EVIDENCE_FIX = "see that the directory of DRILLYARD_HOME can be written and has space"
-MARKS = {"holds": "open", "violated": "closed", "unknown": "unknown"}
+NO_EVIDENCE_FIX = "check that the Drillyard home directory (DRILLYARD_HOME) is writable and has free space"
+MARKS = {"holds": "passed", "violated": "failed", "unknown": "unknown"}
 NARROWEST_LACK = 20
 PROGRESS_EVERY_S = 10.0
-MEMBER_COLUMNS, GATE_COLUMNS = 30, 26  # what the fixed columns and the gaps take of a line
+MEMBER_COLUMNS, GATE_COLUMNS = 30, 26  # characters used by the fixed columns and their padding
 
 
 class Lines:
-    """A listener that writes the time line as it grows, one plain line an entry."""
+    """Progress listener that prints each timeline entry as a plain line."""
 
     def __init__(self, began: float) -> None:
         self._began = began
@@ -67,19 +67,19 @@ class Lines:
 
     @property
     def has_drawn(self) -> bool:
-        """Whether the members and gates are on the screen already."""
+        """True if the members and health checks are already on the screen."""
         return False
 
 
 class Quiet(Lines):
-    """A listener that says nothing until the end."""
+    """Progress listener that prints nothing."""
 
     def hear(self, entry: TimelineEntry) -> None:
         pass
 
 
 class Table(Lines):
-    """A listener that keeps a live table: a row per member, a line per gate with what it waits for."""
+    """Progress listener that draws a live table of the members and health checks."""
 
     def __init__(self, began: float) -> None:
         super().__init__(began)
@@ -95,7 +95,7 @@ class Table(Lines):
 
             self._live = Live(auto_refresh=False, transient=False)
             self._live.start()
-        # Drawing takes longer than observing: only what differs is drawn, and the time four times a second.
+        # Drawing is slower than polling, so redraw only on a change, and four times a second for the timer.
         seen = picture.readiness, member_rows(picture.deployment, picture.observation), int(picture.elapsed_s * 4)
         if seen != self._drawn:
             self._drawn = seen
@@ -119,7 +119,7 @@ def _drawing(picture: ClusterStatus) -> Any:
     width = shutil.get_terminal_size().columns
     closed_gates = {name: verdict for verdict in reversed(picture.readiness.verdicts) for name in verdict.members}
     members = RichTable(box=None, padding=(0, 2, 0, 0))
-    for column in ("member", "runs", "state", "pid", "at", "lacks"):
+    for column in ("member", "server", "state", "pid", "address", "problem"):
         members.add_column(column, no_wrap=True)
     for row in member_rows(picture.deployment, picture.observation):
         verdict = closed_gates.get(row.name)
@@ -138,7 +138,7 @@ def _drawing(picture: ClusterStatus) -> Any:
 
 
 class ProgressPrinter:
-    """Says now and then how far a long run has come, on stderr: what is said last is the result's business."""
+    """Prints the progress of a long run to stderr, at most once every `PROGRESS_EVERY_S` seconds."""
 
     def __init__(self, is_quiet: bool) -> None:
         self._is_quiet = is_quiet
@@ -151,8 +151,13 @@ class ProgressPrinter:
 
 
 def as_called(text: str) -> str:
-    """The text with its commands as this person types them: a checkout's `./yard` says by what name it was called."""
+    """Rewrite the `drillyard` commands in `text` to use the name that the user invoked, such as `./yard`."""
     return re.sub(r"(^|`)drillyard (?=[a-z])", lambda found: f"{found[1]}{program()} ", text)
+
+
+def format_count(count: int, singular: str, plural: str = "") -> str:
+    """Return a count with its noun, such as "1 trial" or "1,200 trials"."""
+    return f"{count:,} {singular if count == 1 else plural or f'{singular}s'}"
 
 
 def program() -> str:
@@ -160,7 +165,7 @@ def program() -> str:
 
 
 def say(text: str = "") -> bool:
-    """A line of result, on stdout, now. False when nobody reads any more: the work goes on, in silence."""
+    """Print a line to stdout and flush it. If the pipe is broken, discard all further output and return False."""
     try:
         print(text, flush=True)
     except BrokenPipeError:
@@ -170,40 +175,38 @@ def say(text: str = "") -> bool:
 
 
 def is_read() -> bool:
-    """Whether somebody may still read stdout: False once it is a pipe without a reader."""
-    if sys.stdout is None:  # it was closed from the start, and nobody leaves
+    """True unless stdout is a pipe whose reader has closed it."""
+    if sys.stdout is None:  # stdout was closed at startup, so there is no reader to lose
         return True
     poll = select.poll()
-    poll.register(sys.stdout.fileno(), 0)  # a broken pipe is reported without being asked for
+    poll.register(sys.stdout.fileno(), 0)  # poll always reports POLLERR and POLLHUP
     return not any(rows & (select.POLLERR | select.POLLHUP) for _, rows in poll.poll(0))
 
 
 def complain(text: str) -> None:
-    """A line of error, on stderr."""
+    """Print a line to stderr."""
     print(text, file=sys.stderr, flush=True)
 
 
 def concern_words(concern: Cause) -> str:
-    return as_called(f"concern: {concern.name}: {concern.text}; next: {concern.fix}")
+    return as_called(f"warning: {concern.name}: {concern.text}; fix: {concern.fix}")
 
 
 def show_ready(report: Report) -> None:
-    """The line that says what is proven and where to connect."""
+    """Print one line with a healthy cluster's server versions and PD endpoints."""
     where = ",".join(report.pd_endpoints)
     count = len(report.gates)
     was_waited = any(gate.open_after_s is not None for gate in report.gates)
     after = f" after {report.elapsed_s:.2f} s" if was_waited else ""
-    gates = f"{count} of {count} gates are open"
+    gates = f"all {count} health checks pass"
     if report.network is not None:
-        where += (
-            f" in the network {report.network.name} (`{program()} connect{name_option(report.deployment)}` shows how)"
-        )
+        where += f" in the network {report.network.name} (see `{program()} connect{name_option(report.deployment)}`)"
     verdict = f"{report.deployment} {report.ready_words}{after}"
-    say(f"{verdict}: {gates}, proven from outside on {report.proven}; connect to {where}")
+    say(f"{verdict}: {gates} ({report.proven}); connect to {where}")
 
 
 def show_report(report: Report) -> None:
-    """Gates, what may still fail, and members as plain lines."""
+    """Print the health checks, the failure tolerance and the members."""
     for gate in report.gates:
         say(f"{gate.gate:<11} {MARKS[gate.status]:<8} {as_called(_waits_for(gate))}".rstrip())
     show_survivability(report.survivability)
@@ -211,13 +214,13 @@ def show_report(report: Report) -> None:
 
 
 def show_survivability(seen: Survivability | None) -> None:
-    """The failures that are tolerated, when that was requested."""
+    """Print how many more members can fail, if that was computed."""
     for label, rest in seen.lines if seen is not None else ():
         say(f"{label:<11} {as_called(rest)}")
 
 
 def show_connection(connection: Connection, *, only_hosts: bool) -> None:
-    """The endpoints alone on the first line; for a container network what works from here behind that."""
+    """Print the PD endpoints on the first line, followed by comments on how to reach a container network."""
     network = connection.standing.network
     hosts = block_of(connection.standing.directory, network.hosts).splitlines() if network else []
     if only_hosts:
@@ -228,17 +231,15 @@ def show_connection(connection: Connection, *, only_hosts: bool) -> None:
     if network is None:
         return
     if network.is_forwarded:
-        say(
-            "# from any pod; from this machine while `connect --forward` runs, after `connect --write-hosts /etc/hosts`"
-        )
+        say("# reachable from any pod; on this machine, run `connect --write-hosts /etc/hosts` and `connect --forward`")
         return
-    say(f"# in the network {network.name}, as in: docker run --rm -it --network {network.name} IMAGE")
+    say(f"# reachable in the network {network.name}, for example: docker run --rm -it --network {network.name} IMAGE")
     if hosts and connection.is_reachable:
-        say("# from this machine, after `connect --write-hosts /etc/hosts`, which writes:")
+        say("# to connect from this machine, run `connect --write-hosts /etc/hosts`, which adds:")
         for line in hosts[1:-1]:
             say(f"#   {line}")
     elif hosts:
-        say("# not from this machine itself: it does not reach the containers' addresses")
+        say("# this machine cannot reach the containers' addresses directly")
     for inside, here in network.published.items():
         say(f"# {inside} is published at {here}")
 
@@ -251,7 +252,7 @@ def show_members(rows: Iterable[MemberRow], tiflash: Iterable[TiFlashStore] = ()
 
 
 def member_lines(rows: Iterable[MemberRow]) -> list[str]:
-    """One line a member, in columns."""
+    """Return one line per member, with aligned columns."""
     lines = []
     for row in rows:
         state = f"{row.state} ({row.exit_text})" if row.exit_text else row.state
@@ -259,20 +260,20 @@ def member_lines(rows: Iterable[MemberRow]) -> list[str]:
             state += f", restarted {row.restarts}x"
         where = row.container or (f"pid {row.pid}" if row.pid else "")
         lines.append((row.name, _runs(row), state, where, row.addresses["client"]))
-    least = (11, 20, 10, 12, 0)  # so that the rows of one command after another still stand in columns
+    least = (11, 20, 10, 12, 0)  # minimum widths keep the output of consecutive commands aligned
     widths = [max(width, *(len(cells[at]) for cells in lines)) for at, width in enumerate(least)] if lines else []
     return [" ".join(f"{cell:<{width}}" for cell, width in zip(cells, widths, strict=True)).rstrip() for cells in lines]
 
 
 def show_trouble(trouble: Problem) -> None:
-    """One failure, once, on stderr: what is wrong, its cause, what that means for the data, and what to do."""
+    """Print a problem to stderr, with its cause, its effect on the data and the fix."""
     complain(f"error: {as_called(trouble.text)}")
     cause = None if trouble.is_down else trouble.cause
     if cause is not None:
         complain(f"  cause: {cause.name}")
         complain(f"  data: {cause.data}")
         complain(f"  fix: {as_called(cause.fix)}")
-    if trouble.ending is ReportOutcome.INTERRUPTED:  # nothing else shows what was found until then
+    if trouble.ending is ReportOutcome.INTERRUPTED:  # no report follows, so print the findings so far
         for found in trouble.lacks[1:]:
             complain(f"  {found}")
         if trouble.state:
@@ -282,13 +283,13 @@ def show_trouble(trouble: Problem) -> None:
     if trouble.evidence:
         complain(f"  evidence: {trouble.evidence}")
     if trouble.log_lines and trouble.is_log_telling and not trouble.is_down:
-        complain(f"  last lines of {trouble.culprit} ({trouble.log_path}):")
+        complain(f"  last log lines from {trouble.culprit} ({trouble.log_path}):")
         for line in trouble.log_lines:
             complain(f"    | {line}")
 
 
 def show_diagnosis(diagnosis: Diagnosis) -> None:
-    """The cause in the words of `verify`, or that all is well; and where the page is."""
+    """Print the health checks and any problem as `verify` does, followed by the path of the HTML report."""
     report, trouble, page = diagnosis.report, diagnosis.report.trouble, diagnosis.page
     if trouble is None or not trouble.is_down:
         show_report(report)
@@ -300,29 +301,30 @@ def show_diagnosis(diagnosis: Diagnosis) -> None:
             complain(f"error: {diagnosis.evidence}")
             complain(f"  fix: {NO_EVIDENCE_FIX}")
     if page is not None:
-        say(f"page: {page}")
+        say(f"HTML report: {page}")
 
 
 def show_down(report: DownReport) -> None:
     if report.evidence:
         say(f"evidence of an unexpected exit: {report.evidence}")
-    count = len(report.stopped)
-    what = "1 member stopped" if count == 1 else f"{count} members stopped"
+    what = f"{format_count(len(report.stopped), 'member')} stopped"
     if report.killed:
         what += f" ({', '.join(report.killed)} by force)"
     if report.is_detached and report.is_clean:
-        say(f"{report.deployment} is forgotten; the cluster itself was not touched")
+        say(f"{report.deployment} is detached; the cluster itself was not changed")
     elif report.is_clean:
-        counts = ((report.checked_pids, "processes"), (report.checked_containers, "containers"))
-        checked = [f"{count} {things}" for count, things in counts if count]
-        checked += [f"{report.checked_ports} ports"] if report.checked_ports or not checked else []
-        proof = f"nothing left of {' and '.join(checked)}"
-        say(f"{report.deployment} is down: {what}; {proof}")
+        checked = (
+            (report.checked_pids, "process exited", "processes exited"),
+            (report.checked_containers, "container removed", "containers removed"),
+            (report.checked_ports, "port freed", "ports freed"),
+        )
+        details = [format_count(count, singular, plural) for count, singular, plural in checked if count]
+        say(f"{report.deployment} is down: {', '.join([what, *details])}")
     else:
-        complain(f"error: {report.deployment} is not down: left are {', '.join(report.left)}")
-        complain("  fix: end what is named, then take it down again")
+        complain(f"error: {report.deployment} did not shut down completely; still present: {', '.join(report.left)}")
+        complain("  fix: stop or remove these manually, then run `down` again")
     if report.is_data_deleted:
-        say("its data is deleted")
+        say("data deleted")
     if report.kept:
         say(f"kept: {', '.join(report.kept)}")
 
@@ -331,19 +333,19 @@ def show_reset(reset: ResetReport) -> None:
     if reset.evidence:
         say(f"evidence of an unexpected exit: {reset.evidence}")
     done = [f"{what} {', '.join(who)}" for what, who in (("started", reset.started), ("resumed", reset.resumed)) if who]
-    done.append("all keys deleted" if reset.is_data_deleted else "it held no keys")
-    gates = f"{len(reset.report.gates)} of {len(reset.report.gates)} gates are open"
-    say(f"{reset.report.deployment} was reset: {'; '.join(done)}; {gates}, and a scan finds nothing")
+    done.append("all keys deleted" if reset.is_data_deleted else "no keys to delete")
+    gates = f"all {len(reset.report.gates)} health checks pass"
+    say(f"{reset.report.deployment} was reset: {'; '.join(done)}; {gates}, and the cluster is empty")
 
 
 def show_proof(proof: ProofReport) -> None:
     for check, holds in proof.checks:
-        say(f"{'proven' if holds else 'NOT PROVEN':<11} {check}")
+        say(f"{'passed' if holds else 'FAILED':<11} {check}")
 
 
 def show_standings(standings: Iterable[DeploymentStatus]) -> None:
     for standing in standings:
-        state = f"{standing.running} of {len(standing.members)} members run" if standing.is_up else "down"
+        state = f"{standing.running} of {len(standing.members)} members running" if standing.is_up else "down"
         say(f"{standing.name:<20} {standing.runtime:<8} {state:<24} {','.join(standing.pd_endpoints)}")
 
 
@@ -352,11 +354,11 @@ def _runs(row: MemberRow) -> str:
 
 
 def _waits_for(gate: HealthCheckRow) -> str:
-    """The finding at a gate, or its missing part."""
-    return "waits for the gates before it" if gate.is_waiting else gate.text
+    """Return the text to show next to a health check's status."""
+    return "waiting for earlier checks to pass" if gate.is_waiting else gate.text
 
 
 def cut(text: str, width: int) -> str:
-    """The text within the width, but never so little of it that it says nothing."""
+    """Truncate `text` to `width` characters, but never to fewer than `NARROWEST_LACK`."""
     room = max(NARROWEST_LACK, width)
     return text if len(text) <= room else text[: room - 1] + "…"

@@ -1,8 +1,7 @@
-"""Records as one JSON document per command, by the schema in docs/drillyard.schema.json.
+"""Converts results to JSON documents that follow docs/drillyard.schema.json.
 
-Rules: every command's document is the same envelope, with the parts that the command has; a part that it has not is
-absent. Names are those of the records. A cluster id is text, because it has more digits than a JSON number keeps in
-many readers. Times are seconds since the epoch.
+All commands share one envelope and omit the fields that do not apply to them. Cluster IDs are strings, because many
+JSON parsers lose precision on numbers that large. Timestamps are seconds since the epoch.
 """
 
 from __future__ import annotations
@@ -134,7 +133,7 @@ def of_member(row: MemberRow) -> dict[str, Any]:
 
 
 def of_network(connection: Connection) -> dict[str, Any] | None:
-    """The container network, or None when the members listen on this machine itself."""
+    """Describe the container network, or return None if the members listen directly on this machine."""
     network = connection.standing.network
     if network is None:
         return None

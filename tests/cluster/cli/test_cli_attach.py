@@ -141,7 +141,7 @@ def test_nothing_is_written_or_changed_without_permission(prod):
     assert [prod(*words).code for words in (("status",), ("scan",), ("connect",))] == [0, 0, 0]
     assert prod("render", "prometheus").out.count("targets:") == len(prod.members)
     with prod.serving("watch") as lines:
-        assert next(line for line in lines if "not ready" not in line).endswith("serves reads, writes not tried\n")
+        assert next(line for line in lines if "not healthy" not in line).endswith("serves reads, writes not tried\n")
     with prod.serving("web", "--policy", "all") as lines:
         state = state_when(lines.readline().split()[-1], lambda state: state["head"]["tone"] == "good")
         assert state["head"]["title"] == "The cluster serves reads, writes not tried"
@@ -174,7 +174,7 @@ def test_nothing_is_written_or_changed_without_permission(prod):
     assert changes_in(requests) == []
     assert "GET /pd/api/v1/regions" not in requests
 
-    assert prod("down").out.startswith("prod is forgotten")
+    assert prod("down").out.startswith("prod is detached")
     assert prod.requests() == []
     assert prod("status").code == exit_codes.BAD_INPUT
     assert prod.owner("verify", "--wait").code == exit_codes.OK

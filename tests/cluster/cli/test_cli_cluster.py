@@ -67,7 +67,7 @@ def test_the_life_of_a_cluster(drillyard: Shell) -> None:
     assert again.code == exit_codes.OK
     last = again.out.splitlines()[-1]
     assert last.startswith("default is ready after ")
-    assert f"proven from outside on {report['proven']}; connect to {','.join(report['pd_endpoints'])}" in last
+    assert f"health checks pass ({report['proven']}); connect to {','.join(report['pd_endpoints'])}" in last
     assert "gate data-path is open" in again.out
     assert pids(drillyard("status", "--json").document["deployment"]) == pids(report), "nothing was started anew"
 
@@ -83,7 +83,7 @@ def test_the_life_of_a_cluster(drillyard: Shell) -> None:
     )
     ran = drillyard("verify")
     assert ran.code == exit_codes.NOT_READY
-    assert "processes   closed   tikv1 is not running: it was killed with `drillyard kill`" in ran.out
+    assert "processes   failed   tikv1 is not running: it was killed with `drillyard kill`" in ran.out
     assert "default is not ready: tikv1 is not running: it was killed with `drillyard kill`" in ran.err
     assert "  fix: `drillyard start tikv1`\n" in ran.err
     assert ran.err.count("tikv1 is not running") == 1, "one failure is reported once"
@@ -292,7 +292,9 @@ def test_a_damaged_plan_is_listed_refused_and_removed(drillyard: Shell) -> None:
 
 
 def page_of(out: str) -> Path:
-    page = Path(next(line for line in out.splitlines() if line.startswith("page: ")).removeprefix("page: "))
+    page = Path(
+        next(line for line in out.splitlines() if line.startswith("HTML report: ")).removeprefix("HTML report: ")
+    )
     assert page.is_file()
     return page
 
@@ -368,14 +370,14 @@ def test_a_reset_makes_a_used_cluster_as_new(small: Shell) -> None:
             client.close()
 
     assert asyncio.run(put())
-    assert "say so with --delete-data" in small("reset").err
+    assert "add --delete-data to confirm" in small("reset").err
     small("stop", "tikv0")
     document = small("reset", "--delete-data", "--json").document
     assert document["exit_code"] == exit_codes.OK
     assert document["reset"] == {"started": ["tikv0"], "resumed": [], "is_data_deleted": True, "evidence": ""}
     assert document["report"]["is_ready"]
     last = small("reset", "--delete-data").out.splitlines()[-1]
-    assert last == "default was reset: it held no keys; 6 of 6 gates are open, and a scan finds nothing"
+    assert last == "default was reset: no keys to delete; all 6 health checks pass, and the cluster is empty"
 
 
 def test_ctrl_c_saves_evidence_and_says_what_runs(small: Shell) -> None:
@@ -443,7 +445,7 @@ def test_diagnose_says_what_is_wrong_and_where_the_page_is(small: Shell) -> None
     """In the words of `verify`, whether nothing is wrong, a member is, or all is down."""
     ran = small("diagnose")
     assert ran.code == exit_codes.OK, ran
-    assert "default is ready: 6 of 6 gates are open" in ran.out
+    assert "default is ready: all 6 health checks pass" in ran.out
     check_bundle(page_of(ran.out).parent, "pd0", "tikv0")
     small("kill", "tikv0")
     ran = small("diagnose")

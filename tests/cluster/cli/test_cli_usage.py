@@ -46,7 +46,7 @@ BAD_INPUT = [
     ("no deployment to diagnose", ["diagnose"], "there is no deployment 'default'"),
     ("no deployment to stop", ["down"], "there is no deployment 'default'"),
     ("no deployment for a member", ["kill", "tikv0"], "there is no deployment 'default'"),
-    ("a reset that does not say what it deletes", ["reset"], "a reset deletes every key of deployment 'default'"),
+    ("a reset that does not say what it deletes", ["reset"], "a reset deletes every key in cluster 'default'"),
     ("no deployment to reset", ["reset", "--delete-data"], "there is no deployment 'default'"),
     ("no member named", ["kill"], "MEMBER"),
     ("all and one", ["down", "--all", "--name", "a"], "--all"),
@@ -58,7 +58,7 @@ BAD_INPUT = [
     ("no deployment to measure", ["stop", "tikv0", "--measure"], "there is no deployment 'default'"),
     ("no seed to simulate", ["sim"], "which seeds are meant is not clear"),
     ("no range of seeds", ["sim", "--seeds", "9..2"], "9..2 is no range of seeds"),
-    ("no hexadecimal digits", ["get", "--hex", "k1"], "'k1' is not in hexadecimal digits"),
+    ("no hexadecimal digits", ["get", "--hex", "k1"], "'k1' is not a hexadecimal string"),
     ("no deployment to read", ["get", "k1"], "there is no deployment 'default'"),
     ("a range backwards", ["scan", "b", "a"], "the end of the range is not behind its start"),
     ("a negative count of lines", ["logs", "--lines", "-1"], "--lines"),
@@ -76,7 +76,7 @@ def test_bad_input_is_named_with_its_fix_and_exit_code_2(drillyard: Shell, words
 
 @pytest.mark.parametrize("words", [["--wait", "3"], ["--wait=3"]], ids=" ".join)
 def test_a_wait_that_is_given_its_length_is_told_where_that_goes(drillyard: Shell, words: list[str]) -> None:
-    assert "fix: say how long with --timeout DURATION; see " in drillyard("verify", *words).err
+    assert "fix: set the time limit with --timeout DURATION; see " in drillyard("verify", *words).err
     assert "--timeout DURATION" in drillyard("verify", *words, "--json").document["error"]["mend"]
 
 
@@ -195,7 +195,7 @@ def test_commands_to_type_next_are_told_as_this_person_types_them(drillyard: She
     damaged = drillyard.home / "deployments" / "broken"
     damaged.mkdir(parents=True)
     (damaged / "plan.json").write_text("{")
-    assert "`./yard down --delete-data --name broken` removes it" in drillyard("list").out
+    assert "remove it with `./yard down --delete-data --name broken`" in drillyard("list").out
     assert "(`./yard down --delete-data --name broken`)" in drillyard("status", "--name", "broken").err
 
 

@@ -59,7 +59,7 @@ def test_incidents_go_to_a_webhook_and_to_prometheus(drillyard: Shell, receiver:
     assert watching.stdout is not None
     assert watching.stderr is not None
     metrics = watching.stderr.readline().removeprefix("metrics: ").strip()
-    assert any(line.endswith("  ready\n") for line in watching.stdout)  # on a busy machine not the first line
+    assert any(line.endswith("  healthy\n") for line in watching.stdout)  # on a busy machine not the first line
     assert 'drillyard_gate_open{deployment="default",gate="processes"} 1' in lines_of(metrics)
     drillyard("kill", "tikv1")
     firing = next_of(alerts, "store-down")

@@ -45,7 +45,7 @@ def test_the_page_follows_its_cluster(drillyard: Shell) -> None:
     with drillyard.begin("web", "--policy", "look") as serving:
         try:
             assert serving.stdout is not None
-            address = serving.stdout.readline().removeprefix("live page: ").strip()
+            address = serving.stdout.readline().removeprefix("dashboard: ").strip()
             state = state_when(address, lambda state: state["head"]["tone"] == "good")
             assert names(state) == ["pd0", "tikv0"]
             assert {tuple(member["can"]) for member in state["members"]} == {()}, "it is for looking"

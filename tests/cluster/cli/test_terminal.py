@@ -35,15 +35,15 @@ def test_a_terminal_gets_a_row_per_member_and_a_line_per_gate(drillyard: Shell) 
     assert code == exit_codes.OK, drawn
     assert re.search(r"pd0 +emulated PD 8\.\d+\.\d+ +running +\d+ +127\.0\.0\.1:\d+", drawn)
     assert re.search(r"tikv0 +emulated TiKV 8\.\d+\.\d+ +running", drawn)
-    assert re.search(r"data-path +open", drawn)
+    assert re.search(r"data-path +passed", drawn)
     assert "default is ready after" in drawn.splitlines()[-1]
 
     drillyard("stop", "tikv0")
     code, drawn = on_terminal(drillyard, "verify", "--wait", "--timeout", "1")
     assert code == exit_codes.NOT_READY
     assert re.search(r"tikv0 +emulated TiKV.* exit code 0, requested +127\.0\.0\.1:\d+ +tikv0 is not running", drawn)
-    assert re.search(r"processes +closed +tikv0 is not running: it was stopped", drawn)
-    assert re.search(r"data-path +\w* *waits for the gates before it", drawn)
+    assert re.search(r"processes +failed +tikv0 is not running: it was stopped", drawn)
+    assert re.search(r"data-path +\w* *waiting for earlier checks to pass", drawn)
     assert "error: default is not ready" in drawn
 
 

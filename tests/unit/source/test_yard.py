@@ -82,13 +82,13 @@ def choice(checkout, pythons, **environment):
 @pytest.mark.parametrize("minor", range(10, 17))
 def test_it_takes_the_pythons_that_the_project_installs_on(tmp_path, minor):
     supported = SpecifierSet(tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["requires-python"])
-    expected = f"making .venv with Python 3.{minor}" if f"3.{minor}" in supported else "no Python 3.11 to 3.14 found"
+    expected = f"creating .venv with Python 3.{minor}" if f"3.{minor}" in supported else "no Python 3.11 to 3.14 found"
     assert expected in choice(tmp_path, {"python3": minor})
 
 
 def test_a_python_that_is_too_new_is_passed_over_also_in_an_existing_venv(tmp_path):
     python_of(tmp_path / ".venv" / "bin" / "python", 15)
-    assert "making .venv with Python 3.14" in choice(tmp_path, {"python3": 15, "python3.14": 14})
+    assert "creating .venv with Python 3.14" in choice(tmp_path, {"python3": 15, "python3.14": 14})
 
 
 @pytest.mark.parametrize(("minor", "expected"), [(13, "with Python 3.13"), (15, "is not Python 3.11 to 3.14")])

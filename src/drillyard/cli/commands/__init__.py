@@ -1,6 +1,7 @@
-"""The commands of the command line, in the order of its help, each with the module that has it.
+"""The CLI commands, and the table that maps each command to its module.
 
-A new command is a Click command in a module of this package, and a line here. An action needs neither: `act` has it.
+To add a command, define it in a module of this package and list it here. A new action needs no command of its own,
+because `act` runs any action.
 """
 
 from __future__ import annotations
@@ -49,7 +50,7 @@ COMMANDS = {
 
 
 def command_of(name: str) -> click.Command:
-    """A module has its commands by their names, or makes them."""
+    """Import and return a command. Modules define their commands directly or build them in `commands()`."""
     module = import_module(f"{__name__}.{COMMANDS[name]}")
     if hasattr(module, "commands"):
         made: dict[str, click.Command] = module.commands()

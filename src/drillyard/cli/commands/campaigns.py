@@ -1,4 +1,4 @@
-"""`drillyard campaign`: run many trials of several operators, and report them."""
+"""`drillyard campaign`: run many trials with several operators and report the results."""
 
 from __future__ import annotations
 
@@ -20,13 +20,13 @@ if TYPE_CHECKING:
 
 @click.group()
 def campaign() -> None:
-    """Compare operators on many trials."""
+    """Compare operators over many drill trials."""
 
 
 def _shard(context: click.Context, param: click.Parameter, given: str) -> tuple[int, int]:
     found = re.fullmatch(r"(\d{1,6})/(\d{1,6})", given.strip())
     if not found or not 1 <= int(found[1]) <= int(found[2]):
-        raise click.BadParameter("write it as 2/4; the first shard is 1")
+        raise click.BadParameter("expected I/N with I from 1 to N, such as 2/4")
     return int(found[1]), int(found[2])
 
 
@@ -35,24 +35,34 @@ def _rate(context: click.Context, param: click.Parameter, given: str | None) -> 
         return None
     found = re.fullmatch(r"(\d{1,3}(?:\.\d{0,9})?|\.\d{1,9}) ?(%?)", given.strip())
     if not found or float(found[1]) > 100:
-        raise click.BadParameter("write it as 90% or 0.9")
+        raise click.BadParameter("expected a rate such as 90% or 0.9")
     return float(f"{found[1]}e-2" if found[2] or float(found[1]) > 1 else found[1])
 
 
 @campaign.command()
 @click.argument("file", metavar="FILE")
-@option("--output", "-o", help="The folder of the results.", metavar="DIR", required=True)
+@option("--output", "-o", help="Directory for the results.", metavar="DIR", required=True)
 @option(
-    "--jobs", "-j", help="Trials at a time; one for each core, 1000 on Dask.", metavar="N", type=click.IntRange(1, 1000)
+    "--jobs",
+    "-j",
+    help="Number of parallel trials (default: one per core, or 1000 on Dask).",
+    metavar="N",
+    type=click.IntRange(1, 1000),
 )
-@option("--shard", help="Run only this part of the trials.", metavar="I/N", default="1/1", callback=_shard)
-@option("--scheduler", help="Run them on the workers of this Dask scheduler.", metavar="ADDRESS")
-@option("--tls-ca-file", help="Dask's authority.", metavar="FILE")
-@option("--tls-cert", help="The client's certificate for Dask.", metavar="FILE")
-@option("--tls-key", help="Its key.", metavar="FILE")
+@option(
+    "--shard",
+    help="Split the trials into N shards and run only shard I.",
+    metavar="I/N",
+    default="1/1",
+    callback=_shard,
+)
+@option("--scheduler", help="Run the trials on the workers of this Dask scheduler.", metavar="ADDRESS")
+@option("--tls-ca-file", help="CA certificate for the Dask connection.", metavar="FILE")
+@option("--tls-cert", help="Client certificate for the Dask connection.", metavar="FILE")
+@option("--tls-key", help="Client private key for the Dask connection.", metavar="FILE")
 @json_option
 def run(file: str, output: str, shard: tuple[int, int], as_json: bool, **where: Any) -> int:
-    """Run the trials of a campaign file. The same command resumes.
+    """Run the trials that a campaign file describes.
 
     \b
     The smallest file:
@@ -60,10 +70,11 @@ def run(file: str, output: str, shard: tuple[int, int], as_json: bool, **where: 
       operators = ["rules", "none"]
       trials = 3
 
-    The exit code is 0 if every trial was graded, passed or not, and 4 if one is void.
+    To resume an interrupted campaign, run the same command again. The exit code is 0 if every trial was graded,
+    whether it passed or failed, and 4 if a trial is void (invalid).
     """
     if not where["scheduler"] and any(value for name, value in where.items() if name.startswith("tls")):
-        raise click.UsageError("the options of TLS are for --scheduler")
+        raise click.UsageError("the --tls-* options require --scheduler")
     import asyncio
     from pathlib import Path
 
@@ -90,12 +101,12 @@ def run(file: str, output: str, shard: tuple[int, int], as_json: bool, **where: 
                 with progress(len(keys) - len(trials.left), len(keys), is_quiet=as_json) as on_attempt:
                     await trials.run(pool, on_attempt)
             except asyncio.CancelledError:
-                console.complain("the results so far are kept; the same command resumes")
+                console.complain("the results so far are saved; run the same command again to resume")
                 raise
         summary = summarise([folder.path], shard=shard)
         _write_page(summary if shard[1] == 1 else summarise([folder.path]), folder.path / REPORT)
         code = exit_codes.OK if all(one.is_counted for one in summary.trials) else exit_codes.NOT_READY
-        return _end(command, code, summary, [f"page: {folder.path / REPORT}"])
+        return _end(command, code, summary, [f"HTML report: {folder.path / REPORT}"])
 
     return finish(command, work)
 
@@ -113,25 +124,26 @@ def _pool(jobs: int | None, scheduler: str | None, **tls: str | None) -> Abstrac
 
 @campaign.command()
 @click.argument("folders", metavar="DIR [DIR ...]", nargs=-1, required=True)
-@option("--operator", "labels", help="Only this operator; repeatable.", metavar="LABEL", multiple=True)
-@option("--html", help="Write the page.", metavar="FILE")
-@option("--csv", help="Write a row for each trial.", metavar="FILE")
-@option("--junit", help="Write JUnit XML.", metavar="FILE")
-@option("--fail-under", help="The pass rate that each operator needs: 90%.", metavar="RATE", callback=_rate)
+@option("--operator", "labels", help="Include only this operator. Can be repeated.", metavar="LABEL", multiple=True)
+@option("--html", help="Write an HTML report.", metavar="FILE")
+@option("--csv", help="Write a CSV file with one row per trial.", metavar="FILE")
+@option("--junit", help="Write a JUnit XML report.", metavar="FILE")
+@option("--fail-under", help="Minimum pass rate for each operator, such as 90%.", metavar="RATE", callback=_rate)
 @json_option
 def report(
     folders: tuple[str, ...], labels: tuple[str, ...], fail_under: float | None, as_json: bool, **files: str | None
 ) -> int:
-    """Sum up the results of a campaign, or of several shards.
+    """Summarise a campaign's results, merging any shards.
 
-    With --fail-under the exit code is 8 if an operator has a lower pass rate, and
-    else 4 if a trial is void or has no result.
+    Each DIR is an output directory of `campaign run`. With --fail-under, the exit code is 8 if an operator's pass
+    rate is too low. Otherwise it is 4 if a trial is void (invalid) or has no result.
     """
     from pathlib import Path
 
     from drillyard.campaigns.merging import summarise
     from drillyard.campaigns.reports import data
     from drillyard.cli import exit_codes
+    from drillyard.output import console
 
     command, _ = begin("campaign report", as_json)
 
@@ -145,9 +157,9 @@ def report(
         code, lines = exit_codes.OK, [f"wrote {path}" for path in files.values() if path]
         if fail_under is not None:
             under = [name for name, one in summary.operators.items() if one.rate is not None and one.rate < fail_under]
-            lines += [f"FAILED: the pass rate of {name} is under {100 * fail_under:g} %" for name in under]
+            lines += [f"FAILED: the pass rate of {name} is below {100 * fail_under:g} %" for name in under]
             if unknown := len(summary.missing) + sum(not one.is_counted for one in summary.trials):
-                lines.append(f"FAILED: {unknown} trials are void or have no result")
+                lines.append(f"FAILED: {console.format_count(unknown, 'trial')} void or without a result")
             code = exit_codes.NOT_PASSED if under else exit_codes.NOT_READY if unknown else exit_codes.OK
         return _end(command, code, summary, lines)
 
@@ -174,17 +186,17 @@ def _write_page(summary: Summary, path: Path) -> None:
 
 
 def _write(path: Path, text: str) -> None:
-    """The reasons of a grade show the truth, so only its user can read it."""
+    """Write a report file. A new file is readable only by its owner, because grades reveal the true causes."""
     from drillyard.campaigns.folder import PLAN
     from drillyard.errors import Misuse
 
     if str(path) == "-":
-        raise Misuse("stdout has the report as text", "name a file")
+        raise Misuse("cannot write this report to stdout, which is used for the text summary", "specify a file")
     if path.name == PLAN:
-        raise Misuse(f"{path} would replace the plan of a campaign", "name another file")
+        raise Misuse(f"{path} would overwrite a campaign plan", "choose another file name")
     try:
         path.parent.mkdir(parents=True, exist_ok=True)
         path.touch(mode=0o600)
         path.write_text(text, "utf-8", "backslashreplace", newline="")
     except OSError as error:
-        raise Misuse(f"{path} cannot be written: {error.strerror}", "name another file") from error
+        raise Misuse(f"{path} cannot be written: {error.strerror}", "choose another path") from error

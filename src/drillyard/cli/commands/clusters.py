@@ -1,4 +1,4 @@
-"""Commands on a whole deployment."""
+"""Commands that create, inspect and remove whole clusters."""
 
 from __future__ import annotations
 
@@ -32,7 +32,8 @@ if TYPE_CHECKING:
 def up(name: str, as_json: bool, **wanted: Any) -> int:
     """Start a cluster and wait until it is healthy.
 
-    If it is already running, only check it.
+    By default, the cluster has three PD and three TiKV members (pd0 to pd2, tikv0 to tikv2), which are emulated in
+    Python and run as local processes. If the cluster is already running, this only runs the health checks.
     """
     from drillyard.api import ClusterOptions
 
@@ -46,11 +47,15 @@ def up(name: str, as_json: bool, **wanted: Any) -> int:
 
 @click.command()
 @name_option
-@option("--wait", help="Wait until it is ready.")
+@option("--wait", help="Retry until all health checks pass or --timeout expires.")
 @timeout_option("timeout")
 @json_option
 def verify(name: str, wait: bool, timeout: float, as_json: bool) -> int:
-    """Check all readiness gates, and name concerns that close none."""
+    """Run the health checks and list any warnings.
+
+    The checks cover the processes, PD's quorum, timestamps, stores, replication, and reads and writes. The exit code
+    is 0 if they all pass. Warnings do not affect the exit code.
+    """
     from contextlib import suppress
 
     from drillyard.cli import exit_codes
@@ -64,7 +69,7 @@ def verify(name: str, wait: bool, timeout: float, as_json: bool) -> int:
         report = await yard.cluster(name).verify(timeout if wait else None)
         trouble = report.trouble
         concerns: tuple[Cause, ...] = ()
-        with suppress(DrillyardError):  # it was taken down meanwhile
+        with suppress(DrillyardError):  # the cluster may have been removed since the health checks ran
             concerns = await yard.cluster(name).concerns() if report.pd_leader else ()
 
         def show() -> None:
@@ -90,7 +95,11 @@ def verify(name: str, wait: bool, timeout: float, as_json: bool) -> int:
 @name_option
 @json_option
 def diagnose(name: str, as_json: bool) -> int:
-    """Find out what is wrong, and save all evidence with a page."""
+    """Find the cause of a failure and save an HTML report.
+
+    This runs the same health checks as `verify`. It also saves logs and other evidence in a directory, even if the
+    cluster is healthy.
+    """
     from drillyard.cli import exit_codes
     from drillyard.output import console, json_output
 
@@ -113,7 +122,10 @@ def diagnose(name: str, as_json: bool) -> int:
 @wanted_options
 @json_option
 def prove(name: str | None, as_json: bool, **wanted: Any) -> int:
-    """Start a new cluster, check it, and remove it again."""
+    """Self-test: start a temporary cluster, check it, remove it.
+
+    Use this to confirm that an installation, a topology or a server binary works.
+    """
     from drillyard.api import ClusterOptions
     from drillyard.cli import exit_codes
     from drillyard.output import console, json_output
@@ -142,7 +154,10 @@ def prove(name: str | None, as_json: bool, **wanted: Any) -> int:
 @name_option
 @json_option
 def status(name: str, as_json: bool) -> int:
-    """Show each member's state and how many failures are tolerated."""
+    """List the members and how many more of them can fail.
+
+    To test whether the cluster serves requests, use `verify`.
+    """
     from drillyard.cli import exit_codes
     from drillyard.output import console, json_output
 
@@ -164,7 +179,7 @@ def status(name: str, as_json: bool) -> int:
 @click.command("list")
 @json_option
 def list_(as_json: bool) -> int:
-    """List all deployments."""
+    """List all clusters, running or stopped."""
     from drillyard.cli import exit_codes
     from drillyard.output import console, json_output
 
@@ -176,10 +191,10 @@ def list_(as_json: bool) -> int:
         def show() -> None:
             console.show_standings(listing.standings)
             for name in listing.unreadable:
-                fix = console.as_called(f"`drillyard down --delete-data --name {name}` removes it")
-                console.say(f"{name:<20} its plan is damaged; {fix}")
+                fix = console.as_called(f"remove it with `drillyard down --delete-data --name {name}`")
+                console.say(f"{name:<20} plan.json is corrupt; {fix}")
             for name, why in listing.unreachable:
-                console.say(f"{name:<20} cannot be asked: {why}")
+                console.say(f"{name:<20} unreachable: {why}")
 
         parts = {
             "deployments": [json_output.of_standing(one) for one in listing.standings],
@@ -194,12 +209,18 @@ def list_(as_json: bool) -> int:
 @click.command()
 @click.argument("member", metavar="[MEMBER]", required=False)
 @name_option
-@option("--follow", "-f", help="Continue with new lines.")
-@option("--lines", "--tail", help="Number of lines of each log (100).", metavar="N", type=click.IntRange(min=0))
-@option("--since", help="Only what was written in this time, such as 30s or 10m.", metavar="DURATION", type=DURATION)
+@option("--follow", "-f", help="Keep printing new lines as they are logged.")
+@option(
+    "--lines",
+    "--tail",
+    help="Number of lines per member (default: 100, unless --since is given).",
+    metavar="N",
+    type=click.IntRange(min=0),
+)
+@option("--since", help="Show only lines newer than this, such as 30s or 10m.", metavar="DURATION", type=DURATION)
 @json_option
 def logs(member: str | None, name: str, follow: bool, lines: int | None, since: float | None, as_json: bool) -> int:
-    """Show the last log lines of all members, or of one."""
+    """Show the logs of all members or of one member."""
     import json
     import time
 
@@ -243,11 +264,11 @@ def logs(member: str | None, name: str, follow: bool, lines: int | None, since: 
 
 @click.command()
 @name_option
-@option("--hosts", help="Print only lines for /etc/hosts.")
-@option("--write-hosts", "written", help="Write them into FILE, in place of older ones.", metavar="FILE")
-@option("--remove-hosts", "removed", help="Remove them from FILE.", metavar="FILE")
-@option("--env", "as_variable", help="Print a line that sets PD_ADDRS in a shell.")
-@option("--forward", help="Forward the ports of pods to this machine, until Ctrl-C.")
+@option("--hosts", help="Print only the /etc/hosts entries for members in containers.")
+@option("--write-hosts", "written", help="Write the hosts entries to FILE, replacing earlier ones.", metavar="FILE")
+@option("--remove-hosts", "removed", help="Remove the hosts entries from FILE.", metavar="FILE")
+@option("--env", "as_variable", help="Print a shell command that exports PD_ADDRS.")
+@option("--forward", help="Forward the Kubernetes pods' ports to this machine until Ctrl-C.")
 @json_option
 def connect(name: str, hosts: bool, written: str | None, removed: str | None, **flags: bool) -> int:
     """Print the PD endpoints that clients connect to."""
@@ -264,18 +285,20 @@ def connect(name: str, hosts: bool, written: str | None, removed: str | None, **
     async def work() -> int:
         if removed is not None:
             yard.remove_hosts(removed)
-            return command.end(exit_codes.OK, lambda: console.say(f"{removed} has no names of members"))
+            return command.end(
+                exit_codes.OK, lambda: console.say(f"{removed} no longer has hosts entries for cluster members")
+            )
         if written is not None:
             await yard.cluster(name).write_hosts(written)
         connection = await yard.cluster(name).connection()
         standing = connection.standing
-        if not standing.is_up:  # its ports may be another program's by now
-            down = DrillyardError(f"deployment {name!r} is down", f"`drillyard up{name_option(name)}`")
+        if not standing.is_up:  # another program may be using its ports by now
+            down = DrillyardError(f"cluster {name!r} is down", f"start it with `drillyard up{name_option(name)}`")
             return command.refuse(exit_codes.NOT_READY, ReportOutcome.NOT_READY.value, down)
 
         def show() -> None:
             if written is not None:
-                console.say(f"the names of the members are in {written}")
+                console.say(f"wrote the members' hosts entries to {written}")
             elif flags["as_variable"]:
                 console.say(f"export PD_ADDRS={','.join(standing.pd_endpoints)}")
             else:
@@ -299,11 +322,17 @@ def connect(name: str, hosts: bool, written: str | None, removed: str | None, **
 @click.command()
 @click.argument("project", metavar="PROJECT")
 @new_name_option
-@option("--context", help="PROJECT is a cluster of TiDB Operator in this context.", metavar="NAME")
-@option("--namespace", help="Its namespace (default).", metavar="NAME")
+@option("--context", help="Kubernetes context in which TiDB Operator runs the cluster.", metavar="NAME")
+@option("--namespace", help="Kubernetes namespace of the cluster (default: default).", metavar="NAME")
 @json_option
 def adopt(project: str, name: str | None, as_json: bool, **place: str | None) -> int:
-    """Take a cluster of plain `docker compose` or TiDB Operator."""
+    """Manage an existing Docker Compose or TiDB Operator cluster.
+
+    PROJECT is the Compose project or, with --context, the name of the TidbCluster. To monitor a cluster through its
+    PD address alone, use `attach`.
+
+    A TiDB Operator cluster is read-only until you grant permissions with `attach`.
+    """
     from drillyard.cli import exit_codes
     from drillyard.output import console, json_output
 
@@ -323,18 +352,20 @@ def adopt(project: str, name: str | None, as_json: bool, **place: str | None) ->
 
 @click.command()
 @click.argument("name", metavar="NAME")
-@option("--pd", help="Its PD; one is enough.", metavar="HOST:PORT[,...]")
-@option("--cacert", help="For TLS: the CA's certificate.", metavar="FILE")
-@option("--cert", help="For TLS: the client's certificate.", metavar="FILE")
-@option("--key", help="For TLS: the client's private key.", metavar="FILE")
-@option("--allow-writes", help="Allow probe keys, `put` and `load`.")
-@option("--allow-actions", help="Allow actions that change it.")
+@option("--pd", help="PD endpoints of the cluster. One is enough.", metavar="HOST:PORT[,...]")
+@option("--cacert", help="CA certificate for TLS.", metavar="FILE")
+@option("--cert", help="Client certificate for TLS.", metavar="FILE")
+@option("--key", help="Client private key for TLS.", metavar="FILE")
+@option("--allow-writes", help="Allow writes by the health checks, `put` and `load`.")
+@option("--allow-actions", help="Allow actions that change the cluster.")
 @json_option
 def attach(name: str, pd: str | None, as_json: bool, **options: Any) -> int:
-    """Check and watch a cluster that runs elsewhere.
+    """Monitor any cluster by its PD address (read-only by default).
 
-    Nothing is written or changed there unless it is allowed. Without --pd, only the permissions are set anew.
-    Writes and actions that would harm TiDB's data are refused even with a permission.
+    Choose a NAME for the cluster, and pass it to other commands with --name. Drillyard does not start or stop the
+    members of an attached cluster. To change the permissions later, run `attach` again without --pd.
+
+    Writes and actions that would damage TiDB's data are always refused.
     """
     from drillyard.cli import exit_codes
     from drillyard.model.deployment import BELONGS_TO_TIDB, TIDB_UNKNOWN, TidbPresence
@@ -356,7 +387,7 @@ def attach(name: str, pd: str | None, as_json: bool, **options: Any) -> int:
                     "raw writes are refused unless it uses API version 2"
                 )
             elif standing.tidb is TidbPresence.UNKNOWN and any(allowed.values()):
-                console.say(f"note: {TIDB_UNKNOWN}; raw writes and run-gc are refused until etcd answers")
+                console.say(f"note: {TIDB_UNKNOWN}; raw writes and run-gc are refused until etcd responds")
 
         return command.end(exit_codes.OK, show, deployment=json_output.of_standing(standing))
 
@@ -365,22 +396,23 @@ def attach(name: str, pd: str | None, as_json: bool, **options: Any) -> int:
 
 @click.command()
 @name_option
-@option("--all", "is_all", help="Stop every deployment.")
-@option("--delete-data", help="Delete data and logs, too.")
-@option("--if-exists", help="Exit with 0 if there is no such deployment.")
+@option("--all", "is_all", help="Stop all clusters.")
+@option("--delete-data", help="Also delete the data and logs.")
+@option("--if-exists", help="Exit with code 0 if the cluster does not exist.")
 @json_option
 @click.pass_context
 def down(context: click.Context, name: str, is_all: bool, delete_data: bool, if_exists: bool, as_json: bool) -> int:
-    """Stop a deployment and check that nothing is left.
+    """Stop a cluster and check that nothing is left running.
 
-    Data and logs stay, unless --delete-data is given. An attached cluster is only forgotten.
+    Data and logs are kept unless you pass --delete-data. An attached cluster keeps running and is only removed from
+    Drillyard's list.
     """
     from drillyard.cli import exit_codes
     from drillyard.errors import NoSuchDeployment
     from drillyard.output import console, json_output
 
     if is_all and context.get_parameter_source("name") is not click.core.ParameterSource.DEFAULT:
-        raise click.BadParameter("give it or --name", param_hint="--all")
+        raise click.BadParameter("cannot be combined with --name", param_hint="--all")
     command, yard = begin("down", as_json)
 
     async def one() -> int:
@@ -402,7 +434,7 @@ def down(context: click.Context, name: str, is_all: bool, delete_data: bool, if_
             for report in reports:
                 console.show_down(report)
             if not reports:
-                console.say("there is no deployment")
+                console.say("there are no clusters")
 
         return command.end(exit_code, show, downs=[json_output.of_down(report) for report in reports])
 
@@ -415,15 +447,15 @@ def down(context: click.Context, name: str, is_all: bool, delete_data: bool, if_
 @timeout_option("timeout")
 @json_option
 def reset(name: str, delete_data: bool, timeout: float, as_json: bool) -> int:
-    """Bring all members back and delete all keys."""
+    """Start or resume all members and delete all keys."""
     from drillyard.cli import exit_codes
     from drillyard.errors import DrillyardError
     from drillyard.output import console, json_output
 
     command, yard = begin("reset", as_json, is_long=True)
     if not delete_data:
-        wrong = f"a reset deletes every key of deployment {name!r}"
-        return command.refuse(exit_codes.BAD_INPUT, "bad-input", DrillyardError(wrong, "say so with --delete-data"))
+        wrong = f"a reset deletes every key in cluster {name!r}"
+        return command.refuse(exit_codes.BAD_INPUT, "bad-input", DrillyardError(wrong, "add --delete-data to confirm"))
 
     async def work() -> int:
         done = await yard.cluster(name).reset(timeout)

@@ -1,6 +1,6 @@
-"""The common parts of the commands: options, and how each is begun and finished.
+"""Options and helpers shared by the commands.
 
-Only Click and tables are imported at the start, so that help comes at once.
+To keep `--help` fast, only Click and small tables are imported at module level.
 """
 
 from __future__ import annotations
@@ -25,7 +25,11 @@ DEFAULT = "default"
 
 
 class Quantity(click.ParamType):  # type: ignore[type-arg]
-    """A duration or a size. `reader` is a function of `inputs.quantities`; `bounds` checks the number it gives."""
+    """Click parameter type for a duration or a size.
+
+    `reader` is the name of a parser in `inputs.quantities`. `bounds` is a Click range that validates the parsed
+    number.
+    """
 
     def __init__(self, reader: str, bounds: Any = None, **more: str) -> None:
         self.name = reader
@@ -51,13 +55,13 @@ SIZE = Quantity("byte_count", click.IntRange(1))
 
 
 def option(*names: str, help: str, metavar: str | None = None, **more: Any) -> Callable[[F], F]:
-    """An option with a value, or without `metavar` a flag."""
-    is_flag = True if metavar is None else None  # with False the value could be left out
+    """Declare an option that takes a value, or a flag if `metavar` is omitted."""
+    is_flag = True if metavar is None else None  # is_flag=False would make the value optional
     return click.option(*names, help=help, metavar=metavar, is_flag=is_flag, **more)
 
 
 def together(*options: Callable[[F], F]) -> Callable[[F], F]:
-    """Options that go together, in this order in the help."""
+    """Combine option decorators into one. The help lists the options in the order given."""
 
     def add(command: F) -> F:
         for option in reversed(options):
@@ -68,7 +72,7 @@ def together(*options: Callable[[F], F]) -> Callable[[F], F]:
 
 
 def flags_of(options: Iterable[Option]) -> Callable[[F], F]:
-    """Options of the table, as flags."""
+    """Return a decorator that adds a Click option for each of the given cluster options."""
     return together(
         *(
             option(
@@ -84,9 +88,9 @@ def flags_of(options: Iterable[Option]) -> Callable[[F], F]:
     )
 
 
-name_option = option("--name", "-n", help="Name of the deployment.", metavar="NAME", default=DEFAULT)
-new_name_option = option("--name", "-n", help="Its name; chosen if left out.", metavar="NAME")
-json_option = option("--json", "as_json", help="Print one JSON document on stdout.")
+name_option = option("--name", "-n", help="Cluster name.", metavar="NAME", default=DEFAULT)
+new_name_option = option("--name", "-n", help="Cluster name (default: chosen automatically).", metavar="NAME")
+json_option = option("--json", "as_json", help="Print the result as JSON.")
 shape_options = flags_of(SHAPE)
 image_options = flags_of(IMAGES)
 wanted_options = flags_of(WANTED)
@@ -94,19 +98,24 @@ wanted_options = flags_of(WANTED)
 
 def timeout_option(field: str) -> Callable[[F], F]:
     return option(
-        "--timeout", field, help="How long to wait for all gates.", metavar="DURATION", type=TIMEOUT, default=60.0
+        "--timeout",
+        field,
+        help="How long to wait for the health checks to pass.",
+        metavar="DURATION",
+        type=TIMEOUT,
+        default=60.0,
     )
 
 
 def pair_of(word: str) -> tuple[str, str]:
     name, sign, value = word.partition("=")
     if not sign:
-        raise click.UsageError(f"{word!r} is not NAME=VALUE, such as member=tikv1")
+        raise click.UsageError(f"expected NAME=VALUE, such as member=tikv1, but got {word!r}")
     return name, value
 
 
 def receiver(url: str) -> Receiver:
-    """The web server at a URL."""
+    """Parse the URL of an HTTP receiver, raising a Click error if it is invalid."""
     from drillyard.errors import Misuse
     from drillyard.watch.receiver import Receiver
 
@@ -118,13 +127,13 @@ def receiver(url: str) -> Receiver:
 
 @contextmanager
 def extra(name: str) -> Iterator[None]:
-    """For imports of packages that this extra brings. Raises Misuse, with the command that installs it."""
+    """Wrap imports that need an optional extra, turning a missing package into `Misuse` with installation advice."""
     from drillyard.errors import Misuse
 
     try:
         yield
     except ModuleNotFoundError as missing:
-        fix = f"install it with `pip install 'drillyard[{name}]'`"
+        fix = f"run `pip install '.[{name}]'` in your Drillyard checkout"
         raise Misuse(f"this command needs the package {missing.name}", fix) from missing
 
 
@@ -137,13 +146,13 @@ def begin(command: str, as_json: bool, *, is_long: bool = False, has_picture: bo
 
 
 def finish(command: CommandRun, work: Callable[[], Awaitable[int]]) -> int:
-    """Run the work to its exit code; first undo faults that a program which was killed has left behind."""
+    """Undo any faults left behind by a killed process, then run `work` and return its exit code."""
     from drillyard.api import Yard
     from drillyard.cli.runner import run
 
     async def recovered() -> int:
         for left in await Yard().recover():
-            what = f"fault {left.id} ({left.fault.kind} on {left.fault.target} of {left.deployment!r})"
+            what = f"fault {left.id} ({left.fault.kind} on {left.fault.target} in cluster {left.deployment!r})"
             click.echo(f"undone: {what}, left behind by a program that was killed", err=True)
         return await work()
 
@@ -151,7 +160,7 @@ def finish(command: CommandRun, work: Callable[[], Awaitable[int]]) -> int:
 
 
 def end_with_report(command: CommandRun, report: Report) -> int:
-    """End a command that leaves a cluster ready, or says why it is not."""
+    """Print that the cluster is healthy, or why it is not, and return the matching exit code."""
     from drillyard.cli import exit_codes
     from drillyard.output import console, json_output
 

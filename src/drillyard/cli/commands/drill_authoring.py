@@ -1,4 +1,4 @@
-"""`drillyard drill new` and `drill check`: write a drill, and prove it."""
+"""`drillyard drill new` and `drill check`: create and validate drill files."""
 
 from __future__ import annotations
 
@@ -13,13 +13,19 @@ if TYPE_CHECKING:
     from drillyard.drills.check import CheckedProof
 
 CLUSTER_OPTIONS = ("topology", "pd_binary", "tikv_binary", "runtime")
-suite_option = option("--suite", help="The drills of this suite: basics, oncall or oncall-hard.", metavar="SUITE")
+suite_option = option(
+    "--suite", help="Select the drills in this suite: basics, oncall or oncall-hard.", metavar="SUITE"
+)
 
 
 @click.command()
 @click.argument("file", metavar="FILE")
 def new(file: str) -> int:
-    """Write a drill of your own to begin with."""
+    """Create a drill file from a template.
+
+    The template is a complete, commented drill. Edit it, then validate it with `drill check`. For more examples,
+    print a built-in drill with `drill show`.
+    """
     from pathlib import Path
 
     from drillyard.cli import exit_codes
@@ -35,11 +41,13 @@ def new(file: str) -> int:
             with path.open("x", encoding="utf-8") as out:
                 out.write(catalogue.text_of(str(catalogue.TEMPLATE)))
         except OSError as error:
-            raise Misuse(f"{path} cannot be written: {error.strerror}", "give the name of a new file") from error
+            raise Misuse(
+                f"{path} cannot be written: {error.strerror}", "choose a writable path that does not exist yet"
+            ) from error
 
     async def work() -> int:
         write()
-        said = f"wrote {path}; change it, then prove it: {console.program()} drill check {path}"
+        said = f"wrote {path}; edit it, then validate it with: {console.program()} drill check {path}"
         return command.end(exit_codes.OK, lambda: console.say(said))
 
     return finish(command, work)
@@ -48,28 +56,35 @@ def new(file: str) -> int:
 @click.command()
 @click.argument("names", metavar="[DRILL ...]", nargs=-1)
 @suite_option
-@option("--seed", help="Decides what the drill leaves to chance.", metavar="N", type=click.IntRange(min=0), default=1)
-@option("--seeds", help="Check so many seeds, from --seed on.", metavar="N", type=click.IntRange(1, 1000), default=1)
-@option("--solutions", "only_solutions", help="Try only the solutions.")
-@option("--look-alikes", "has_look_alikes", help="Also try each solution on the other drills with the same page.")
+@option("--seed", help="Random seed.", metavar="N", type=click.IntRange(min=0), default=1)
+@option(
+    "--seeds",
+    help="Number of consecutive seeds to check, starting at --seed.",
+    metavar="N",
+    type=click.IntRange(1, 1000),
+    default=1,
+)
+@option("--solutions", "only_solutions", help="Check only that the solutions pass.")
+@option("--look-alikes", "has_look_alikes", help="Also try each solution on the other drills that have the same alert.")
 @option(
     "--jobs",
-    help="Trials side by side; about one for each core if left out.",
+    help="Number of parallel trials (default: about one per core).",
     metavar="N",
     type=click.IntRange(1, 64),
 )
 @flags_of(one for one in WANTED if one.name in CLUSTER_OPTIONS)
 @json_option
 def check(names: tuple[str, ...], suite: str | None, only_solutions: bool, as_json: bool, **wanted: Any) -> int:
-    """Prove drills: each solution passes, and what must fail does.
+    """Check that a drill's solutions pass and wrong repairs fail.
 
-    Traps and the operators none, random, blind and "restart everything" are given the
-    right diagnosis and closing answer, and must still fail. Each trial has a cluster
-    of its own, on virtual time unless --runtime or a binary is given. The exit
-    code is 0, or 8 if a trial has the wrong result.
+    The wrong repairs are the drill's traps and the operators none, random, blind and "restart everything". They must
+    fail even though they are given the correct diagnosis and resolution.
+
+    Each trial gets its own cluster, which runs on virtual (simulated) time unless you pass --runtime or a server
+    binary. The exit code is 8 if any trial has an unexpected result.
     """
     if bool(names) == (suite is not None):
-        raise click.UsageError("give DRILL ..., or --suite SUITE")
+        raise click.UsageError("specify either drill names or --suite SUITE")
     import os
 
     from drillyard.access import Scope
@@ -92,10 +107,10 @@ def check(names: tuple[str, ...], suite: str | None, only_solutions: bool, as_js
         proofs = [proof for proof in proofs if proof.must_pass or not only_solutions]
         if wanted["has_look_alikes"]:
             proofs += [proof for name in drills for seed in seeds for proof in checking.look_alikes_of(name, seed)]
-        waits = not entry_named(cluster["runtime"]).is_virtual  # such a trial leaves most of a core to others
+        waits = not entry_named(cluster["runtime"]).is_virtual  # real-time trials mostly wait, so add a job
         jobs, folder = wanted["jobs"] or waits + (os.cpu_count() or 1), new_folder(yard.home)
         if not as_json:
-            console.say(f"{len(proofs)} trials, {min(jobs, len(proofs))} at a time")
+            console.say(f"{console.format_count(len(proofs), 'trial')}, {min(jobs, len(proofs))} at a time")
 
         def on_result(one: CheckedProof) -> None:
             if not as_json:
@@ -105,9 +120,9 @@ def check(names: tuple[str, ...], suite: str | None, only_solutions: bool, as_js
             Scope.of(yard.home), proofs, ClusterOptions(**cluster).request("check"), folder, jobs, on_result
         )
         held = sum(one.holds for one in found)
-        said = f"{held} of {len(found)} trials have the right result; tapes: {folder}"
+        said = f"{held} of {console.format_count(len(found), 'trial')} had the expected result; tapes: {folder}"
         too_good = checking.passing_whole_groups(found)
-        said += "".join(f"\nWRONG  passes every drill with its page: {one}" for one in too_good)
+        said += "".join(f"\nWRONG  this solution passes every drill with the same alert: {one}" for one in too_good)
         code = exit_codes.OK if held == len(found) and not too_good else exit_codes.NOT_PASSED
         return command.end(code, lambda: console.say(said), proofs=[_document_of(one) for one in found])
 
@@ -131,7 +146,7 @@ def _document_of(one: CheckedProof) -> dict[str, Any]:
 
 
 def drills_for(cluster: dict[str, Any], suite: str | None) -> list[str]:
-    """Those of the suite that such a cluster can have; the others are named."""
+    """Return the drills in the suite that can run with these cluster options, and report the skipped ones."""
     from drillyard.api import ClusterOptions
     from drillyard.drills import catalogue
     from drillyard.drills.run import request_for
@@ -144,7 +159,7 @@ def drills_for(cluster: dict[str, Any], suite: str | None) -> list[str]:
             request_for(catalogue.load(name, 1), asked)
             found.append(name)
         except Misuse as refused:
-            console.complain(f"{name} is left out: {refused.problem}")
+            console.complain(f"skipping {name}: {refused.problem}")
     if not found:
-        raise Misuse("no drill runs on such a cluster", "the lines above say why")
+        raise Misuse("none of the drills can run with these cluster options", "see the reasons above")
     return found

@@ -1,4 +1,4 @@
-"""`drillyard drill`: list, show, run, answer, grade, replay, report, causes; see also `drill_authoring`."""
+"""`drillyard drill`: run, grade and inspect drills. `new` and `check` are defined in `drill_authoring`."""
 
 from __future__ import annotations
 
@@ -28,18 +28,32 @@ if TYPE_CHECKING:
     from drillyard.operators.registry import Operator
 
 
-operator_options = together(  # the fields of `OperatorOptions`
-    option("--prometheus", help="Start a Prometheus for the program in each trial."),
-    option("--sandbox", help="Hide the home, the drills and the members' processes from the program."),
+operator_options = together(  # one option per field of `OperatorOptions`
+    option("--prometheus", help="Start a Prometheus server for the exec: program in each trial."),
     option(
-        "--sandbox-path", "sandbox_paths", help="Show it in the sandbox; repeatable.", metavar="PATH", multiple=True
+        "--sandbox",
+        help="Run the exec: program in a sandbox that hides your files, the drills and the members' processes.",
     ),
-    option("--sandbox-env", help="Pass this variable into the sandbox; repeatable.", metavar="NAME", multiple=True),
-    option("--port", help="The loopback port for an MCP client.", metavar="PORT", type=click.IntRange(0, 65535)),
+    option(
+        "--sandbox-path",
+        "sandbox_paths",
+        help="Make this path readable in the sandbox. Can be repeated.",
+        metavar="PATH",
+        multiple=True,
+    ),
+    option(
+        "--sandbox-env",
+        help="Pass this environment variable into the sandbox. Can be repeated.",
+        metavar="NAME",
+        multiple=True,
+    ),
+    option(
+        "--port", help="Loopback port to listen on with --operator mcp.", metavar="PORT", type=click.IntRange(0, 65535)
+    ),
     option(
         "--connect-timeout",
         "connect_timeout_s",
-        help="How long each trial waits for the MCP client (10m).",
+        help="How long each trial waits for the MCP client (default: 10m).",
         metavar="DURATION",
         type=DURATION,
     ),
@@ -48,7 +62,11 @@ operator_options = together(  # the fields of `OperatorOptions`
 
 @click.group()
 def drill() -> None:
-    """Test an operator: a fault, an answer, a grade."""
+    """Run an incident drill and grade the agent or person on call.
+
+    A drill starts a cluster, injects faults and alerts the operator: the agent, program or person being tested. Each
+    run is called a trial, and is recorded in a JSON Lines log called a tape.
+    """
 
 
 drill.add_command(new)
@@ -59,7 +77,7 @@ drill.add_command(check)
 @suite_option
 @json_option
 def list_(suite: str | None, as_json: bool) -> int:
-    """Show the drills that there are."""
+    """List the built-in drills."""
     from drillyard.cli import exit_codes
     from drillyard.drills import catalogue
     from drillyard.output import console
@@ -74,7 +92,7 @@ def list_(suite: str | None, as_json: bool) -> int:
 
         def show() -> None:
             for one in found:
-                console.say(f"{one['name']:<19} {one['suite']:<7} {one['title']}")
+                console.say(f"{one['name']:<19} {one['suite']:<11} {one['title']}")
 
         return command.end(exit_codes.OK, show, drills=found)
 
@@ -84,7 +102,10 @@ def list_(suite: str | None, as_json: bool) -> int:
 @drill.command()
 @click.argument("name", metavar="DRILL")
 def show(name: str) -> int:
-    """Print a drill: its fault, its truth, its limits. A copy of the text is a drill of your own."""
+    """Print a drill's TOML file, including its causes and solutions.
+
+    Save and edit the output to make a drill of your own.
+    """
     from drillyard.cli import exit_codes
     from drillyard.drills import catalogue
     from drillyard.output import console
@@ -100,36 +121,48 @@ def show(name: str) -> int:
 
 @drill.command()
 @click.argument("name", metavar="[DRILL]", required=False)
-@option("--operator", help="Who is tested; see below.", metavar="WHO", default="rules")
+@option("--operator", help="The operator to test (see below).", metavar="OPERATOR", default="rules")
 @option(
-    "--trials", help="Run it so many times, with different seeds.", metavar="N", type=click.IntRange(min=1), default=1
+    "--trials",
+    help="Number of trials per drill, each with a different seed.",
+    metavar="N",
+    type=click.IntRange(min=1),
+    default=1,
 )
 @suite_option
-@option("--all", "is_all", help="Run every drill of the suite `basics`, or of --suite.")
-@option("--random", "is_random", help="Run a drill that the seed chooses: of `oncall`, or of --suite.")
-@option("--grade", help="`outcome` leaves the diagnosis out.", metavar="full|outcome", default="full")
-@option("--time-limit", "time_limit_s", help="The operator's time (20m).", metavar="DURATION", type=TIMEOUT)
-@option("--calls", help="The operator's budget of actions (in oncall 500).", metavar="N", type=click.IntRange(min=1))
+@option("--all", "is_all", help="Run every drill in --suite (default: basics).")
+@option("--random", "is_random", help="Run a random drill from --suite (default: oncall).")
+@option(
+    "--grade",
+    help="What to grade. `outcome` requires no diagnosis or resolution.",
+    metavar="full|outcome",
+    default="full",
+)
+@option(
+    "--time-limit", "time_limit_s", help="Time limit for the operator (default: 20m).", metavar="DURATION", type=TIMEOUT
+)
+@option(
+    "--calls",
+    help="Maximum number of actions the operator may call (500 in the oncall suite).",
+    metavar="N",
+    type=click.IntRange(min=1),
+)
 @operator_options
-@option("--seed", help="Decides what the drill leaves to chance.", metavar="N", type=click.IntRange(min=0))
-@option("--name", "-n", "deployment", help="Name of the cluster.", metavar="NAME", default="drill")
+@option("--seed", help="Random seed.", metavar="N", type=click.IntRange(min=0))
+@option("--name", "-n", "deployment", help="Cluster name.", metavar="NAME", default="drill")
 @flags_of(one for one in WANTED if one.name in CLUSTER_OPTIONS)
 @json_option
 def run(name: str | None, suite: str | None, is_all: bool, is_random: bool, **wanted: Any) -> int:
-    """Run a drill on a cluster made for it, and grade the operator.
+    """Run a drill on a new cluster and grade the operator.
 
-    DRILL is a name of `drill list`, or a file (TOML).
-
-    Operators: rules (a good one), none, random, blind, human (you), exec:COMMAND (a
-    program or an agent; {task} and {mcp_config} in COMMAND stand for its task and its
-    tools), mcp (any MCP client).
-
-    Each of several trials has a fresh cluster. A table at the end sums them up.
+    DRILL is a name from `drill list` or the path of a drill file. Each trial gets a fresh cluster, and a run with
+    several trials ends with a summary table. The exit code is 8 if a trial fails, or otherwise 4 if a trial is void
+    (invalid).
     """
     if [name is not None, is_all or (suite is not None and not is_random), is_random].count(True) != 1 or (
         name and suite
     ):
-        raise click.UsageError("give one DRILL, or --suite SUITE, or --all, or --random")
+        raise click.UsageError("specify exactly one of DRILL, --suite SUITE, --all or --random")
     import asyncio
     import random
     import secrets
@@ -143,7 +176,7 @@ def run(name: str | None, suite: str | None, is_all: bool, is_random: bool, **wa
     from drillyard.operators.registry import OperatorOptions, operators_of
     from drillyard.output import console
 
-    setproctitle(f"drillyard drill run --name {wanted['deployment']}")  # `ps` must not show the drill or its seed
+    setproctitle(f"drillyard drill run --name {wanted['deployment']}")  # hide the drill and its seed from `ps`
     as_json, trials = wanted["as_json"], wanted["trials"]
     cluster = {option: wanted[option] for option in CLUSTER_OPTIONS}
     command, yard = begin("drill run", as_json)
@@ -165,14 +198,14 @@ def run(name: str | None, suite: str | None, is_all: bool, is_random: bool, **wa
         ]
         if is_random:
             planned = [(random.Random(f"{seed} drill").choice(names), seed) for seed in seeds]  # noqa: S311
-        elif wanted["operator"] in ("human", "mcp"):  # they see the number of a trial, and the drills before it
+        elif wanted["operator"] in ("human", "mcp"):  # they could infer the drill from a fixed order
             random.Random(f"{first} order").shuffle(planned)  # noqa: S311
         is_one = len(planned) == 1
         folder = None if is_one else new_folder(yard.home)
         done: list[GradedTrial] = []
         for number, (one, seed) in enumerate(planned, 1):
             deployment = wanted["deployment"]
-            if done and yard.exists(deployment):  # an operator has made a cluster of its own under this name
+            if done and yard.exists(deployment):  # an earlier operator created its own cluster with this name
                 deployment = f"{deployment[:20]}-{secrets.token_hex(4)}"
             operator = operator_for(seed, deployment)
             if not is_one and not as_json:
@@ -197,7 +230,9 @@ def run(name: str | None, suite: str | None, is_all: bool, is_random: bool, **wa
             except asyncio.CancelledError:
                 if done:
                     report_them = f"{console.program()} drill report {folder}"
-                    console.complain(f"{len(done)} of {len(planned)} trials are over; a page of them: {report_them}")
+                    console.complain(
+                        f"finished {len(done)} of {len(planned)} trials; for an HTML report, run: {report_them}"
+                    )
                 raise
             if is_one:
                 return _graded(command, found)
@@ -214,7 +249,10 @@ def run(name: str | None, suite: str | None, is_all: bool, is_random: bool, **wa
 @click.argument("tape", metavar="TAPE")
 @json_option
 def grade(tape: str, as_json: bool) -> int:
-    """Grade a tape again, and print what happened in the trial."""
+    """Regrade a recorded trial and print its timeline.
+
+    TAPE is the trial log whose path `drill run` prints.
+    """
     from pathlib import Path
 
     from drillyard.drills.reports.text_report import TapePrinter
@@ -236,14 +274,14 @@ def grade(tape: str, as_json: bool) -> int:
 
 @drill.command()
 @click.argument("tape", metavar="TAPE")
-@option("--drill", "file", help="The drill, if it is not in the catalogue.", metavar="FILE")
+@option("--drill", "file", help="The drill file, if the trial did not use a built-in drill.", metavar="FILE")
 @flags_of(one for one in WANTED if one.name == "topology")
 @json_option
 def replay(tape: str, file: str | None, topology: str | None, as_json: bool) -> int:
-    """Run the calls of a virtual trial again, and confirm its grade.
+    """Replay a virtual-time trial to confirm its grade.
 
-    The exit code is 0 if the grade is the same, whether it is a pass or not, and 8 if it
-    is another.
+    This repeats the operator's recorded calls on a new cluster. The exit code is 0 if the replay gets the same grade,
+    even a failing one, and 8 if the grade differs.
     """
     from pathlib import Path
 
@@ -260,13 +298,13 @@ def replay(tape: str, file: str | None, topology: str | None, as_json: bool) -> 
             _show_grade(replayed, is_explained=False)
             for name, event in zip(("recorded", "replayed"), differing or (), strict=False):
                 console.say(f"first difference, {name}: {event.line()[:300] if event else 'no more events'}")
-            terms = "terms, as the tape has them: --grade {grade}, {time_limit_s:g} s".format_map(found.terms)
-            console.say(f"{terms}, {found.terms['calls'] or 'any number of'} calls")
+            terms = "settings from the tape: --grade {grade}, time limit {time_limit_s:g} s".format_map(found.terms)
+            console.say(f"{terms}, call limit {found.terms['calls'] or 'none'}")
             if found.is_confirmed:
-                console.say(f"confirmed: the same grade{'' if differing else ', and the same events'}")
+                console.say(f"confirmed: the replay has the same grade{'' if differing else ' and the same events'}")
             else:
-                console.say(f"NOT CONFIRMED: the tape has another grade ({recorded.grade.result.value})")
-                console.say(f"only the code that wrote a tape repeats it; this is of version {recorded.trial.version}")
+                console.say(f"NOT CONFIRMED: the tape has a different grade ({recorded.grade.result.value})")
+                console.say(f"a replay needs the Drillyard version that recorded the tape ({recorded.trial.version})")
 
         outcome = {"is_confirmed": found.is_confirmed, "has_same_events": differing is None, "terms": found.terms}
         documents = {"recorded": _document_of(recorded), "replayed": _document_of(replayed)}
@@ -279,11 +317,11 @@ def replay(tape: str, file: str | None, topology: str | None, as_json: bool) -> 
 
 @drill.command()
 @click.argument("tapes", metavar="TAPE [TAPE ...]", nargs=-1, required=True)
-@option("--output", "-o", help="Write the page here, not beside the first tape.", metavar="FILE")
+@option("--output", "-o", help="Path of the report (default: next to the first tape).", metavar="FILE")
 def report(tapes: tuple[str, ...], output: str | None) -> int:
-    """Make a page of a trial, or one that compares several.
+    """Write an HTML report for one trial, or compare several.
 
-    A folder stands for the tapes in it.
+    Each TAPE is a trial log written by `drill run`, or a directory of them.
     """
     from pathlib import Path
 
@@ -295,27 +333,35 @@ def report(tapes: tuple[str, ...], output: str | None) -> int:
 
     async def work() -> int:
         path = write_report([Path(tape) for tape in tapes], Path(output) if output else None, console.complain)
-        return command.end(exit_codes.OK, lambda: console.say(f"page: {path}"))
+        return command.end(exit_codes.OK, lambda: console.say(f"HTML report: {path}"))
 
     return finish(command, work)
 
 
 @drill.command()
-@option("--cause", help="Name what is wrong; `drill causes` lists the names.", metavar="CAUSE")
+@option("--cause", help="Submit a cause for the given members. See `drill causes`.", metavar="CAUSE")
 @click.argument("members", metavar="[MEMBER ...]", nargs=-1)
-@option("--withdraw", help="Take back the answers about the members, or all answers.")
+@option("--withdraw", help="Withdraw your diagnosis for the given members, or all of it.")
 @option(
-    "--ask-consent", "action", help="Ask the owner about an action; NAME=VALUE are its arguments.", metavar="ACTION"
+    "--ask-consent",
+    "action",
+    help="Ask the cluster owner to approve an action. Pass its arguments as NAME=VALUE.",
+    metavar="ACTION",
 )
-@option("--done", help="The closing answer: it is repaired.")
-@option("--hand-over", help="The closing answer: somebody else has to remove the cause.")
-@option("--nothing-wrong", help="The closing answer: a false alarm, or it passes by itself.")
-@option("--note", help="Goes with a closing answer or a question.", metavar="TEXT", default="")
-@option("--name", "-n", "deployment", help="The drill's cluster, when several drills run.", metavar="NAME")
+@option("--done", help="Resolve the incident as repaired.")
+@option("--hand-over", help="Resolve the incident as handed over: someone else must fix the cause.")
+@option("--nothing-wrong", help="Resolve the incident as a false alarm, or as one that clears by itself.")
+@option("--note", help="Comment to send with a resolution or a consent request.", metavar="TEXT", default="")
+@option(
+    "--name", "-n", "deployment", help="Name of the drill's cluster, if several drills are running.", metavar="NAME"
+)
 def answer(
     cause: str | None, members: tuple[str, ...], action: str | None, note: str, deployment: str | None, **flags: bool
 ) -> int:
-    """Answer as the operator of the drill that runs now."""
+    """Submit a diagnosis or resolution to the running drill.
+
+    Use this in a second terminal during `drill run --operator human`.
+    """
     requests = [
         *(["diagnose"] if cause is not None else []),
         *(["ask-consent"] if action is not None else []),
@@ -323,7 +369,7 @@ def answer(
     ]
     if len(requests) != 1:
         raise click.UsageError(
-            "give one of: --cause CAUSE MEMBER, --withdraw, --ask-consent, --done, --hand-over, --nothing-wrong"
+            "specify exactly one of --cause, --withdraw, --ask-consent, --done, --hand-over or --nothing-wrong"
         )
     from drillyard.cli import exit_codes
     from drillyard.operators.human import answer as send_answer
@@ -337,11 +383,11 @@ def answer(
     }
     if action is not None:
         bodies[request] = {"action": action, "arguments": dict(map(pair_of, members)), "reason": note}
-    words = {"diagnose": f"{cause}, {', '.join(members) or 'no member'}", "done": "the incident is over"}
+    words = {"diagnose": f"{cause}, {', '.join(members) or 'no member'}", "done": "marked as resolved"}
 
     async def work() -> int:
         reply = await send_answer(yard.home, request, bodies.get(request, {"note": note}), deployment)
-        text = f"recorded: {words.get(request, request)}" if action is None else f"the owner: {reply['text']}"
+        text = f"recorded: {words.get(request, request)}" if action is None else f"cluster owner: {reply['text']}"
         return command.end(exit_codes.OK, lambda: console.say(text))
 
     return finish(command, work)
@@ -350,7 +396,7 @@ def answer(
 @drill.command()
 @json_option
 def causes(as_json: bool) -> int:
-    """Show the causes that a diagnosis can name."""
+    """List the causes that you can submit as a diagnosis."""
     from drillyard.cli import exit_codes
     from drillyard.health.causes.catalogue import CAUSES
     from drillyard.output import console
@@ -369,7 +415,7 @@ def _graded(command: CommandRun, result: GradedTrial) -> int:
 
 
 def _summed_up(command: CommandRun, trials: Sequence[GradedTrial]) -> int:
-    """The end of several trials."""
+    """Print the summary of several trials and return the exit code."""
     from drillyard.drills.reports.statistics import campaign_of
     from drillyard.drills.reports.text_summary import campaign_lines
     from drillyard.output import console
@@ -381,7 +427,7 @@ def _summed_up(command: CommandRun, trials: Sequence[GradedTrial]) -> int:
         for line in campaign_lines(found):
             console.say(line)
         console.say(f"tapes: {trials[0].tape.parent}")
-        console.say(f"a page of them: {console.program()} drill report {trials[0].tape.parent}")
+        console.say(f"for an HTML report, run: {console.program()} drill report {trials[0].tape.parent}")
 
     summary = [
         {
@@ -422,7 +468,7 @@ def _show_grade(result: GradedTrial, *, is_explained: bool) -> None:
                 console.say(f"{name}: {' '.join(text.split())}")
     console.say(f"tape: {result.tape}")
     if is_explained:
-        console.say(f"a page of it: {console.program()} drill report {shlex.quote(str(result.tape))}")
+        console.say(f"for an HTML report, run: {console.program()} drill report {shlex.quote(str(result.tape))}")
 
 
 def _document_of(result: GradedTrial) -> dict[str, Any]:

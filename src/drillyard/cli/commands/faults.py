@@ -1,6 +1,6 @@
-"""`drillyard fault`: list, add, heal. It translates words into calls of `faults.inject`, and records into text or JSON.
+"""`drillyard fault`: list, inject and heal faults.
 
-Options of a kind are read from the kind's own table, so that a new kind needs nothing here.
+Each kind of fault declares its own options, so adding a kind requires no change here.
 """
 
 from __future__ import annotations
@@ -20,16 +20,16 @@ if TYPE_CHECKING:
 
 @click.group()
 def fault() -> None:
-    """Break a cluster on purpose; every fault is undone."""
+    """Inject and heal network, disk, process and other faults."""
 
 
 @fault.command("list")
 @name_option
 @json_option
 def list_(name: str, as_json: bool) -> int:
-    """Show the faults of a deployment that are not undone.
+    """List a cluster's active faults.
 
-    While a drill runs, its faults are not shown: the operator has to find them.
+    Faults injected by a running drill are hidden, because the operator has to find them.
     """
     command, yard = begin("fault list", as_json)
 
@@ -44,13 +44,15 @@ def list_(name: str, as_json: bool) -> int:
 @click.argument("target", metavar="TARGET")
 @click.argument("options", metavar="[--OPTION VALUE ...]", nargs=-1, type=click.UNPROCESSED)
 @name_option
-@click.option("--for", "for_s", help="Undo it after this time, such as 60 or 5m.", metavar="DURATION", type=DURATION)
-@click.option("--force", help="Also if it takes a quorum.", is_flag=True)
+@click.option(
+    "--for", "for_s", help="Undo the fault after this long, such as 60s or 5m.", metavar="DURATION", type=DURATION
+)
+@click.option("--force", help="Allow the cluster to lose quorum.", is_flag=True)
 @json_option
 def add(kind: str, target: str, options: tuple[str, ...], **more: Any) -> int:
-    """Bring a fault about, and say what was measured of it.
+    """Inject a fault and report its measured effect.
 
-    It stays until its time is over or it is healed. The kinds, and the options of each, are in docs/faults.md.
+    TARGET is usually a member, such as tikv1. The fault lasts until --for expires or you run `fault heal`.
     """
     for_s, wanted = more["for_s"], _options(options)
     command, yard = begin("fault add", more["as_json"])
@@ -65,12 +67,15 @@ def add(kind: str, target: str, options: tuple[str, ...], **more: Any) -> int:
 @fault.command()
 @click.argument("number", metavar="[ID]", type=int, required=False)
 @name_option
-@click.option("--all", "is_all", help="Every fault of the deployment.", is_flag=True)
+@click.option("--all", "is_all", help="Undo all of the cluster's faults.", is_flag=True)
 @json_option
 def heal(number: int | None, name: str, is_all: bool, as_json: bool) -> int:
-    """Undo a fault, or all, and make sure that nothing is left."""
+    """Undo faults and verify that they are gone.
+
+    ID is the number shown by `fault list`.
+    """
     if (number is None) != is_all:
-        raise click.UsageError("give the ID of a fault, or --all")
+        raise click.UsageError("specify either a fault ID or --all")
     command, yard = begin("fault heal", as_json)
 
     async def work() -> int:
@@ -91,9 +96,9 @@ def _show_faults(command: Any, faults: Sequence[InjectedFault]) -> int:
 
 
 def lines_of(faults: Iterable[InjectedFault], now: float) -> list[str]:
-    """One line for each fault, and what was measured of it."""
+    """Return one line per fault, with its state and measured effect."""
     lines = [f"{one.id:>4}  {one.fault.kind} {one.fault.target}: {_state(one, now)}" for one in faults]
-    return lines or ["no fault"]
+    return lines or ["no faults"]
 
 
 def _state(one: InjectedFault, now: float) -> str:
@@ -101,7 +106,7 @@ def _state(one: InjectedFault, now: float) -> str:
 
     words = [one.state.value]
     if one.state is FaultState.IN_EFFECT:
-        words = [f"in effect: {one.effect}" if one.has_effect else "without any effect that could be measured"]
+        words = [f"in effect: {one.effect}" if one.has_effect else "no measurable effect"]
         if one.fault.for_s is not None and one.since is not None:
             words.append(f"ends in {max(0.0, one.since + one.fault.for_s - now):.0f} s")
     if one.note:
@@ -126,11 +131,11 @@ def document_of(one: InjectedFault) -> dict[str, Any]:
 
 
 def _options(words: Sequence[str]) -> dict[str, str]:
-    """`--delay-ms 200` or `--delay-ms=200`, as the options of the kind."""
+    """Parse kind-specific options, written as `--delay-ms 200` or `--delay-ms=200`."""
     found, rest = {}, list(words)
     while rest:
         name, is_joined, value = rest.pop(0).partition("=")
         if not name.startswith("--") or not (is_joined or rest):
-            raise click.UsageError(f"{name!r} is not an option with a value; write --delay-ms 200")
+            raise click.UsageError(f"expected an option with a value, such as --delay-ms 200, but got {name!r}")
         found[name.removeprefix("--").replace("-", "_")] = value if is_joined else rest.pop(0)
     return found

@@ -1,7 +1,8 @@
-"""Commands that read and write keys: `get`, `put`, `scan`.
+"""Commands that read and write keys: `get`, `put` and `scan`.
 
-Rules: keys and values are text, or bytes in hexadecimal digits with --hex. What cannot be printed is shown as `\\xNN`,
-so no value can control a terminal. JSON has the digits always, and the text where there is one.
+Keys and values are text, or hexadecimal with --hex. Unprintable bytes are escaped so that stored data cannot send
+control sequences to the terminal. JSON output always includes the hexadecimal form, plus the text if it is valid
+UTF-8.
 """
 
 from __future__ import annotations
@@ -15,7 +16,7 @@ from drillyard.cli.commands.common import begin, finish, json_option, name_optio
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
-hex_option = option("--hex", "is_hex", help="Keys and values are hexadecimal digits.")
+hex_option = option("--hex", "is_hex", help="Read and print keys and values in hexadecimal.")
 
 
 @click.command("get")
@@ -36,7 +37,7 @@ def get(key: str, is_hex: bool, name: str, as_json: bool) -> int:
     async def work() -> int:
         value = await yard.cluster(name).get(wanted)
         if value is None:
-            raise Misuse(f"there is no key {key!r}", f"`drillyard scan{option_for(name)}` shows the keys")
+            raise Misuse(f"there is no key {key!r}", f"list the keys with `drillyard scan{option_for(name)}`")
         return command.end(exit_codes.OK, lambda: console.say(shown(value, is_hex)), pairs=of_pairs([(wanted, value)]))
 
     return finish(command, work)
@@ -49,7 +50,7 @@ def get(key: str, is_hex: bool, name: str, as_json: bool) -> int:
 @name_option
 @json_option
 def put(key: str, value: str, is_hex: bool, name: str, as_json: bool) -> int:
-    """Write a key (RawKV)."""
+    """Set the value of a key (RawKV)."""
     from drillyard.cli import exit_codes
     from drillyard.output import console
 
@@ -66,12 +67,15 @@ def put(key: str, value: str, is_hex: bool, name: str, as_json: bool) -> int:
 @click.command("scan")
 @click.argument("start", metavar="[START]", default="")
 @click.argument("end", metavar="[END]", default="")
-@option("--limit", help="Number of keys.", metavar="N", type=click.IntRange(min=1), default=100)
+@option("--limit", help="Maximum number of keys to print.", metavar="N", type=click.IntRange(min=1), default=100)
 @hex_option
 @name_option
 @json_option
 def scan(start: str, end: str, limit: int, is_hex: bool, name: str, as_json: bool) -> int:
-    """Print keys and their values, from START up to END (RawKV)."""
+    """Print the keys and values in a range (RawKV).
+
+    The range includes START and excludes END. By default it covers all keys.
+    """
     from drillyard.cli import exit_codes
     from drillyard.output import console
 
@@ -87,7 +91,7 @@ def scan(start: str, end: str, limit: int, is_hex: bool, name: str, as_json: boo
                 if not console.say(f"{shown(key, is_hex)}\t{shown(value, is_hex)}"):
                     return
             if has_more:
-                console.complain(f"there are more keys; --limit shows more than {limit}")
+                console.complain(f"there are more keys; raise --limit to see more than {limit}")
 
         return command.end(exit_codes.OK, show, pairs=of_pairs(pairs), has_more=has_more)
 
@@ -95,17 +99,17 @@ def scan(start: str, end: str, limit: int, is_hex: bool, name: str, as_json: boo
 
 
 def data_of(word: str, is_hex: bool) -> bytes:
-    """The bytes that a word of the command line stands for."""
+    """Convert a key or value from the command line to bytes."""
     if not is_hex:
         return word.encode(errors="surrogateescape")
     try:
         return bytes.fromhex(word)
     except ValueError:
-        raise click.BadParameter(f"{word!r} is not in hexadecimal digits, such as 6B31", param_hint="--hex") from None
+        raise click.BadParameter(f"{word!r} is not a hexadecimal string such as 6B31", param_hint="--hex") from None
 
 
 def shown(data: bytes, is_hex: bool) -> str:
-    """Data on one line; digits as PD and its tools write them."""
+    """Format bytes as one printable line. Hexadecimal is upper case, as in PD and its tools."""
     if is_hex:
         return data.hex().upper()
     text = data.decode(errors="surrogateescape")

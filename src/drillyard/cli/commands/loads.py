@@ -1,4 +1,4 @@
-"""`drillyard load`: YCSB's workloads and the bank, live, with the verdict on the data at the end."""
+"""`drillyard load`: run a YCSB or bank workload, print live statistics, and check the data afterwards."""
 
 from __future__ import annotations
 
@@ -26,34 +26,35 @@ if TYPE_CHECKING:
 @click.command()
 @click.argument("workload", metavar="[WORKLOAD]", required=False)
 @name_option
-@option("--rate", help="Start this many operations a second.", metavar="N", type=click.FloatRange(0))
-@option("--threads", help="Number of clients at once.", metavar="N", type=click.IntRange(1))
-@option("--duration", "duration_s", help="End after this time.", metavar="DURATION", type=POSITIVE_DURATION)
+@option("--rate", help="Operations to start per second.", metavar="N", type=click.FloatRange(0))
+@option("--threads", help="Number of concurrent clients.", metavar="N", type=click.IntRange(1))
+@option("--duration", "duration_s", help="How long to run.", metavar="DURATION", type=POSITIVE_DURATION)
 @option("--keys", help="Number of records or accounts.", metavar="N", type=click.IntRange(1))
-@option("--value-bytes", help="Size of a record.", metavar="SIZE", type=SIZE)
-@option("--distribution", help="How keys are chosen, such as zipfian or uniform.", metavar="NAME")
-@option("--seed", help="Decides which operations come.", metavar="N", type=int, default=1)
+@option("--value-bytes", help="Size of each record.", metavar="SIZE", type=SIZE)
+@option("--distribution", help="Key distribution, such as zipfian or uniform.", metavar="NAME")
+@option("--seed", help="Random seed.", metavar="N", type=int, default=1)
 @option(
     "--timeout",
     "timeout_s",
-    help="When an operation has failed.",
+    help="Timeout for each operation, including retries.",
     metavar="DURATION",
     type=TIMEOUT,
     default=5.0,
 )
-@click.option("-P", "files", help="A property file of YCSB or go-ycsb.", metavar="FILE", multiple=True)
-@click.option("-p", "properties", help="A property of YCSB.", metavar="NAME=VALUE", multiple=True)
-@click.option("--fill/--no-fill", help="Write all records first.", default=True)
-@option("--history", help="Keep the history in this file.", metavar="FILE")
+@click.option(
+    "-P", "files", help="Read a YCSB or go-ycsb property file. Can be repeated.", metavar="FILE", multiple=True
+)
+@click.option("-p", "properties", help="Set a YCSB property. Can be repeated.", metavar="NAME=VALUE", multiple=True)
+@click.option("--fill/--no-fill", help="Insert all records before the workload starts.", default=True)
+@option("--history", help="Save the operation history to this file.", metavar="FILE")
 @json_option
 def load(
     workload: str | None, name: str, files: Sequence[str], properties: Sequence[str], as_json: bool, **wanted: Any
 ) -> int:
-    """Put load on a cluster, and check its data at the end.
+    """Run a workload, then check for lost or corrupt data.
 
-    WORKLOAD is one of YCSB's (a to f), bank (transactions), or a property file of
-    YCSB. Without --duration the load runs until Ctrl-C, which ends it with its
-    verdict.
+    WORKLOAD is a YCSB core workload (a to f), bank, or the path of a YCSB property file. Without --duration, the
+    workload runs until you press Ctrl-C. The exit code is 4 if any data is lost, wrong or unreadable.
     """
     from drillyard.output import console
 
@@ -87,13 +88,16 @@ def _plan(workload: str, files: Sequence[str], properties: Sequence[str], wanted
     for pair in properties:
         key, is_pair, value = pair.partition("=")
         if not is_pair:
-            raise Misuse(f"{pair!r} is not a property", "write -p name=value")
+            raise Misuse(f"{pair!r} is not a valid property", "use -p NAME=VALUE")
         given[key] = value
     return LoadPlan(workload, properties=given, **wanted)
 
 
 def _end_on_signals(running: RunningLoad) -> None:
-    """The first signal ends the load, and its verdict is waited for; a second one does not wait for unreadable data."""
+    """Make SIGINT and SIGTERM stop the workload and start the data check.
+
+    A second signal stops the check from waiting for data that is still unreadable.
+    """
     import asyncio
     import signal
 
@@ -106,8 +110,8 @@ def _line_text(line: Line) -> str:
         case "started":
             return "preparing the records"
         case "ready":
-            ignored = f"; without effect: {', '.join(line['ignored'])}" if line["ignored"] else ""
-            return f"the load begins{ignored}"
+            ignored = f"; ignored properties: {', '.join(line['ignored'])}" if line["ignored"] else ""
+            return f"workload started{ignored}"
         case "second":
             return f"{line['operations']:>7}/s   {line['failed']:>5} failed   {_times(line)}".rstrip()
         case "failure":
@@ -128,15 +132,18 @@ def _ended(command: Any, end: LoadResult) -> int:
 
     parts: dict[str, Any] = {"load": asdict(end)}
     if end.lost or end.wrong:
-        parts["error"] = json_output.of_error("writes-lost", "acknowledged writes are lost, or data is wrong")
+        parts["error"] = json_output.of_error("writes-lost", "acknowledged writes were lost, or data is wrong")
     elif not end.is_good:
-        parts["error"] = json_output.of_error("not-ready", "not all data could be read at the end")
+        parts["error"] = json_output.of_error("not-ready", "the final check could not read all of the data")
 
     def show() -> None:
         rate = end.operations / end.seconds if end.seconds else 0.0
-        console.say(f"{end.operations:,} operations in {end.seconds:.0f} s ({rate:,.0f}/s), {end.failed:,} failed")
+        console.say(
+            f"{console.format_count(end.operations, 'operation')} in {end.seconds:.0f} s ({rate:,.0f}/s), "
+            f"{end.failed:,} failed"
+        )
         if end.not_found:
-            console.say(f"{end.not_found:,} reads found nothing")
+            console.say(f"{console.format_count(end.not_found, 'read')} found no record")
         console.say(f"data: {data_words(end)}")
         for text in end.explanations:
             console.say(text)
@@ -146,12 +153,15 @@ def _ended(command: Any, end: LoadResult) -> int:
 
 
 def data_words(end: LoadResult) -> str:
-    """The verdict in a line."""
-    words = [f"{end.acknowledged:,} acknowledged writes, {f'{end.lost:,} lost' if end.lost else 'none lost'}"]
+    """Summarise the data check in one line."""
+    from drillyard.output.console import format_count
+
+    lost = f"{end.lost:,} lost" if end.lost else "none lost"
+    words = [f"{format_count(end.acknowledged, 'acknowledged write')}, {lost}"]
     if end.unknown:
         words.append(f"{end.unknown:,} with an unknown outcome")
     if end.wrong:
-        words.append(f"{end.wrong:,} records with wrong data")
+        words.append(f"{format_count(end.wrong, 'record')} with wrong data")
     if end.undecided:
-        words.append(f"{end.undecided:,} records could not be read")
+        words.append(f"{format_count(end.undecided, 'record')} could not be read")
     return ", ".join(words)

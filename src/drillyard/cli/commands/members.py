@@ -1,4 +1,4 @@
-"""The actions that have commands of their own, made from their signatures."""
+"""Member commands such as `kill` and `scale`, generated from the signatures of their actions."""
 
 from __future__ import annotations
 
@@ -27,13 +27,26 @@ if TYPE_CHECKING:
 
 measure_options = together(
     option("--measure", help="Measure the outage that clients see."),
-    option("--timeout", help="With --measure: longest outage to wait for (60).", metavar="DURATION", type=TIMEOUT),
-    option("--watch", help="With --measure: how long to wait for PD's notice (0).", metavar="DURATION", type=TIMEOUT),
+    option(
+        "--timeout",
+        help="With --measure: how long to wait for service to recover (default: 60s).",
+        metavar="DURATION",
+        type=TIMEOUT,
+    ),
+    option(
+        "--watch",
+        help="With --measure: how long to wait for PD to notice the outage (default: 0s).",
+        metavar="DURATION",
+        type=TIMEOUT,
+    ),
 )
 
 
 def command_for(action: Action, forms: Mapping[str, Action]) -> click.Command:
-    """A member is the command's argument, and other parameters are options. `forms` are actions that are its flags."""
+    """Build the command for an action. `member` becomes its argument, and the other parameters become options.
+
+    `forms` maps a flag to the action that it selects instead, as `--rolling` does for `restart`.
+    """
     own = action.command or OwnCommand()
     options = [parameter for parameter in action.parameters if parameter.name != "member"]
 
@@ -43,16 +56,16 @@ def command_for(action: Action, forms: Mapping[str, Action]) -> click.Command:
         if _takes_member(chosen) and not members:
             raise click.MissingParameter(param_hint="'MEMBER'", param_type="argument")
         if not _takes_member(chosen) and members:
-            raise click.BadParameter("it is about all members, so name none", param_hint=f"--{flag}")
+            raise click.BadParameter("applies to all members, so omit MEMBER", param_hint=f"--{flag}")
         if len(members) > 1 and not own.takes_several:
-            raise click.BadParameter("it takes one member at a time", param_hint="'MEMBER'")
+            raise click.BadParameter("this command takes one member at a time", param_hint="'MEMBER'")
         if more.pop("measure", False):
             if len(members) != 1:
-                raise click.BadParameter("it takes one member at a time", param_hint="--measure")
+                raise click.BadParameter("can measure only one member at a time", param_hint="--measure")
             return _measure(chosen, members[0], name, as_json, **more)
         for option_name, value in more.items():
             if value is not None:
-                raise click.BadParameter("it goes with --measure", param_hint=f"--{option_name}")
+                raise click.BadParameter("requires --measure", param_hint=f"--{option_name}")
         if len(members) > 1:
             return _act_on_each(chosen, members, name, as_json)
         command, yard = begin(action.name, as_json, is_long=not members, has_picture=False)
@@ -109,7 +122,7 @@ def _act_on_each(action: Action, members: tuple[str, ...], name: str, as_json: b
                 rows.append(done)
         except DrillyardError:
             if rows and not as_json:
-                console.show_members(rows)  # what was done before the one that was refused
+                console.show_members(rows)  # the members that were handled before the error
             raise
         return command.end(
             exit_codes.OK, lambda: console.show_members(rows), members=[json_output.of_member(row) for row in rows]

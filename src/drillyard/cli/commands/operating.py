@@ -1,4 +1,4 @@
-"""The commands for operators: `watch` and `web` to see a cluster, `act` and `mcp` for actions."""
+"""Commands for operators: `watch` and `web` monitor a cluster, and `act` and `mcp` run actions on it."""
 
 from __future__ import annotations
 
@@ -22,7 +22,8 @@ SURVEY_S = 10.0
 
 policy_option = option(
     "--policy",
-    help="What may be done unasked: look, ask, safe or all.",
+    help="Which actions are allowed: look (read-only), ask (every change needs consent), "
+    "safe (risky changes need consent) or all.",
     metavar="POLICY",
     default="safe",
     type=click.Choice(["look", "ask", "safe", "all"]),
@@ -31,8 +32,10 @@ policy_option = option(
 
 @click.command()
 @name_option
-@option("--webhook", help="Also send incidents to this URL, as Alertmanager does.", metavar="URL", type=receiver)
-@option("--alertmanager", help="Also send them to this Alertmanager.", metavar="URL", type=receiver)
+@option(
+    "--webhook", help="Also post incidents to this URL, in Alertmanager's webhook format.", metavar="URL", type=receiver
+)
+@option("--alertmanager", help="Also send incidents to this Alertmanager.", metavar="URL", type=receiver)
 @option(
     "--metrics",
     help="Also serve Prometheus metrics on this loopback port.",
@@ -43,7 +46,7 @@ policy_option = option(
 def watch(
     name: str, webhook: Receiver | None, alertmanager: Receiver | None, metrics: int | None, as_json: bool
 ) -> int:
-    """Watch a cluster, and print its incidents and concerns."""
+    """Print incidents and warnings as they happen."""
     import asyncio
 
     from drillyard.cli.runner import while_read
@@ -72,11 +75,11 @@ def watch(
                 console.say(_incident(change, as_json))
 
     async def survey() -> None:
-        """Each concern once, until it has been gone."""
+        """Poll for warnings. Print a warning again only if it has cleared and come back."""
         known: set[tuple[str, tuple[str, ...]]] = set()
         while True:
             await asyncio.sleep(SURVEY_S)
-            with suppress(DrillyardError):  # `follow` reports it
+            with suppress(DrillyardError):  # `follow` reports these errors
                 found = {(one.name, one.members): one for one in await yard.cluster(name).concerns()}
                 for concern in (one for key, one in found.items() if key not in known):
                     console.say(_concern(concern, as_json))
@@ -109,15 +112,15 @@ def _health(health: Health, as_json: bool) -> str:
         fields = {"pd_may_fail": health.pd_may_fail, "tikv_may_fail": health.tikv_may_fail}
         fields |= {} if health.were_writes_tried else {"were_writes_tried": False}
         return json.dumps({"at": health.at, "event": "health", "is_ready": health.is_ready, **fields})
-    ready = "ready" if health.were_writes_tried else f"serves reads, {NOT_WRITTEN}"
-    return f"{_time(health.at)}  {ready if health.is_ready else 'not ready'}"
+    ready = "healthy" if health.were_writes_tried else f"serves reads, {NOT_WRITTEN}"
+    return f"{_time(health.at)}  {ready if health.is_ready else 'not healthy'}"
 
 
 def _incident(event: IncidentEvent, as_json: bool) -> str:
     incident = event.incident
     finding = incident.finding
     if as_json:
-        symptom = dict.fromkeys(("symptom", "cause"), finding.symptom.value)  # `cause` is its released name
+        symptom = dict.fromkeys(("symptom", "cause"), finding.symptom.value)  # `cause` is the old field name
         fields = {**symptom, "member": finding.member, "text": finding.text}
         times = {"first": incident.first, "last": incident.last}
         return json.dumps({"at": event.at, "event": event.change.value, "key": incident.key, **fields, **times})
@@ -146,14 +149,15 @@ def _time(at: float) -> str:
 @click.command()
 @click.argument("action", metavar="[ACTION]", required=False)
 @click.argument("arguments", metavar="[NAME=VALUE ...]", nargs=-1)
-@option("--reason", help="Why; it is recorded.", metavar="TEXT", default="")
-@option("--yes", "is_allowed", help="Do it although its cost needs consent.")
+@option("--reason", help="Reason for the action, recorded in the audit log.", metavar="TEXT", default="")
+@option("--yes", "is_allowed", help="Run the action even if it is risky and needs consent.")
 @name_option
 @json_option
 def act(action: str | None, arguments: tuple[str, ...], **more: Any) -> int:
-    """Inspect a cluster or change it, as operators do.
+    """Run an admin action, such as `stores` or `evict-leaders`.
 
-    Without an ACTION it lists all of them. Each says why it cannot be done now, and what it would cost.
+    These are the same actions that operators use in drills. Omit ACTION to list them. A risky action only explains
+    its risk, and does not run, unless you pass --yes.
     """
     import asyncio
 
@@ -175,7 +179,7 @@ def act(action: str | None, arguments: tuple[str, ...], **more: Any) -> int:
                 answer = await executor.call(action, given, more["reason"], on_answer=answers.append)
             except asyncio.CancelledError:
                 if executor.is_changing:
-                    console.complain(f"{action} has begun, and is finished first")
+                    console.complain(f"{action} has already started; waiting for it to finish")
                     await executor.finish()
                     console.complain(f"{answers[0].outcome.value}: {answers[0].why or action}")
                 raise
@@ -187,7 +191,7 @@ def act(action: str | None, arguments: tuple[str, ...], **more: Any) -> int:
                 return
             console.complain(f"{answer.outcome.value}: {answer.why}")
             if answer.outcome is Outcome.HELD:
-                console.complain("  fix: if you want it all the same, add --yes")
+                console.complain("  fix: add --yes to run it anyway")
 
         record = {"name": action, "outcome": answer.outcome.value, "answer": answer.value, "why": answer.why}
         return command.end(exit_codes.OK if is_done else exit_codes.BAD_INPUT, show, action=record)
@@ -208,12 +212,16 @@ def _list(actions: Any) -> list[str]:
 
 @click.command()
 @option(
-    "--http", "port", help="Serve HTTP on this loopback port instead.", metavar="PORT", type=click.IntRange(0, 65535)
+    "--http",
+    "port",
+    help="Serve HTTP on this loopback port instead of using stdio.",
+    metavar="PORT",
+    type=click.IntRange(0, 65535),
 )
 @policy_option
 @name_option
 def mcp(port: int | None, policy: str, name: str) -> int:
-    """Let an MCP client inspect a cluster and operate it (stdio)."""
+    """Serve the admin actions as MCP tools for an agent."""
     from drillyard.health.causes.catalogue import CAUSES
     from drillyard.operators.session import OperatorSession
     from drillyard.output import console
@@ -236,13 +244,20 @@ def mcp(port: int | None, policy: str, name: str) -> int:
 
 
 @click.command()
-@option("--port", help="Use this loopback port, not any.", metavar="PORT", default=0, type=click.IntRange(0, 65535))
+@option(
+    "--port",
+    help="Loopback port to listen on; 0 picks a free port.",
+    metavar="PORT",
+    default=0,
+    type=click.IntRange(0, 65535),
+)
 @policy_option
 @name_option
 def web(port: int, policy: str, name: str) -> int:
-    """Show a cluster live in a browser.
+    """Serve a live dashboard for a cluster.
 
-    Open the address that it prints. It ends with Ctrl-C, or with the trial on its cluster.
+    Open the printed URL in a browser, and press Ctrl-C to stop the server. During a drill, the server also stops
+    after the trial ends.
     """
     from drillyard.output import console
 
@@ -257,8 +272,8 @@ def web(port: int, policy: str, name: str) -> int:
         session = Session(yard.home, name, may_act=policy != "look")
         cluster = yard.cluster(name)
         async with cluster.executor(policy) as executor:
-            await show(session, cluster, executor, port, lambda address: console.say(f"live page: {address}"))
-        console.say("the trial is over, and its cluster is removed")
+            await show(session, cluster, executor, port, lambda address: console.say(f"dashboard: {address}"))
+        console.say("the trial is over, and its cluster has been removed")
         return 0
 
     return finish(command, work)

@@ -1,4 +1,4 @@
-"""Files for other programs: Docker Compose, Kubernetes, TiDB Operator, tiup, Prometheus, Grafana and Harbor."""
+"""`drillyard render`: generate files for Compose, Kubernetes, TiDB Operator, tiup, Prometheus, Grafana and Harbor."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from drillyard.model.topology import Topology
 
 
-@click.group(no_args_is_help=True, help="Print files for other programs.")
+@click.group(no_args_is_help=True, help="Generate files for Compose, Kubernetes, Prometheus and more.")
 def render() -> None:
     pass
 
@@ -32,7 +32,7 @@ def render() -> None:
 @render.command("compose")
 @shape_options
 def render_compose(**shape: Any) -> int:
-    """Print a Compose file for plain `docker compose`."""
+    """Print a standalone Docker Compose file."""
     from drillyard.api.options import ClusterOptions, render_compose
 
     return _print(lambda: render_compose(ClusterOptions(runtime="compose", **shape)))
@@ -57,7 +57,7 @@ def _print(make: Callable[[], str]) -> int:
 @shape_options
 @image_options
 def render_kubernetes(name: str, **wanted: Any) -> int:
-    """Print the objects of `up --runtime kubernetes`."""
+    """Print the manifests for `up --runtime kubernetes`."""
     from drillyard.api.options import ClusterOptions, render_kubernetes
 
     return _print(lambda: render_kubernetes(ClusterOptions(runtime="kubernetes", **wanted), name))
@@ -66,9 +66,9 @@ def render_kubernetes(name: str, **wanted: Any) -> int:
 @render.command("tidb-operator")
 @name_option
 @shape_options
-@option("--version", help="Version of the servers.", metavar="TAG")
+@option("--version", help="PD and TiKV version.", metavar="TAG")
 def render_tidb_operator(name: str, version: str | None, **shape: Any) -> int:
-    """Print a TidbCluster for TiDB Operator 1."""
+    """Print a TidbCluster manifest for TiDB Operator 1.x."""
     from drillyard.runtimes.vendor_tools import tidb_cluster
 
     return _print(lambda: tidb_cluster(name, _topology(shape), version))
@@ -84,7 +84,7 @@ def render_tiup(**shape: Any) -> int:
 
 
 def _topology(shape: dict[str, Any]) -> Topology:
-    """With the servers' own timings, unless others are asked for."""
+    """Build the requested topology. The timing profile defaults to `upstream`."""
     from drillyard.api.options import ClusterOptions
     from drillyard.model.topology import Profile, Topology
 
@@ -99,7 +99,7 @@ interval_option = option(
     default=5,
     show_default=True,
     metavar="DURATION",
-    help="Time between two scrapes, from 1s to 1h.",
+    help="Scrape interval, from 1s to 1h.",
 )
 
 
@@ -109,7 +109,7 @@ interval_option = option(
 @option(
     "--metrics", type=click.IntRange(1, 65535), metavar="PORT", help="Also scrape `drillyard watch --metrics PORT`."
 )
-@option("--rules", metavar="FILE", help="Also write alert rules into FILE, and use them.")
+@option("--rules", metavar="FILE", help="Write alerting rules to FILE and reference it in the configuration.")
 def render_prometheus(name: str, interval: int, metrics: int | None, rules: str | None) -> int:
     """Print a scrape configuration for Prometheus."""
     from pathlib import Path
@@ -131,17 +131,17 @@ def render_prometheus(name: str, interval: int, metrics: int | None, rules: str 
 
 
 @render.command("grafana")
-@option("--output", "-o", default="grafana", show_default=True, metavar="DIR", help="Write the files into this folder.")
+@option("--output", "-o", default="grafana", show_default=True, metavar="DIR", help="Output directory.")
 @option(
     "--prometheus",
     default="http://127.0.0.1:9090",
     show_default=True,
     metavar="URL",
-    help="Where Grafana reaches Prometheus.",
+    help="Prometheus URL, as seen from Grafana.",
 )
 @interval_option
 def render_grafana(output: str, prometheus: str, interval: int) -> int:
-    """Write a Grafana dashboard and the files that load it."""
+    """Write a Grafana dashboard and its provisioning files."""
     from pathlib import Path
 
     from drillyard.cli import exit_codes
@@ -149,7 +149,7 @@ def render_grafana(output: str, prometheus: str, interval: int) -> int:
     from drillyard.monitoring.panels import CLUSTER, WATCHER
     from drillyard.output import console
 
-    receiver(prometheus)  # refuses what is not a URL
+    receiver(prometheus)  # validates the URL
     command, _ = begin("render", False)
     folder = Path(output).absolute()
 
@@ -163,18 +163,26 @@ def render_grafana(output: str, prometheus: str, interval: int) -> int:
 
 @render.command("harbor")
 @click.argument("drills", metavar="[DRILL ...]", nargs=-1)
-@option("--suite", help="The drills of this suite; oncall if none is named.", metavar="SUITE")
-@option("--output", "-o", default="harbor", metavar="DIR", help="Write into this new folder.")
-@option("--seed", help="Each seed is made from this.", metavar="N", type=click.IntRange(0, 10**15), default=1)
-@option("--trials", help="Tasks for each drill.", metavar="N", type=click.IntRange(1, 100), default=1)
-@option("--image", help="Drillyard's image (drillyard:VERSION).", metavar="IMAGE")
-@option("--agent-image", help="The agent's image, with curl (python:3.12).", metavar="IMAGE")
+@option("--suite", help="Export the drills in this suite (default: oncall).", metavar="SUITE")
+@option("--output", "-o", default="harbor", metavar="DIR", help="Output directory. Must not contain an earlier export.")
+@option(
+    "--seed",
+    help="Random seed from which each task's seed is derived.",
+    metavar="N",
+    type=click.IntRange(0, 10**15),
+    default=1,
+)
+@option("--trials", help="Number of tasks per drill.", metavar="N", type=click.IntRange(1, 100), default=1)
+@option("--image", help="Drillyard container image (default: drillyard:VERSION).", metavar="IMAGE")
+@option(
+    "--agent-image", help="Container image for the agent. Must include curl (default: python:3.12).", metavar="IMAGE"
+)
 def render_harbor(
     drills: tuple[str, ...], suite: str | None, output: str, seed: int, trials: int, **images: Any
 ) -> int:
-    """Write drills as tasks for Harbor."""
+    """Export drills as tasks for the Harbor agent harness."""
     if drills and suite:
-        raise click.UsageError("give DRILL ..., or --suite SUITE")
+        raise click.UsageError("specify either drill names or --suite SUITE")
     import os
     import shlex
     from pathlib import Path
@@ -193,7 +201,7 @@ def render_harbor(
         files = tasks.task_files(names, rounds, image, images["agent_image"] or tasks.AGENT_IMAGE)
         for place in (folder / "tasks", folder / "image"):
             if os.path.lexists(place):
-                raise Misuse(f"{place} exists already", "remove it, or give another --output")
+                raise Misuse(f"{place} already exists", "remove it, or choose another --output")
         for path, text in files.items():
             _write(folder / "tasks" / path, text)
             if path.endswith(".sh"):
@@ -219,4 +227,4 @@ def _write(path: Path, text: str | bytes) -> None:
         path.parent.mkdir(parents=True, exist_ok=True)
         path.write_bytes(text.encode() if isinstance(text, str) else text)
     except OSError as error:
-        raise Misuse(f"{path} cannot be written: {error.strerror}", "name another place") from error
+        raise Misuse(f"{path} cannot be written: {error.strerror}", "choose another path") from error

@@ -1,4 +1,4 @@
-"""Commands that need no deployment: `sim`, `conformance`, `version`."""
+"""Commands that need no existing cluster: `sim`, `conformance` and `version`."""
 
 from __future__ import annotations
 
@@ -19,13 +19,28 @@ from drillyard.cli.commands.common import (
 
 @click.command()
 @option("--seed", help="Run one seed and print its history.", metavar="N", type=click.IntRange(min=0))
-@option("--seeds", help="Run all seeds of a range.", metavar="A..B")
-@option("--minutes", help="Run new random seeds for this long.", metavar="MINUTES", type=MINUTES)
-@option("--stores", help="Stores in each cluster (3 to 5, by seed).", metavar="N", type=click.IntRange(3, 5))
-@option("--jobs", help="Processes; 0 means one for each core.", metavar="N", type=click.IntRange(min=0), default=0)
+@option("--seeds", help="Run every seed from A to B, inclusive.", metavar="A..B")
+@option("--minutes", help="Run random seeds for this many minutes.", metavar="MINUTES", type=MINUTES)
+@option(
+    "--stores",
+    help="Number of stores per cluster (default: chosen by the seed).",
+    metavar="N",
+    type=click.IntRange(3, 5),
+)
+@option(
+    "--jobs",
+    help="Number of worker processes; 0 means one per core.",
+    metavar="N",
+    type=click.IntRange(min=0),
+    default=0,
+)
 @json_option
 def sim(as_json: bool, **ordered: Any) -> int:
-    """Simulate clusters under faults and check what clients saw."""
+    """Test the emulator's consistency in deterministic simulations.
+
+    Each seed simulates a cluster under random faults and checks the results that its clients saw. Specify --seed,
+    --seeds or --minutes.
+    """
     from drillyard.cli import exit_codes
     from drillyard.cli.runner import CommandRun, run
     from drillyard.operations import simulate as flow
@@ -51,19 +66,25 @@ def sim(as_json: bool, **ordered: Any) -> int:
 
 @click.command()
 @click.argument("programs", metavar="[PROGRAM]...", nargs=-1)
-@option("--duration", help="How long programs run while members fail.", metavar="DURATION", type=TIMEOUT, default=180.0)
-@option("--report", help="Write the table to this file.", metavar="FILE")
-@option("--complete", help="Fail if anything could not be run.")
-@option("--list", "is_list", help="Print the names of the programs and run nothing.")
+@option(
+    "--duration",
+    help="How long to run the programs while faults are injected.",
+    metavar="DURATION",
+    type=TIMEOUT,
+    default=180.0,
+)
+@option("--report", help="Write the results table to this file.", metavar="FILE")
+@option("--complete", help="Fail if any check had to be skipped.")
+@option("--list", "is_list", help="List the programs without running them.")
 @json_option
 def conformance(
     programs: tuple[str, ...], duration: float, report: str | None, complete: bool, is_list: bool, as_json: bool
 ) -> int:
     """Test official clients and tools against emulated clusters.
 
-    Runs all programs, or only those that are named: official clients, JuiceFS, pd-ctl, and a real PD. The result is one
-    table. It also lists what is not installed here, and how to get it; that is an error only for a program that was
-    named. The clusters are made for the run and removed after it.
+    By default, this tests the official clients, JuiceFS, pd-ctl and a real PD on temporary clusters, and prints a
+    table of results. Programs that are not installed are listed with installation advice. A missing program is an
+    error only if you named it or passed --complete.
     """
     from drillyard.cli import exit_codes
     from drillyard.output import console, json_output
@@ -85,7 +106,7 @@ def conformance(
 @click.command()
 @json_option
 def version(as_json: bool) -> int:
-    """Print the version of drillyard and of Python."""
+    """Print the Drillyard and Python versions."""
     from drillyard import __version__
     from drillyard.cli import exit_codes
     from drillyard.cli.runner import CommandRun
