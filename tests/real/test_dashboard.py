@@ -82,7 +82,7 @@ def test_a_store_dies_and_is_brought_back_through_the_page(live: Live) -> None:
     live.wait("document.querySelector('h1').innerText.startsWith('tikv1 was ended by an outside signal (SIGKILL)')")
     live.wait("document.querySelector('#summary').innerText.includes('Clients could ')")  # not "cannot" any more
     told = live.text("#summary")
-    for words in ("cost", "fix", "drillyard start tikv1", "A region works as long as most"):
+    for words in ("impact", "fix", "drillyard start tikv1", "A region works as long as most"):
         assert words in told
     assert "exited" in live.text("article[aria-label=tikv1]")
     assert "tikv1 was ended by an outside signal" in live.text("#events")
@@ -90,7 +90,7 @@ def test_a_store_dies_and_is_brought_back_through_the_page(live: Live) -> None:
     live.click("Start tikv1…")
     live.wait("document.querySelector('#act-cost').innerText.includes('takes nothing away')")
     assert "exited" in live.yard("status").out, "nothing is done before it is confirmed"
-    live.click("Do it")
+    live.click("Run")
     live.wait("document.querySelector('#act-answer').innerText.startsWith('Done.')")
     live.click("Close")
     live.wait(f"document.querySelector('h1').innerText === '{HEALTHY}'")
@@ -114,14 +114,14 @@ def test_a_thousand_regions_can_be_read(live: Live, width: int) -> None:
     live.open(width)
     rows = [[number, number % 3, [0, 1, 2], [2] if number == 7 else []] for number in range(1000)]
     regions = {"stores": ["tikv0", "tikv1", "tikv2"], "rows": rows, "is_complete": True}
-    live.page.value(f"receive({{regions: {json.dumps(regions)}}})")
+    live.page.value(f"applyUpdate({{regions: {json.dumps(regions)}}})")
     assert live.page.value("document.querySelectorAll('#regions i').length") == 3000
-    assert "tikv1: leads 333 of 1000" in live.text("#regions")
+    assert "tikv1: 1000 regions, 333 leaders" in live.text("#regions")
     assert live.page.value("document.querySelector('#regions').offsetHeight") < 900
     assert live.page.value("document.documentElement.scrollWidth") <= width
     for _ in range(7):
         live.press("ArrowRight", "#regions")
-    assert live.text("#region") == "Region 7: led by tikv1; copies on tikv0, tikv1, tikv2 (behind or missing)"
+    assert live.text("#region") == "Region 7: leader tikv1; replicas on tikv0, tikv1, tikv2 (lagging or down)"
 
 
 def test_a_trial_shows_its_ticket_and_a_form_for_a_person(live: Live) -> None:
@@ -130,15 +130,27 @@ def test_a_trial_shows_its_ticket_and_a_form_for_a_person(live: Live) -> None:
     now = time.time()
     trial = TrialNotice("the rules", (Ticket(now, HOSTILE),), now - 65, now + 600, {"tikv1": "killed"})
     for may_answer in (False, True):
-        live.page.value(f"receive({json.dumps({'trial': asdict(trial) | {'may_answer': may_answer}})})")
+        live.page.value(f"applyUpdate({json.dumps({'trial': asdict(trial) | {'may_answer': may_answer}})})")
         assert bool(live.page.value("$('answer').offsetHeight")) == may_answer
-    for words in (HOSTILE, "since the ticket, at least", "killed in tikv1"):
+    for words in (HOSTILE, "since the first alert, at least", "killed in tikv1"):
         assert words in live.text("#trial")
     live.page.value("$('cause').value = 'paused'; $('answer').dispatchEvent(new Event('change'))")
     assert live.text("#meaning") == CAUSES["paused"]
     assert live.page.value("document.documentElement.scrollWidth") <= 360
-    live.click("Name this cause")
+    live.click("Submit diagnosis")
     live.wait("$('refusal').innerText.includes('no drill with a human operator')")
+
+
+def test_labels_are_spelled_properly(live: Live) -> None:
+    live.open()
+    labels = live.page.value("['pd-members', 'run-gc', 'older_s', 'timeout_s', 'etcd-status'].map(formatLabel)")
+    assert labels == ["PD members", "Run GC", "Older than (seconds)", "Timeout (seconds)", "etcd status"]
+
+
+def test_the_headline_renders_backticks_as_code(live: Live) -> None:
+    live.open()
+    update = "applyUpdate({head: {tone: 'bad', title: 'stopped by `kill`'}})"
+    assert live.page.value(f"{update}; $('title').innerHTML") == "stopped by <code>kill</code>"
 
 
 def test_text_of_others_stays_text(live: Live) -> None:
@@ -163,7 +175,7 @@ def test_it_works_with_the_keyboard(live: Live) -> None:
     live.press("0", "#plots")
     assert live.page.value("[view.span, view.end]") == [300, None]
     live.page.value("document.querySelector('[data-key=\"act tikv0\"]').focus()")
-    live.page.value("receive({members: state.members.map(m => ({...m, leads: 99}))})")
+    live.page.value("applyUpdate({members: state.members.map(m => ({...m, leads: 99}))})")
     assert live.page.value("document.activeElement.dataset.key") == "act tikv0", "news leave the focus where it was"
     live.click("Change…")
     assert live.page.value("document.querySelector('#act').open")

@@ -75,7 +75,7 @@ def test_the_headline_says_what_is_wrong_without_a_click(chromium: Browser, bund
     for words in ("tikv1 was ended by an outside signal (SIGKILL)", "cause", "next", "drillyard"):
         assert words in said
     assert chromium.value("document.querySelector('header.head').getBoundingClientRect().top") < 200
-    assert chromium.value("document.title").startswith("default: evidence of ")
+    assert chromium.value("document.title").startswith("default: evidence saved at ")
 
 
 def test_every_member_is_a_link_away_and_back(chromium: Browser, bundle: Path) -> None:

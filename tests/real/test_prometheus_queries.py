@@ -79,7 +79,7 @@ def test_rules_and_panels_mean_the_same(release: str, tmp_path: Path) -> None:
     series |= {f'tikv_raftstore_slow_score{{member="tikv0"{kind}}}': score for kind, score in scores.items()}
     panels = {
         PANELS["Stores by state"]: {'{state="up", type="store_up_count"}': 3},
-        PANELS["Regions in trouble"]: {"{}": 5},
+        PANELS["Unhealthy regions"]: {"{}": 5},
         f"round({PANELS['Requests']})": {'{request="kv_get"}': 2, '{request="kv_batch_get"}': 1},
         PANELS["Slow score"]: {'{member="tikv0", tidb_cluster="c"}': 7},
     }

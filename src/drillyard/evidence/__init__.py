@@ -1,1 +1,1 @@
-"""The evidence of a deployment: what is saved before anything is removed, and the pages to read it."""
+"""Evidence bundles: a cluster's logs, state and HTML report, saved for debugging before the cluster is removed."""

@@ -1,10 +1,12 @@
-"""The files of an evidence bundle: a directory and a `.tar.gz` of it, bounded and without secrets.
+"""Writes an evidence bundle to disk, as a directory and a `.tar.gz` archive that only the owner can read.
 
-Rules: it grows under a name that ends in `.partial` and gets its own when it is whole, so whoever sees the directory
-sees all of it; what was cut short stays as it is, for it is evidence too. Every text is redacted on its way in. Each
-file and all of them together have a limit; of what is too long the end is kept (and of a log its beginning), with a
-line that says what was left out. For the owner only. Nothing is ever rewritten or deleted, except the bundle's own
-`.partial` archive. Raises OSError.
+The directory has a `.partial` suffix until it is complete, so a bundle with its final name is never half written. An
+interrupted bundle is left in place, because it is still useful evidence. Nothing is overwritten or deleted, except
+the bundle's own `.partial` archive.
+
+Secrets are redacted from all text. There is a size limit for each file and for the whole bundle. An oversized file
+keeps its beginning and its end, with a line in between that gives the number of omitted bytes. Write errors raise
+OSError.
 """
 
 from __future__ import annotations
@@ -19,9 +21,10 @@ from drillyard.evidence.exhibits import Kept
 from drillyard.html.redaction import redact
 from drillyard.runtimes import logs
 
-FILE_BYTES = 1 << 20  # a record or an answer that is longer is of no cluster that runs on one machine
-LOG_BYTES = logs.HEAD_BYTES + logs.TAIL_BYTES + (1 << 10)  # what a runtime hands over of one
-BUNDLE_BYTES = 48 << 20  # with its pages it stays below 64 MiB, and packed below what a ticket or a mail takes
+FILE_BYTES = 1 << 20  # enough for any record or response from a single-machine cluster
+LOG_BYTES = logs.HEAD_BYTES + logs.TAIL_BYTES + (1 << 10)  # the most that a runtime returns per log
+# Keeps the bundle under 64 MiB including the report, and the archive small enough to attach to a ticket or email.
+BUNDLE_BYTES = 48 << 20
 PARTIAL = ".partial"
 ARCHIVE = ".tar.gz"
 _MOST_OF_ONE_SECOND = 1000
@@ -37,7 +40,7 @@ class Bundle:
         self.kept: list[Kept] = []
 
     def write(self, path: str, content: str | bytes, limit: int = FILE_BYTES) -> str:
-        """Write a text without its secrets and within its limit; what was written."""
+        """Write a file, redacting secrets and truncating it to `limit` bytes. Return the text that was written."""
         raw = content if isinstance(content, bytes) else content.encode("utf-8", "surrogateescape")
         found = redact(raw.decode("utf-8", "surrogateescape"))
         clean = found.text.encode("utf-8", "surrogateescape")
@@ -50,7 +53,10 @@ class Bundle:
         return short.decode("utf-8", "replace")
 
     def write_all(self, files: Mapping[str, bytes]) -> dict[str, str]:
-        """Write many. Logs come last and share what room there is, so that none takes that of another."""
+        """Write several files and return the written text for each path.
+
+        Logs are written last and share the remaining space, so a large log cannot crowd out the others.
+        """
         is_log = {path: path.startswith("logs/") for path in files}
         written = {}
         for at, path in enumerate(sorted(files, key=lambda path: (is_log[path], path))):
@@ -59,11 +65,11 @@ class Bundle:
         return written
 
     def write_page(self, path: str, text: str) -> None:
-        """A page, which is redacted and bounded as it is drawn."""
+        """Write an HTML report file unchanged. Rendering has already redacted it and limited its size."""
         self._put(path, text.encode("utf-8", "replace"), cut=0)
 
     def finish(self) -> Path:
-        """Pack it and give it its name; its directory."""
+        """Create the archive, rename the directory to its final name and return that path."""
         archive = self._path.with_name(self._path.name + ARCHIVE)
         draft = archive.with_name(archive.name + PARTIAL)
         try:
@@ -80,20 +86,21 @@ class Bundle:
 
     def _put(self, path: str, data: bytes, cut: int) -> None:
         for parent in reversed(Path(path).parents):
-            (self._draft / parent).mkdir(mode=0o700, exist_ok=True)  # one by one: only the last would get the mode
+            # Create each level separately, because `parents=True` applies the mode only to the last directory.
+            (self._draft / parent).mkdir(mode=0o700, exist_ok=True)
         _write(self._draft / path, data)
         self.kept.append(Kept(path, len(data), cut))
 
 
 def _nobodys(entry: tarfile.TarInfo) -> tarfile.TarInfo:
-    """Owners are private, and their ids mean nothing on another machine."""
+    """Remove the owner from an archive entry. User names are private, and IDs are meaningless on other machines."""
     entry.uid = entry.gid = 0
     entry.uname = entry.gname = ""
     return entry
 
 
 def newest(parent: Path) -> Path | None:
-    """The bundle that was finished last."""
+    """Return the most recently completed bundle in `parent`, or None."""
     return max(_whole(parent), key=lambda path: path.stat().st_mtime, default=None)
 
 
@@ -103,7 +110,7 @@ def _whole(parent: Path) -> Iterator[Path]:
 
 
 def _reserve(parent: Path, reason: str, now: float) -> tuple[Path, Path]:
-    """A name that no bundle has, and the new directory in which it grows."""
+    """Reserve an unused bundle name. Return the final path and the newly created `.partial` directory."""
     parent.mkdir(mode=0o700, parents=True, exist_ok=True)
     stem = f"{time.strftime('%Y%m%dT%H%M%SZ', time.gmtime(now))}-{reason}"
     for number in range(1, _MOST_OF_ONE_SECOND):
@@ -113,10 +120,10 @@ def _reserve(parent: Path, reason: str, now: float) -> tuple[Path, Path]:
             draft.mkdir(mode=0o700)
         except FileExistsError:
             continue
-        if not path.exists():  # asked with the draft in hand: nobody else can take the name now
+        if not path.exists():  # no race: the `.partial` directory reserves the name
             return path, draft
         draft.rmdir()
-    raise FileExistsError(f"{parent} holds a thousand bundles of one second")
+    raise FileExistsError(f"{parent} contains too many bundles with the same timestamp")
 
 
 def _write(path: Path, data: bytes) -> None:

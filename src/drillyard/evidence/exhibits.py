@@ -1,7 +1,7 @@
-"""The contents of an evidence bundle: the records that its pages are drawn from.
+"""Immutable records that describe an evidence bundle. The HTML report is rendered from them.
 
-Rules: frozen records of what was seen, asked and read. Texts of others (logs, bodies, facts of Docker) are redacted and
-bounded already when they are here; what our own records hold is redacted where it is written or drawn.
+External text (logs, response bodies, Docker output) is already redacted and truncated when it is stored here.
+Drillyard's own records are redacted when they are written or rendered.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from drillyard.model.observation import Reading
 
 @dataclass(frozen=True, slots=True)
 class Subject:
-    """The subject of a bundle, and why it is made. `trouble` is shown where there is no report that has it."""
+    """The cluster that a bundle describes and the reason for saving it. `trouble` is used only if `report` is None."""
 
     reason: str
     deployment: Deployment
@@ -33,7 +33,7 @@ class Subject:
 
 @dataclass(frozen=True, slots=True)
 class PdAnswer:
-    """The answer of one PD to one question: a status and a body, or why there is none."""
+    """A PD member's response to one HTTP request: the status and body, or the reason the request failed."""
 
     path: str
     status: int = 0
@@ -43,7 +43,7 @@ class PdAnswer:
 
 @dataclass(frozen=True, slots=True)
 class Disk:
-    """The file system that a directory is in. Bytes."""
+    """Total and free space, in bytes, of the file system that contains `directory`."""
 
     directory: str
     total: int
@@ -52,17 +52,20 @@ class Disk:
 
 @dataclass(frozen=True, slots=True)
 class Host:
-    """The machine when the bundle was made. Bytes and seconds; what it does not report is 0 or empty."""
+    """Information about the host when the bundle was saved.
+
+    Sizes are in bytes, and unavailable values are 0 or empty.
+    """
 
     kernel: str = ""
     system: str = ""
     cpus: int = 0
-    usable_cpus: int = 0  # by this process; a container or a cpuset may have fewer
+    usable_cpus: int = 0  # CPUs available to this process; a container or cpuset may restrict them
     load: tuple[float, ...] = ()
     memory: int = 0
     memory_available: int = 0
     swap_used: int = 0
-    open_files: str = ""  # soft and hard limit of this command
+    open_files: str = ""  # this process's soft and hard limits
     uptime_s: float = 0.0
     timezone: str = ""
     disks: tuple[Disk, ...] = ()
@@ -70,7 +73,7 @@ class Host:
 
 @dataclass(frozen=True, slots=True)
 class Kept:
-    """One file of the bundle; `cut` is how many bytes were left out of it."""
+    """A file in the bundle. `cut` is the number of bytes removed by truncation."""
 
     path: str
     size: int
@@ -79,13 +82,13 @@ class Kept:
 
 @dataclass(frozen=True, slots=True)
 class Exhibits:
-    """Everything that the pages show."""
+    """All the data that the HTML report displays."""
 
     subject: Subject
     at: float
-    texts: Mapping[str, str]  # what the runtime kept: path in the bundle -> text
+    texts: Mapping[str, str]  # the runtime's diagnostic files: path in the bundle -> text
     pd: Mapping[str, tuple[PdAnswer, ...]] = field(default_factory=dict)
-    causes: Mapping[str, Cause] = field(default_factory=dict)  # member -> why it ended, where that is known
+    causes: Mapping[str, Cause] = field(default_factory=dict)  # member name -> cause of its exit, if known
     versions: Mapping[str, str] = field(default_factory=dict)  # drillyard, Python, Docker: name -> version
     host: Host = Host()
     kept: tuple[Kept, ...] = ()
@@ -96,7 +99,7 @@ class Exhibits:
         return self.subject.deployment
 
     def logs_of(self, member: str) -> dict[str, str]:
-        """The member's logs: path in the bundle -> text."""
+        """Return the text of a member's logs, keyed by their paths in the bundle."""
         names = (f"logs/{member}.log", f"logs/{member}.out")
         return {name: self.texts[name] for name in names if name in self.texts}
 

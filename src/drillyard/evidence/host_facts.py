@@ -1,7 +1,7 @@
-"""The machine that the members share, as far as it explains what they do: processors, memory, disks, limits, clock.
+"""Collects host information that helps to explain member behaviour: CPUs, memory, disks, limits and time zone.
 
-Rules: facts as the system reports them, asked once; a fact that cannot be had is left empty and stops nothing. Nothing
-here names users, hosts or networks.
+Each value is read once from the operating system and left empty if it is unavailable. User names, host names and
+network details are not collected.
 """
 
 from __future__ import annotations
@@ -22,8 +22,8 @@ T = TypeVar("T")
 
 
 def read(directories: Iterable[Path]) -> Host:
-    """The facts, with the file systems of these directories."""
-    import psutil  # costs a hundredth of a second that no other command pays
+    """Return the host information, including disk usage for the file systems that contain `directories`."""
+    import psutil  # imported lazily to save other commands about 10 ms
 
     memory, swap, booted_at = _had(psutil.virtual_memory), _had(psutil.swap_memory), _had(psutil.boot_time)
     return Host(
@@ -43,7 +43,7 @@ def read(directories: Iterable[Path]) -> Host:
 
 
 def _had(ask: Callable[[], T]) -> T | None:
-    """The answer of the system; None where it hides it, as some containers do."""
+    """Call `ask` and return its result, or None if the system hides the information, as some containers do."""
     try:
         return ask()
     except (OSError, RuntimeError):
@@ -62,7 +62,7 @@ def _limit(value: int) -> str:
 
 
 def _disks(directories: Iterable[Path]) -> tuple[Disk, ...]:
-    """One for each file system; of its directories the first is named."""
+    """Return the usage of each distinct file system, labelled with the first directory found on it."""
     found: dict[int, Disk] = {}
     for directory in directories:
         with contextlib.suppress(OSError):

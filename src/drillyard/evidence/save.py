@@ -1,10 +1,11 @@
-"""The evidence bundle: everything that shows what happened, written before anything is removed.
+"""Collects a cluster's evidence and saves it as a bundle.
 
-Rules: one new bundle each time, below the deployment's own `evidence` directory, which a removal of data leaves alone.
-Our own records are written first, then what the runtime keeps, then what PD says, then the pages: what cannot be had (a
-PD that does not answer, a daemon that refuses) is noted in its place and never stops the rest.
+Each call creates a new bundle in the cluster's `evidence` directory, which is preserved when the cluster's data is
+deleted. Drillyard's own records are written first, followed by the runtime's diagnostics, PD's responses and the HTML
+report. If a source is unavailable (for example, PD or the Docker daemon does not respond), the error is recorded and
+the bundle is still completed.
 
-Not here: when to make one (the other flows), its files and limits (bundle), secrets (redaction), its pages (pages).
+`drillyard.operations` decides when to save a bundle. `drillyard.evidence.bundle` handles files and size limits.
 """
 
 from __future__ import annotations
@@ -41,7 +42,7 @@ from drillyard.runtimes.trials import is_in_trial
 if TYPE_CHECKING:
     from drillyard.evidence.bundle import Bundle
 
-FORMAT = 1  # of bundle.json
+FORMAT = 1  # format version of bundle.json
 VIEW_BYTES = 256 << 10
 VIEW_PATIENCE_S = 1.0
 PD_VIEWS = (
@@ -61,7 +62,7 @@ PD_VIEWS = (
 
 async def save(runtime: Runtime, subject: Subject, now: float) -> Path:
     """Write the bundle and return its directory. Raises EvidenceLost."""
-    # What writes and draws is imported late, here and below: a cluster that comes up well does not wait for it.
+    # This module imports the writer and the renderer lazily, so that they do not slow down a successful start.
     from drillyard.evidence.bundle import Bundle
 
     try:
@@ -84,7 +85,10 @@ async def save(runtime: Runtime, subject: Subject, now: float) -> Path:
 
 
 async def save_if_possible(runtime: Runtime, subject: Subject, now: float) -> SavedEvidence:
-    """Where the bundle is, or why there is none: the failure is reported in both cases."""
+    """Try to save a bundle, and return its path or the reason it could not be saved.
+
+    A write error is returned instead of raised, so the caller can still report the cluster's original failure.
+    """
     try:
         return SavedEvidence(str(await save(runtime, subject, now)))
     except EvidenceLost as lost:
@@ -92,23 +96,27 @@ async def save_if_possible(runtime: Runtime, subject: Subject, now: float) -> Sa
 
 
 async def save_unseen_end(runtime: Runtime, deployment: Deployment, now: float) -> str:
-    """Save a bundle when a member ended unexpectedly and none records it: its directory, or empty.
+    """Save a bundle if a member's unexpected exit has not been recorded yet. Return its directory, or "" otherwise.
 
-    Called before anything is removed or started anew, it makes good for a command that was killed before it could.
+    Call this before removing or restarting members. It covers the case where an earlier command was killed before it
+    could save the evidence.
     """
     unasked = [(m.name, m.exit) for m in deployment.members if m.exit is not None and not m.exit.asked]
     reported = _reported_ends(deployment.evidence_dir) if unasked else set()
     unseen = [(name, end) for name, end in unasked if (name, end.at) not in reported]
     if not unseen:
         return ""
-    words = "; ".join(f"{name} ended: {end}" for name, end in unseen)
+    words = "; ".join(f"{name} exited: {end}" for name, end in unseen)
     trouble = Problem(ReportOutcome.MEMBER_EXITED, f"{deployment.name}: {words}", culprit=unseen[0][0])
     return str(await save(runtime, Subject("unasked-end", deployment, trouble=trouble), now))
 
 
 def _reported_ends(directory: Path) -> set[tuple[str, float]]:
-    """The ends that the newest bundle records: an end stays on record until the next one of its member. Nothing is
-    concluded from the time of a file: a member may end while a bundle is being written."""
+    """Return (member name, exit time) for each exit recorded in the newest bundle.
+
+    The newest bundle is enough, because a member's exit stays on record until that member exits again. File
+    timestamps would be unreliable, because a member can exit while a bundle is being written.
+    """
     from drillyard.evidence.bundle import newest
 
     try:
@@ -132,7 +140,7 @@ def _write_records(bundle: Bundle, subject: Subject) -> None:
 
 
 def _finish(bundle: Bundle, exhibits: Exhibits) -> Path:
-    """PD's words, the facts of the machine, the pages, and the summary for programs."""
+    """Write PD's responses, the bundle.json summary and the HTML report, then finalise the bundle."""
     from drillyard.evidence import host_facts
     from drillyard.evidence.report.index import pages_of
 
@@ -165,12 +173,15 @@ def _finish(bundle: Bundle, exhibits: Exhibits) -> Path:
     return bundle.finish()
 
 
-# --- what is known ---------------------------------------------------------------------------------------------------
+# ---- data collection ----
 
 
 async def _causes(runtime: Runtime, deployment: Deployment) -> dict[str, Cause]:
-    """Why the members that are down ended unexpectedly, where that is known. The log of one that runs again has other
-    lines. During a trial there are none."""
+    """Return the known cause of each unexpected exit, keyed by member name.
+
+    Restarted members are skipped, because their log tails no longer describe the exit. During a trial the result is
+    empty, so that the bundle does not reveal the solution.
+    """
     found = {}
     for member in () if is_in_trial(deployment.directory) else deployment.members:
         end = member.exit
@@ -185,7 +196,7 @@ async def _causes(runtime: Runtime, deployment: Deployment) -> dict[str, Cause]:
 
 
 async def _pd_views(deployment: Deployment, reach: Reach) -> dict[str, tuple[PdAnswer, ...]]:
-    """The answers of every PD, each for itself, status and body as they came."""
+    """Query each PD member directly and return the raw responses, keyed by member name."""
     from drillyard.clients.http import HttpClient
 
     async def ask(member: DeployedMember) -> tuple[PdAnswer, ...]:
@@ -207,13 +218,11 @@ async def _view(client: Any, path: str) -> PdAnswer:
     except CallFailed as failed:
         return PdAnswer(path, failure=failed.text)
     body = answer.body.decode("utf-8", "replace")
-    return PdAnswer(
-        path, answer.status, f"{body}\n[drillyard: more bytes are left out here]" if answer.is_cut else body
-    )
+    return PdAnswer(path, answer.status, f"{body}\n[drillyard: response truncated]" if answer.is_cut else body)
 
 
 def _versions(texts: Mapping[str, str]) -> dict[str, str]:
-    """The program that made the bundle. The members report their own versions."""
+    """Return the Drillyard, Python and Docker versions. Member versions are reported separately."""
     versions = {"drillyard": __version__, "Python": platform.python_version()}
     with contextlib.suppress(ValueError, KeyError, TypeError):
         docker = json.loads(texts["docker/version.json"])
@@ -224,7 +233,7 @@ def _versions(texts: Mapping[str, str]) -> dict[str, str]:
 
 
 def _directories(exhibits: Exhibits) -> Iterator[Path]:
-    """Where the members' data is, as far as it is on this machine, and where we write."""
+    """Yield the members' data directories and container mounts, followed by the cluster's own directory."""
     for member in exhibits.deployment.members:
         if member.files is not None:
             yield member.files.data_dir
@@ -234,11 +243,11 @@ def _directories(exhibits: Exhibits) -> Iterator[Path]:
     yield exhibits.deployment.directory
 
 
-# --- as text ---------------------------------------------------------------------------------------------------------
+# ---- serialisation ----
 
 
 def _answer_text(answer: PdAnswer) -> str:
-    reported = f"no answer: {answer.failure}" if answer.failure else f"HTTP {answer.status}\n{answer.body}"
+    reported = f"no response: {answer.failure}" if answer.failure else f"HTTP {answer.status}\n{answer.body}"
     return f"GET {answer.path}\n{reported}\n\n"
 
 

@@ -1,7 +1,8 @@
-"""The suites as tasks of Inspect: `inspect eval drillyard/oncall`. Needs the extra `inspect`.
+"""Exposes the drill suites as Inspect tasks, as in `inspect eval drillyard/oncall`. Requires the `inspect` extra.
 
-Rules: a sample is a virtual trial in a process of its own. The set-up starts it and gives the model its tools, so any
-solver can be used; an agent takes `tools()`. The scorer lets it end, and takes our grade; a void trial has no score.
+Each sample is a virtual-time trial in its own subprocess. The task's setup step starts the trial and gives the model
+its tools, so any solver can be used. An Inspect agent needs `tools()` passed explicitly. The scorer waits for the
+trial to finish and reports Drillyard's grade. A void trial is left unscored.
 """
 
 from __future__ import annotations
@@ -39,11 +40,11 @@ from drillyard.operators.tools import CLOSINGS, Tool, action_tools, trial_tools
 from drillyard.runtimes.registry import VIRTUAL
 
 MOST_MESSAGES = 400
-MOST_IDLE = 3  # replies in a row without a call
+MOST_IDLE = 3  # stop after this many consecutive replies without a tool call
 ANSWER_S = 1200.0
-SAMPLE = "drillyard:sample"  # the key of its uuid in the store of a sample
+SAMPLE = "drillyard:sample"  # key under which Inspect's store holds the sample's UUID
 OVER = "the trial is over"
-GO_ON = "Go on with the tools, or give your closing answer."
+GO_ON = "Continue using the tools, or submit your resolution."
 
 
 class _Trial:
@@ -54,7 +55,10 @@ class _Trial:
         self.is_over = False
 
     async def call(self, name: str, arguments: dict[str, Any]) -> str:
-        """Raises ToolError."""
+        """Call a session tool and return its result as text.
+
+        Raises ToolError if the call fails or the trial is over.
+        """
         if self.is_over or self.address is None:
             raise ToolError(OVER)
         url = urlsplit(self.address)
@@ -75,11 +79,14 @@ class _Trial:
         return text
 
 
-_trials: dict[str, _Trial] = {}  # by the uuid of their sample
+_trials: dict[str, _Trial] = {}  # keyed by sample UUID
 
 
 def tools() -> list[Any]:
-    """They reach the trial of the sample that calls them. For an agent: `react(tools=tools(), submit=False)`."""
+    """Return the Inspect tools that operate on the current sample's trial.
+
+    To use them with an agent, write `react(tools=tools(), submit=False)`.
+    """
     return [_tool_of(one) for one in (*action_tools(), *trial_tools(CAUSES))]
 
 
@@ -92,19 +99,19 @@ def _tool_of(tool: Tool) -> Any:
 
 @task(name="basics")
 def basics(drills: str | Sequence[str] = (), seed: int = 1, trials: int = 1) -> Task:
-    """Eight drills with one obvious fault each."""
+    """The `basics` suite: eight drills, each with one obvious fault."""
     return _task("basics", drills, seed, trials)
 
 
 @task(name="oncall")
 def oncall(drills: str | Sequence[str] = (), seed: int = 1, trials: int = 1) -> Task:
-    """Fifty drills from TiKV's history."""
+    """The `oncall` suite: fifty drills based on past TiKV incidents and bugs."""
     return _task("oncall", drills, seed, trials)
 
 
 @task(name="oncall-hard")
 def oncall_hard(drills: str | Sequence[str] = (), seed: int = 1, trials: int = 10) -> Task:
-    """Two drills in each trial."""
+    """The `oncall-hard` suite, in which each trial combines two drills."""
     return _task("oncall-hard", drills, seed, trials)
 
 
@@ -113,7 +120,7 @@ def _task(suite: str, drills: str | Sequence[str], seed: int, trials: int) -> Ta
     if unknown := [name for name in names if name not in catalogue.names(suite)]:
         raise Misuse(f"there is no drill {unknown[0]!r} in {suite}", f"see `drillyard drill list --suite {suite}`")
     if not isinstance(seed, int) or not isinstance(trials, int) or seed < 0 or trials < 1:
-        raise Misuse("seed and trials must be whole numbers", "give a seed from 0 on, and trials from 1 on")
+        raise Misuse("seed and trials must be whole numbers", "use a seed of at least 0 and at least 1 trial")
     samples = [
         Sample("You are on call.", id=f"{name}-{round_}", metadata={"drill": name, "round": round_})
         for round_ in range(seed, seed + trials)
@@ -132,7 +139,7 @@ def _task(suite: str, drills: str | Sequence[str], seed: int, trials: int) -> Ta
 
 @solver
 def start_trial() -> Solver:
-    """Starts the sample's trial, and gives the model its task and its tools."""
+    """Return a solver that starts the sample's trial and gives the model its instructions and tools."""
 
     async def solve(state: TaskState, generate: Generate) -> TaskState:
         name = state.metadata["drill"]
@@ -159,7 +166,7 @@ def start_trial() -> Solver:
 
 @solver
 def on_call() -> Solver:
-    """Calls the model until its closing answer, or until it no longer calls tools."""
+    """Return a solver that calls the model until it submits a resolution or stops calling tools."""
 
     async def solve(state: TaskState, generate: Generate) -> TaskState:
         idle = 0
@@ -175,11 +182,14 @@ def on_call() -> Solver:
 
 @scorer(metrics=[accuracy(), stderr(cluster="drill")])
 def grade() -> Scorer:
-    """Drillyard's grade of the trial."""
+    """Return a scorer that finishes the trial and reports Drillyard's grade."""
 
     async def score(state: TaskState, target: Target) -> Score:
         if state.uuid not in _trials:
-            raise Misuse("a trial is scored only when it ends", "grade its tape with `drillyard drill grade`")
+            raise Misuse(
+                "a trial can be scored only during the evaluation that runs it",
+                "grade its tape with `drillyard drill grade`",
+            )
         trial = _trials[state.uuid].process
         trial.leave()
         files = await trial.files()

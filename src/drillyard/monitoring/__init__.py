@@ -1,1 +1,1 @@
-"""Configuration of other programs that monitor a cluster: Prometheus and Grafana."""
+"""Generates Prometheus and Grafana configuration for monitoring a cluster. This package does no I/O."""

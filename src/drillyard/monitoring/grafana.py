@@ -1,7 +1,7 @@
-"""Files for Grafana's provisioning: a data source, a folder of dashboards, and the dashboard of a cluster. Pure.
+"""Generates Grafana provisioning files: a data source, a dashboard provider and the cluster dashboard.
 
-Rules: the files go into Grafana's provisioning folder, which the variable GF_PATHS_PROVISIONING names to Grafana too.
-The dashboard works with any data source of the type Prometheus, and can be imported by hand.
+The files belong in Grafana's provisioning directory, and GF_PATHS_PROVISIONING must point to that directory. The
+dashboard works with any Prometheus data source and can also be imported manually.
 """
 
 from __future__ import annotations
@@ -15,13 +15,16 @@ from drillyard.monitoring.panels import ANNOTATIONS, Annotation, Panel
 
 Json = dict[str, Any]
 
-COLUMNS, WIDTH, HEIGHT = 24, 8, 8  # of Grafana's grid, and of a panel
+COLUMNS, WIDTH, HEIGHT = 24, 8, 8  # columns in Grafana's grid, and the size of a panel in grid units
 DATA_SOURCE: Mapping[str, str] = {"type": "prometheus", "uid": "${datasource}"}
 CLUSTERS = "label_values(up, tidb_cluster)"
 
 
 def files(prometheus: str, interval_s: int, panels: Sequence[Panel]) -> dict[str, str]:
-    """By path in the provisioning folder. `prometheus` is the URL at which Grafana reaches it."""
+    """Return the contents of the provisioning files, keyed by relative path.
+
+    `prometheus` is the URL that Grafana uses to reach Prometheus.
+    """
     source = {
         "name": "Prometheus",
         "uid": "drillyard-prometheus",
@@ -51,7 +54,7 @@ def dashboard(panels: Sequence[Panel]) -> Json:
         "schemaVersion": 39,
         "refresh": "5s",
         "time": {"from": "now-15m", "to": "now"},
-        "graphTooltip": 1,  # one cross for all panels
+        "graphTooltip": 1,  # share the crosshair between panels
         "templating": {"list": [_data_sources(), _clusters()]},
         "annotations": {"list": [_annotation(each) for each in ANNOTATIONS]},
         "panels": [_panel(number, panel) for number, panel in enumerate(panels)],
@@ -69,9 +72,9 @@ def _clusters() -> Json:
         "type": "query",
         "datasource": DATA_SOURCE,
         "query": {"query": CLUSTERS, "refId": "cluster"},
-        "refresh": 2,  # whenever the time changes
+        "refresh": 2,  # refresh when the time range changes
         "includeAll": True,
-        "allValue": ".*",  # also members whose scrape gives no such label
+        "allValue": ".*",  # also matches targets without a tidb_cluster label
         "current": {"text": "All", "value": "$__all"},
     }
 
@@ -83,7 +86,7 @@ def _annotation(annotation: Annotation) -> Json:
         "enable": True,
         "iconColor": annotation.color,
         "expr": annotation.query,
-        "step": "5s",  # otherwise a minute, which hides short ones
+        "step": "5s",  # the default of one minute hides short events
         "titleFormat": annotation.title,
     }
 
@@ -116,12 +119,12 @@ def _states(panel: Panel) -> Json:
     names = {str(value): {"text": name, "color": color} for value, (name, color) in panel.states.items()}
     return {
         "type": "state-timeline",
-        # With the default, a continuous scale of colors, Grafana draws no legend.
+        # Use fixed colours, because Grafana draws no legend for the default continuous colour scale.
         "fieldConfig": {"defaults": {"color": {"mode": "fixed"}, "mappings": [{"type": "value", "options": names}]}},
         "options": {"showValue": "auto", "legend": {"showLegend": True, "displayMode": "list", "placement": "bottom"}},
     }
 
 
 def _text(document: Json) -> str:
-    """JSON, which is YAML too."""
+    """Serialise a document as JSON, which is also valid YAML."""
     return json.dumps(document, indent=2) + "\n"

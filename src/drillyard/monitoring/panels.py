@@ -1,7 +1,7 @@
-"""The panels of the Grafana dashboard, and its annotations: what they ask and how they show it. Pure.
+"""Defines the Grafana dashboard's panels and annotations, including their PromQL queries.
 
-Rules: a query uses metrics that real and emulated members both export, or those of `drillyard watch --metrics`. Each
-one keeps to the clusters that are chosen on the dashboard.
+Queries use only metrics exported by both real and emulated members, or by `drillyard watch --metrics`. Every query is
+filtered to the clusters selected on the dashboard.
 """
 
 from __future__ import annotations
@@ -12,25 +12,25 @@ from dataclasses import dataclass, field
 from drillyard.monitoring.queries import without_leader
 
 CHOSEN = 'tidb_cluster=~"$cluster", '
-OF_CLIENTS = f'{{{CHOSEN}type!="check_leader"}}'  # real stores send that one to each other
+OF_CLIENTS = f'{{{CHOSEN}type!="check_leader"}}'  # check_leader is internal traffic between real stores
 GREEN, ORANGE, RED, BLUE, GREY = "green", "orange", "red", "blue", "#808080"
-State = tuple[str, str]  # its name and its color
+State = tuple[str, str]  # (label, colour)
 
 
 @dataclass(frozen=True, slots=True)
 class Panel:
-    """Lines over time; with `states`, a bar for each series, which has the name and the color of its value."""
+    """A time series panel, or a state timeline if `states` maps values to labels and colours."""
 
     title: str
     about: str
-    queries: Mapping[str, str]  # by the name of their series; {{label}} stands for a label's value
-    unit: str = "short"  # a name of Grafana's
+    queries: Mapping[str, str]  # legend -> query; {{label}} in a legend expands to the label's value
+    unit: str = "short"  # a Grafana unit ID
     states: Mapping[int, State] = field(default_factory=dict)
 
 
 @dataclass(frozen=True, slots=True)
 class Annotation:
-    """Marks the time in which the query has a result."""
+    """A Grafana annotation that marks the periods in which `query` returns a result."""
 
     name: str
     query: str
@@ -41,19 +41,19 @@ class Annotation:
 CLUSTER = (
     Panel(
         "Members",
-        "Whether each member answers Prometheus.",
+        "Whether Prometheus can scrape each member.",
         {"{{member}}": 'up{tidb_cluster=~"$cluster", job=~"pd|tikv"}'},
         states={0: ("down", RED), 1: ("up", GREEN)},
     ),
     Panel(
         "PD leader",
-        "The member of PD that leads the others.",
+        "Which PD member is the leader.",
         {"{{member}}": 'etcd_server_is_leader{tidb_cluster=~"$cluster"}'},
         states={0: ("follower", GREY), 1: ("leader", BLUE)},
     ),
     Panel(
         "Stores by state",
-        "Stores as PD counts them.",
+        "Number of stores in each state, as reported by PD.",
         {
             "{{state}}": "label_replace(sum by (type) (max by (tidb_cluster, type) ("
             'sum by (tidb_cluster, type, instance) (pd_cluster_status{tidb_cluster=~"$cluster", '
@@ -63,9 +63,9 @@ CLUSTER = (
     ),
     Panel(
         "Requests",
-        "Requests of clients by type.",
+        "Client requests per second, by type.",
         {
-            # A real store counts gets that it serves together under a type of their own.
+            # Real TiKV counts batched gets under a separate type, so merge them with ordinary gets.
             "{{request}}": "sum by (request) (label_replace(label_replace("
             f"rate(tikv_grpc_msg_duration_seconds_count{OF_CLIENTS}[$__rate_interval]), "
             '"request", "$1", "type", "(.*)"), "request", "$1$2", "type", "(kv|raw)_batch(_get)_command")) > 0'
@@ -74,7 +74,7 @@ CLUSTER = (
     ),
     Panel(
         "Latency",
-        "Half of the requests, and 99 % of them, are answered within this time.",
+        "Median and 99th percentile request latency.",
         {
             f"p{share}": f"histogram_quantile(0.{share}, sum by (le) (rate("
             f"tikv_grpc_msg_duration_seconds_bucket{OF_CLIENTS}[$__rate_interval])))"
@@ -84,24 +84,24 @@ CLUSTER = (
     ),
     Panel(
         "Space available",
-        "What each store can still use.",
+        "Disk space available to each store.",
         {"{{member}}": 'tikv_store_size_bytes{tidb_cluster=~"$cluster", type="available"}'},
         unit="bytes",
     ),
     Panel(
         "Regions per store",
-        "Replicas of regions on each store.",
+        "Number of region replicas on each store.",
         {"{{member}}": 'tikv_raftstore_region_count{tidb_cluster=~"$cluster", type="region"}'},
     ),
     Panel(
         "Leaders per store",
-        "Regions that each store leads.",
+        "Number of region leaders on each store.",
         {"{{member}}": 'tikv_raftstore_region_count{tidb_cluster=~"$cluster", type="leader"}'},
     ),
     Panel(
-        "Regions in trouble",
-        "Regions that no store leads, lack a replica, or have one that is down or behind. Real servers count every "
-        "10 s, so a leader that moves can be missing for that long.",
+        "Unhealthy regions",
+        "Regions with no leader, or with a missing, down or lagging replica. Real servers update these "
+        "counts every 10 s, so a region can appear leaderless for that long after a leader transfer.",
         {
             "without a leader": f"sum(clamp_min({without_leader(CHOSEN)}, 0))",
             "{{type}}": 'sum by (type) (max by (tidb_cluster, type) (pd_regions_status{tidb_cluster=~"$cluster", '
@@ -110,29 +110,29 @@ CLUSTER = (
     ),
     Panel(
         "Slow score",
-        "How slow each store finds its disk, from 1 to 100. At 100 PD moves its leaders away.",
+        "Each store's disk slowness score, from 1 to 100. At 100, PD evicts the store's leaders.",
         {"{{member}}": f'max by (tidb_cluster, member) (tikv_raftstore_slow_score{{{CHOSEN}type!="network"}})'},
     ),
 )
 WATCHER = (
     Panel(
-        "Gates",
-        "The readiness gates of `drillyard verify`.",
+        "Health checks",
+        "Results of the health checks that `drillyard verify` runs.",
         {"{{gate}}": 'drillyard_gate_open{tidb_cluster=~"$cluster"}'},
-        states={0: ("closed", RED), 1: ("open", GREEN)},
+        states={0: ("failed", RED), 1: ("passed", GREEN)},
     ),
     Panel(
         "Incidents and faults",
-        "Open incidents, and faults that were added on purpose.",
+        "Active incidents and injected faults.",
         {
             "{{cause}} {{member}}": 'drillyard_incident_open{tidb_cluster=~"$cluster"}',
             "fault: {{kind}} {{member}}": 'drillyard_fault_active{tidb_cluster=~"$cluster"}',
         },
-        states={1: ("open", ORANGE)},
+        states={1: ("active", ORANGE)},
     ),
     Panel(
         "Outage",
-        "Time in which no write succeeded, since watching began.",
+        "Total time without a successful write since `drillyard watch` started.",
         {"{{deployment}}": 'drillyard_data_path_down_seconds_total{tidb_cluster=~"$cluster"}'},
         unit="s",
     ),

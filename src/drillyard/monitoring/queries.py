@@ -1,26 +1,31 @@
-"""Parts of queries that rules and panels share. Each gives one number for a cluster. Pure.
+"""PromQL expressions shared by alert rules and dashboard panels. Each evaluates to one value per cluster.
 
-`only` is more matchers of labels, with a comma after each.
+The `only` parameter holds extra label matchers, each followed by a comma.
 """
 
 from __future__ import annotations
 
 
 def counted_by_pd(types: str, only: str = "") -> str:
-    """PD 8.5.5 has a series for each store, earlier ones have the sum. A former leader may still show it."""
+    """Return a query for the total of the `pd_cluster_status` series whose type matches `types`.
+
+    The query sums per PD instance, because PD 8.5.5 exports one series per store while earlier versions export the
+    total. It then takes the maximum, because a former PD leader may still export the metric.
+    """
     series = f'pd_cluster_status{{{only}type=~"{types}"}}'
     return f"max by (tidb_cluster) (sum by (tidb_cluster, instance) ({series}))"
 
 
 def counted_by_stores(kind: str, only: str = "") -> str:
-    """The replicas (`region`) or the leaders (`leader`) on the stores that answer; 0 if none does."""
+    """Return a query that counts replicas (`region`) or leaders (`leader`) on reachable stores (0 if none)."""
     series = f'tikv_raftstore_region_count{{{only}type="{kind}"}}'
     return f'sum by (tidb_cluster) ({series} or 0 * up{{{only}job="tikv"}})'
 
 
 def without_leader(only: str = "") -> str:
-    """Regions that no store which answers leads. PD keeps counting a leader that is gone.
+    """Return a query for the number of regions with no leader on a reachable store.
 
-    `tikv_raftstore_leader_missing` rises only after 10 to 15 minutes.
+    PD keeps counting a leader after its store is lost, so the query subtracts the stores' own count from PD's.
+    `tikv_raftstore_leader_missing` is not used, because it takes 10 to 15 minutes to rise.
     """
     return f"{counted_by_pd('leader_count', only)} - {counted_by_stores('leader', only)}"

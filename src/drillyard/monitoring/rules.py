@@ -1,4 +1,4 @@
-"""Alert rules for Prometheus, beside those that the makers of TiKV and PD publish. Pure."""
+"""Prometheus alert rules that supplement the upstream TiKV and PD rules."""
 
 from __future__ import annotations
 
@@ -7,53 +7,57 @@ from dataclasses import dataclass
 
 from drillyard.monitoring.queries import counted_by_pd, counted_by_stores, without_leader
 
-SCRAPES = 3  # an alert fires when its expression has held for so many
-ELECTION_S = 30  # real stores elect within 20 s, and count their leaders every 10 s
-VERIFY = "run `drillyard verify --name {{ $labels.tidb_cluster }}`: it names the cause and its fix"
+SCRAPES = 3  # scrape intervals for which an expression must hold before its alert fires
+ELECTION_S = 30  # real stores elect a leader within 20 s and update their leader count every 10 s
+VERIFY = "run `drillyard verify --name {{ $labels.tidb_cluster }}` to see the cause and the fix"
 ADOPT = "run `drillyard adopt {{ $labels.tidb_cluster }} --name {{ $labels.tidb_cluster }}` once, then "
 NOT_SCRAPED = counted_by_pd("store_(serving|preparing)_count") + ' > count by (tidb_cluster) (up{job="tikv"})'
-# Then some region has no quorum. Its leader on a real store stays one for minutes, if the region sleeps.
+# If half of all replicas are lost, at least one region has lost quorum. Leader counts can miss this, because in real
+# TiKV the leader of a hibernated region takes minutes to step down.
 HALF_LOST = f"({counted_by_pd('region_count')} > 0) >= 2 * {counted_by_stores('region')}"
 
 
 @dataclass(frozen=True, slots=True)
 class AlertRule:
     name: str
-    severity: str  # as in the messages of `drillyard watch --webhook`
+    severity: str  # same values as in `drillyard watch --webhook` payloads
     expression: str
     summary: str
-    longer_s: int = 0  # that the expression must hold
+    longer_s: int = 0  # extra time that the expression must hold before the alert fires
     fix: str = VERIFY
 
 
 RULES = (
-    AlertRule("MemberDown", "warning", 'up{job=~"pd|tikv"} == 0', "{{ $labels.member }} does not answer"),
+    AlertRule("MemberDown", "warning", 'up{job=~"pd|tikv"} == 0', "{{ $labels.member }} is not responding"),
     AlertRule(
         "PdWithoutLeader",
         "critical",
         'count by (tidb_cluster) (up{job="pd"}) unless on (tidb_cluster) etcd_server_is_leader == 1',
-        "no member of PD leads",
+        "PD has no leader",
     ),
     AlertRule(
         "RegionsWithoutLeader",
         "critical",
         f"({without_leader()} > 0 or {HALF_LOST}) unless ({NOT_SCRAPED})",
-        "regions have no leader or no quorum",
+        "some regions have no leader or have lost quorum",
         ELECTION_S,
     ),
     AlertRule(
         "StoreNotScraped",
         "warning",
         NOT_SCRAPED,
-        "PD knows more stores than Prometheus, so regions without a leader are not noticed",
-        fix="run `drillyard render prometheus --name {{ $labels.tidb_cluster }}`, and give Prometheus its output",
+        "Prometheus is not scraping every store, so leaderless regions cannot be detected",
+        fix="run `drillyard render prometheus --name {{ $labels.tidb_cluster }}` and load its output into Prometheus",
     ),
-    AlertRule("WritesFail", "critical", 'drillyard_gate_open{gate="data-path"} == 0', "a write did not succeed"),
+    AlertRule("WritesFail", "critical", 'drillyard_gate_open{gate="data-path"} == 0', "a probe write failed"),
 )
 
 
 def alert_rules(interval_s: int, *, needs_adopt: bool = False) -> str:
-    """A rule file; `interval_s` is the time between two scrapes. `needs_adopt`: plain Compose runs the cluster."""
+    """Return a Prometheus rule file for a scrape interval of `interval_s` seconds.
+
+    Set `needs_adopt` for a cluster started with plain Docker Compose. Each fix then begins with `drillyard adopt`.
+    """
     rules = [
         {
             "alert": rule.name,

@@ -1,4 +1,4 @@
-"""A scrape configuration for Prometheus, for the members of one deployment. Pure."""
+"""Generates a Prometheus scrape configuration for a cluster's members."""
 
 from __future__ import annotations
 
@@ -8,13 +8,13 @@ from dataclasses import asdict, dataclass
 
 from drillyard.model.topology import LOOPBACK, Purpose, Role
 
-PURPOSE = {Role.PD: Purpose.CLIENT, Role.TIKV: Purpose.STATUS}  # the address at which a member serves its metrics
-Targets = Mapping[Role, Mapping[str, str]]  # addresses by the members' names
+PURPOSE = {Role.PD: Purpose.CLIENT, Role.TIKV: Purpose.STATUS}  # which address serves metrics for each role
+Targets = Mapping[Role, Mapping[str, str]]  # role -> member name -> address
 
 
 @dataclass(frozen=True, slots=True)
 class ScrapeTls:
-    """A job's `tls_config`."""
+    """The `tls_config` section of a Prometheus scrape job."""
 
     ca_file: str
     cert_file: str
@@ -23,7 +23,10 @@ class ScrapeTls:
 
 
 def server_name(address: str, names: Sequence[str]) -> str:
-    """Prometheus compares this with the `names` in the certificate, which may have been made for another host."""
+    """Return a TLS server name that Prometheus can verify against the certificate's `names`.
+
+    This is the address's host, unless the certificate was issued for a different host.
+    """
     host = address.rpartition(":")[0].strip("[]")
     return host if host in names or not names else names[0].replace("*", "member")
 
@@ -36,11 +39,15 @@ def scrape_config(
     rules: str = "",
     secured: Mapping[str, ScrapeTls] | None = None,
 ) -> str:
-    """The jobs are called pd and tikv, and each target has the labels of the servers' own dashboards. `watch_port` is
-    that of `drillyard watch --metrics`, `rules` the path of a rule file. `secured` has the addresses with TLS."""
+    """Return a Prometheus configuration with the scrape jobs `pd` and `tikv`.
+
+    Targets carry the labels that the upstream TiKV and PD dashboards expect. `watch_port` is the port of `drillyard
+    watch --metrics`, and `rules` is the path to a rule file. `secured` maps each address that uses TLS to its TLS
+    settings.
+    """
     cluster = {"tidb_cluster": name}
     lines = [
-        f"# For Prometheus: the members of {name}.",
+        f"# Prometheus scrape configuration for cluster {name}.",
         "global:",
         f"  scrape_interval: {interval_s}s",
         f"  evaluation_interval: {interval_s}s",
@@ -58,7 +65,11 @@ def scrape_config(
 def _jobs(
     role: Role, members: Mapping[str, str], cluster: Mapping[str, str], secured: Mapping[str, ScrapeTls]
 ) -> list[str]:
-    """A job has one certificate. Members with another one get a job of their own, and the label of the first."""
+    """Return the YAML lines for one role's scrape jobs.
+
+    A job can have only one TLS configuration. Members with a different certificate get a separate job, but keep the
+    role as their `job` label.
+    """
     jobs: dict[ScrapeTls | None, list[str]] = {}
     for member, address in members.items():
         tls = secured.get(address)

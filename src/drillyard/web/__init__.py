@@ -1,0 +1,1 @@
+"""The live dashboard that `drillyard web` serves."""

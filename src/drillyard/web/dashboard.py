@@ -1,4 +1,4 @@
-"""Show one cluster: a session that watches it, and the server of its page, until cancelled or one of them fails."""
+"""Runs the dashboard for one cluster: a session that monitors the cluster, and the HTTP server."""
 
 from __future__ import annotations
 
@@ -17,7 +17,10 @@ from drillyard.web.session import Session
 async def show(
     session: Session, cluster: Cluster, executor: ActionExecutor, port: int, on_ready: Callable[[str], object]
 ) -> None:
-    """`on_ready` receives the address, which is the secret, once the page can be opened."""
+    """Serve the dashboard until cancelled, or until the session or the server stops.
+
+    `on_ready` is called with the URL once the server is listening. The URL contains the secret access token.
+    """
 
     async def logs(member: str, lines: int) -> list[str]:
         return [line.text for line in await cluster.logs(member, lines)][-lines:]
@@ -29,7 +32,7 @@ async def show(
     try:
         done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
         for task in done:
-            assert not task.cancelled(), "nobody has cancelled it, and it must not end in silence"
+            assert not task.cancelled(), "a dashboard task was cancelled unexpectedly"
             task.result()
     finally:
         session.end()

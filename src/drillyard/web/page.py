@@ -1,4 +1,4 @@
-"""The live page itself: one document made of the project's HTML kit, and of page.html, page.css and page.js."""
+"""Builds the dashboard's HTML document from the shared layout and the dashboard.{html,css,js} files."""
 
 from __future__ import annotations
 
@@ -14,10 +14,12 @@ HERE = Path(__file__).parent
 
 
 def live_page(deployment: str) -> str:
-    """For one deployment; everything that changes comes as data."""
+    """Return the dashboard for a cluster as a static HTML document. Its script fetches the live data."""
     lists = json.dumps(description(CAUSES)).replace("<", "\\u003c")
-    body = Html(_read("page.html") + f'<script type="application/json" id="lists">{lists}</script>')
-    return page(f"{deployment}: live", body, style=plots.STYLE + _read("page.css"), script=_read("page.js"))
+    body = Html(_read("dashboard.html") + f'<script type="application/json" id="lists">{lists}</script>')
+    return page(
+        f"{deployment}: dashboard", body, style=plots.STYLE + _read("dashboard.css"), script=_read("dashboard.js")
+    )
 
 
 def _read(name: str) -> str:

@@ -1,15 +1,16 @@
-"""The live page over HTTP, on loopback and behind a token in the address.
+"""The dashboard's HTTP server. It listens on loopback, and every path is prefixed with a secret token.
 
-GET  .              the page
-GET  state          everything that it shows, as JSON
-GET  events         the same as server-sent events: first all parts, then each that changes
-GET  logs/MEMBER    the last lines of a member's log, each with what marks it
-POST predict        {"name": "restart", "arguments": {"member": "tikv1"}}: what the action would cost
-POST act            the same with "reason" and "consent": does it, as the policy allows
-POST answer         {"name": "diagnose", "arguments": {"cause": "killed", "members": ["tikv1"]}}: in a person's trial
+GET  .              the HTML document
+GET  state          the dashboard state as JSON
+GET  events         the state as server-sent events: all sections at first, then only the changed sections
+GET  logs/MEMBER    a member's last log lines, each with its highlight class
+POST predict        predict an action's impact: {"name": "restart", "arguments": {"member": "tikv1"}}
+POST act            run an action if the policy allows it; same body as `predict`, plus "reason" and "consent"
+POST answer         submit a human operator's answer in a trial:
+                    {"name": "diagnose", "arguments": {"cause": "killed", "members": ["tikv1"]}}
 
-Rules: a page of another site knows no token; it is refused besides, by its origin and by the name under which it found
-this server.
+Other websites cannot call these routes, because they do not know the token. As a second defence, the server checks the
+Origin and Host headers.
 """
 
 from __future__ import annotations
@@ -54,8 +55,11 @@ LINES = 200
 
 @dataclass(frozen=True, slots=True)
 class Source:
-    """The source of the page: `states` gives the state now and each later one, `logs` the last lines of a member.
-    `answer` sends a request to the cluster's trial."""
+    """The data and operations that the dashboard server exposes.
+
+    `states` yields the current state and then each update. `logs` returns a member's last log lines. `answer`
+    forwards a request, such as a diagnosis, to the trial running on the cluster.
+    """
 
     page: str
     executor: ActionExecutor
@@ -87,14 +91,16 @@ def app_of(source: Source, token: str) -> Starlette:
 
 
 class _OwnPagesOnly:
-    """Refuses requests that pages of other sites could make a browser send."""
+    """ASGI middleware that rejects cross-origin requests and requests with a non-loopback Host header."""
 
     def __init__(self, app: ASGIApp) -> None:
         self._app = app
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         if scope["type"] == "http" and not _is_own(Request(scope)):
-            await JSONResponse({"error": "only pages of this server may ask"}, 403)(scope, receive, send)
+            await JSONResponse({"error": "requests from another origin or host name are not allowed"}, 403)(
+                scope, receive, send
+            )
             return
         await self._app(scope, receive, send)
 
@@ -155,8 +161,9 @@ class _Pages:
 
     async def answer(self, request: Request) -> Response:
         wanted = await _wanted(request)
-        if wanted.name not in REQUESTS:  # the session takes actions, too, and knows no policy
-            raise HTTPException(400, f"the name of an answer is one of: {', '.join(REQUESTS)}")
+        # The trial's session also accepts actions, which would bypass the dashboard's policy.
+        if wanted.name not in REQUESTS:
+            raise HTTPException(400, f"'name' must be one of: {', '.join(REQUESTS)}")
         try:
             return JSONResponse(await self._source.answer(wanted.name, wanted.arguments), headers=HEADERS)
         except Misuse as refused:
@@ -168,7 +175,7 @@ class _Wanted:
     name: str = ""
     arguments: dict[str, Any] = field(default_factory=dict)
     reason: Any = ""
-    consent: Any = False  # only `true` gives it
+    consent: Any = False  # only the JSON value `true` grants consent
 
 
 async def _wanted(request: Request) -> _Wanted:
@@ -180,7 +187,7 @@ async def _wanted(request: Request) -> _Wanted:
 
 
 async def _body(request: Request) -> bytes:
-    """Raises TooLarge."""
+    """Read the request body. Raises TooLarge if it exceeds the limit, or BadInput if the client disconnects."""
     body, parts = bytearray(), request.stream()
     try:
         async for part in parts:
@@ -192,5 +199,5 @@ async def _body(request: Request) -> bytes:
                             pass
                 raise TooLarge("the body", REQUEST_BYTES)
     except ClientDisconnect:
-        raise BadInput("the body is cut off") from None
+        raise BadInput("the request body is incomplete") from None
     return bytes(body)

@@ -1,8 +1,8 @@
-"""The data of the live page: observations, incidents, outages, loads, faults, actions and the trial of one cluster.
+"""Collects the dashboard's data for one cluster: health, incidents, outages, load, faults, actions and trial status.
 
-Rules: events of the runtime and new observations wake whoever waits for news; what other processes write (the ledger,
-the lines of loads, a trial's notice) is read after each observation. Only the latest of all that is kept, and nothing
-of an earlier cluster with the same name.
+Subscribers are notified after each runtime event and each new observation. Files written by other processes (the
+ledger, load statistics and the trial notice) are reread after each observation. Only recent history is kept, and data
+from an earlier cluster with the same name is ignored.
 """
 
 from __future__ import annotations
@@ -40,35 +40,41 @@ MOST_ENTRIES, MOST_EPISODES, MOST_ACTS = 500, 200, 200
 
 
 class Session:
-    """Runs as long as `run` does. It listens to the observer, which reports what happens to members and gates."""
+    """Monitors a cluster and publishes the dashboard state while `run` is running.
+
+    The session is also the observer's listener, so it receives member and health check events.
+    """
 
     def __init__(self, home: Path | None, name: str, *, may_act: bool) -> None:
         self._cluster = Scope.of(home, self).access(name)
         self._name = name
         self._known = PageData(name, console.program(), may_act=may_act)
         self._entries: deque[TimelineEntry] = deque(maxlen=MOST_ENTRIES)
-        self._episodes: dict[tuple[str, float], Episode] = {}  # by the incident's key and beginning
-        self._earlier: tuple[ServiceGap, ...] = ()  # before the cluster got its present members
+        self._episodes: dict[tuple[str, float], Episode] = {}  # keyed by (incident key, start time)
+        self._earlier: tuple[ServiceGap, ...] = ()  # outages from before the last membership change
         self._news = asyncio.Event()
         self._is_over = False
         self._had_trial = False
         self.state: State = state_of(self._known)
 
-    # ---- for the page ----
+    # ---- interface for the HTTP server ----
 
     async def states(self) -> AsyncIterator[State]:
-        """The state now, and each one after it that is seen in time, until the end: of several at once the last."""
+        """Yield the current state and then each update, until the session is closed.
+
+        A slow consumer skips intermediate states and receives only the latest.
+        """
         while not self._is_over:
             news = self._news
             yield self.state
             await news.wait()
 
     async def answer(self, request: str, body: dict[str, Any]) -> Any:
-        """As the person who is the operator of the cluster's trial. Raises Misuse."""
+        """Forward a human operator's request to the cluster's trial. Raises Misuse if the request is rejected."""
         return await human.answer(self._cluster.home, request, body, self._name)
 
     def end(self) -> None:
-        """Let everybody go who waits for news."""
+        """Close the session, which ends all `states` iterators."""
         self._is_over = True
         self._wake()
 
@@ -77,10 +83,13 @@ class Session:
         self._news.set()
         self._news = asyncio.Event()
 
-    # ---- what happens ----
+    # ---- monitoring ----
 
     async def run(self) -> None:
-        """Watch until cancelled, or until a trial has removed its cluster. Raises what else ends the watching."""
+        """Monitor the cluster until cancelled, or until a finished trial removes the cluster.
+
+        Any other error that interrupts monitoring is propagated.
+        """
         try:
             async with self._cluster:
                 await self._run(Feed(folder_of(self._cluster.home), self._name, KEPT_S))
@@ -91,12 +100,12 @@ class Session:
     async def _run(self, feed: Feed) -> None:
         while True:
             await self._watch(await self._cluster.refresh(), feed)
-            for key, episode in self._episodes.items():  # those that go on are opened again
+            for key, episode in self._episodes.items():  # the next watcher reopens ongoing incidents
                 self._episodes[key] = replace(episode, incident=replace(episode.incident, is_open=False))
             self._earlier = tuple(gap for gap in self._known.gaps if gap.ends is not None)
 
     async def _watch(self, deployment: Deployment, feed: Feed) -> None:
-        """Until it has other members."""
+        """Publish updates until the cluster's membership changes."""
         async with watching(self._cluster) as watcher, outages_of(self._cluster) as outages:
             async for change in watcher.changes():
                 if isinstance(change, IncidentEvent):
@@ -119,7 +128,7 @@ class Session:
             incident = watcher.open_incidents.incidents.get(key[0])
             if episode.incident.is_open and incident is not None:
                 is_about_it = cause is not None and incident.finding.member in cause.members
-                # The first is the root; while it is being repaired, others are found.
+                # Keep the first cause as the root cause. Later causes are side effects of the repair.
                 self._episodes[key] = Episode(incident, episode.cause or (cause if is_about_it else None))
         gaps = (*self._earlier, *outages.seen())
         self._known = replace(
@@ -127,11 +136,14 @@ class Session:
         )
 
     async def _trouble(self, picture: ClusterStatus) -> Problem | None:
-        """As `verify` reports it, with its commands as this person types them; None when all gates are open."""
+        """Return the problem that `drillyard verify` would report, or None if all health checks pass.
+
+        Suggested commands use the program name that the user invoked, such as `./yard`.
+        """
         if picture.readiness.is_ready:
             return None
         seen = picture.observation
-        # Only how members are now counts: who ended before and runs again is no cause.
+        # Diagnose only the current state. A member that exited earlier and was restarted is not a cause.
         now = replace(seen, started=replace(seen.started, since=seen.at))
         trouble = await explain(self._cluster, replace(picture, observation=now), WaitTiming(), ReportOutcome.NOT_READY)
         cause = trouble.cause
@@ -167,17 +179,17 @@ class Session:
                 self._known, faults=faults, acts=tuple(act for act in acts if act.outcome and act.at >= since)
             )
 
-    # ---- the observer's listener ----
+    # ---- observer callbacks ----
 
     def see(self, picture: ClusterStatus) -> None:
-        pass  # the watcher has it
+        pass  # the cluster status is read from the watcher instead
 
     def hear(self, entry: TimelineEntry) -> None:
         self._entries.append(entry)
         self._known = replace(self._known, entries=tuple(self._entries))
 
     def cut_short(self, trouble: Problem) -> None:
-        pass  # nothing here can be
+        pass  # the dashboard runs no wait that could be interrupted
 
 
 def _names(deployment: Deployment) -> list[str]:

@@ -1,7 +1,8 @@
-"""The state of the live page, as one JSON document in a few parts, made of what is known of a cluster. Pure.
+"""Builds the dashboard state, a JSON document with one key for each section of the dashboard.
 
-Rules: verdicts, causes, costs and what operators may do come from the judge and the action table; here they are only
-put together. A part that did not change is equal to what it was, so that only changes need to be sent.
+This module only assembles data. Check results, causes and client impact come from `drillyard.health`, and the
+available actions come from the action table. An unchanged section compares equal to its previous value, so the server
+can send only the sections that changed.
 """
 
 from __future__ import annotations
@@ -35,7 +36,7 @@ State = dict[str, Any]
 
 @dataclass(frozen=True, slots=True)
 class Episode:
-    """An incident from its beginning on, with the cause that was found while it was open."""
+    """An incident together with the cause that was diagnosed while it was active."""
 
     incident: Incident
     cause: Cause | None = None
@@ -59,12 +60,14 @@ class OperatorAct:
 
 @dataclass(frozen=True, slots=True)
 class PageData:
-    """All that is known of a cluster now, and of the last half hour. `trouble` is that of the first closed gate; its
-    cause is None when nobody knows it."""
+    """The dashboard's input: the cluster's current status and its history for the last half hour.
+
+    `trouble` describes the first failed health check. Its cause is None if no cause could be diagnosed.
+    """
 
     deployment: str
-    program: str = "drillyard"  # as this person calls it
-    picture: ClusterStatus | None = None  # None: not observed yet
+    program: str = "drillyard"  # the command as the user invoked it
+    picture: ClusterStatus | None = None  # None until the first observation
     trouble: Problem | None = None
     episodes: tuple[Episode, ...] = ()
     entries: tuple[TimelineEntry, ...] = ()
@@ -74,11 +77,11 @@ class PageData:
     acts: tuple[OperatorAct, ...] = ()
     may_act: bool = False
     trial: TrialNotice | None = None
-    may_answer: bool = False  # the trial's operator is a person
+    may_answer: bool = False  # True if the trial has a human operator
 
 
 def state_of(known: PageData) -> State:
-    """The parts of the page, each by its name."""
+    """Return the dashboard state, keyed by section name."""
     picture = known.picture
     if picture is None:
         return {"deployment": known.deployment, "program": known.program, "at": None}
@@ -100,15 +103,16 @@ def state_of(known: PageData) -> State:
     }
 
 
-# ---- the headline ----
+# ---- headline ----
 
 
 def _head(known: PageData, picture: ClusterStatus) -> State:
-    """The cause, its cost and the fix; or that all is well, and how the last incident ended."""
+    """Build the headline: the current problem with its impact and fix, or the last incident if there is no problem."""
     now = picture.observation.at
     going_on = [one for one in known.episodes if one.incident.is_open]
     if picture.readiness.is_ready and not going_on:
-        title = "The cluster is healthy" if known.trial is None else "All gates are open"  # they miss some faults
+        # The checks miss some faults.
+        title = "The cluster is healthy" if known.trial is None else "All health checks pass"
         title = title if picture.observation.started.may_write else f"The cluster serves reads, {NOT_WRITTEN}"
         return {"tone": "good", "title": title, "last": _last(known)}
     trouble = known.trouble
@@ -140,7 +144,10 @@ def _head(known: PageData, picture: ClusterStatus) -> State:
 
 
 def _offers(picture: ClusterStatus, members: Sequence[str]) -> list[State]:
-    """What may bring these members back. Of one that does not run, the main repair is the most specific one."""
+    """Return the repair actions to offer for the given members.
+
+    For a member that is not running, the action that applies to the fewest states becomes the primary button.
+    """
     found = []
     for row in member_rows(picture.deployment):
         repairs = [one for one in actions().values() if one.is_repair and one.is_for(row.role, row.state)]
@@ -150,7 +157,10 @@ def _offers(picture: ClusterStatus, members: Sequence[str]) -> list[State]:
 
 
 def _last(known: PageData) -> State | None:
-    """The last trouble: incidents that overlapped are one, named by the first of which the cause was found."""
+    """Summarise the most recent incident, or return None if there has been none.
+
+    Overlapping incidents are merged. The text comes from the earliest incident with a known cause.
+    """
     trouble: list[Episode] = []
     for one in sorted(known.episodes, key=lambda one: one.incident.last, reverse=True):
         if trouble and one.incident.last < min(other.incident.first for other in trouble):
@@ -192,14 +202,14 @@ def _members(known: PageData, picture: ClusterStatus, survivability: Survivabili
 
 
 def _stores(seen: Observation) -> dict[str, StoreSeen]:
-    """PD's entries, by the members that they are about."""
+    """Return PD's store records, keyed by member name (or by address if no member matches)."""
     names = {member.address: member.name for member in seen.started.of_role(Role.TIKV)}
     found = seen.answer_once(Probes.STORES, StoresSeen)
     return {names.get(one.address, one.address): one for one in found.stores} if found is not None else {}
 
 
 def _can(row: MemberRow) -> Iterator[str]:
-    """The actions that are about this member alone, and possible as it is now."""
+    """Return the names of the actions that can change this member in its current state."""
     return (action.name for action in actions().values() if action.changes and action.is_for(row.role, row.state))
 
 
@@ -207,8 +217,11 @@ def _can(row: MemberRow) -> Iterator[str]:
 
 
 def _regions(seen: Observation) -> State | None:
-    """Each region as [id, store of its leader, stores of its peers, stores of peers that lack something]; a store is
-    identified by its place in `stores`."""
+    """Build the region map, or return None if PD reported no regions.
+
+    Each row is [region ID, leader's store, stores with a peer, stores with a pending or down peer]. A store is given
+    as an index into `stores`, or as -1 if it is unknown.
+    """
     found = seen.answer_once(Probes.REGIONS, RegionsSeen)
     if found is None:
         return None
@@ -231,11 +244,11 @@ def _regions(seen: Observation) -> State | None:
     return {"stores": names, "rows": rows, "is_complete": found.is_complete}
 
 
-# ---- the time line ----
+# ---- timeline ----
 
 
 def _events(known: PageData, now: float) -> Iterator[State]:
-    """Everything that happened; `end` is None while it goes on, and left out for what has no length."""
+    """Yield all timeline events. `end` is None for an ongoing event and absent for an instantaneous one."""
     for episode in known.episodes:
         incident = episode.incident
         end = None if incident.is_open else round(incident.last, 3)
@@ -246,7 +259,7 @@ def _events(known: PageData, now: float) -> Iterator[State]:
             "cost": cost.text,
         }
     for gap in known.gaps:
-        text = f"no writes to regions that {gap.left} led, for {gap.length_s:.1f} s"
+        text = f"regions led by {gap.left} accepted no writes for {gap.length_s:.1f} s"
         end = None if gap.ends is None else round(gap.ends, 3)
         yield {
             "lane": "outage",
@@ -259,7 +272,7 @@ def _events(known: PageData, now: float) -> Iterator[State]:
     for fault in known.faults:
         if fault.since is not None:
             wanted = fault.intent
-            text = f"fault {wanted.kind} on {wanted.target}: {fault.effect or 'no effect seen'}"
+            text = f"{wanted.kind} fault on {wanted.target}: {fault.effect or 'no effect observed'}"
             end = None if fault.is_open else round(fault.changed_at, 3)
             yield {"lane": "fault", "tone": "warn", "at": round(fault.since, 3), "end": end, "text": text, "member": ""}
     for act in known.acts:

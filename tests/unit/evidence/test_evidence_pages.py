@@ -44,23 +44,23 @@ def test_the_index_tells_first_what_is_wrong_and_what_to_do() -> None:
         "drillyard start tikv1",
         "drillyard logs tikv1 --name x",
         "its last words",
-        "Time line",
+        "Timeline",
         *("2023-11-14 UTC", "22:12:20.250", "started", "gate processes is open", "22:13:15.250", "SIGKILL, unexpected"),
         "gate pd-quorum is closed",
-        "Gates",
-        *("processes", "✗ closed", "pd-quorum", "data-path", "? unknown"),
+        "Health checks",
+        *("processes", "✗ failed", "pd-quorum", "data-path", "? unknown"),
         "Members",
         *("emulated TiKV", "exited", "1 FATAL", "1 known cause", "1 ERROR", "1 WARN"),
-        "Readings",
-        *("pd-self", "healthy false", "500 ms", "store-self", "no answer: nothing listens"),
-        "What PD says",
+        "Probe results",
+        *("pd-self", "healthy false", "500 ms", "store-self", "no response: nothing listens"),
+        "PD status",
         *("healthy", "Stores", "tikv0", "Up"),
         "Configuration",
-        *("replicas of a region", "server", "--name=pd0"),
+        *("replicas per region", "server", "--name=pd0"),
         *("Versions", "1.2.3", "Host", "Linux 6.1 x86_64", "8.0 GiB", "1.0 GiB of 1.0 TiB free"),
-        *("Files", "logs/tikv1.log", "100 B left out"),
-        "2 secrets were taken out",
-        "Keys of users",
+        *("Files", "logs/tikv1.log", "100 B omitted"),
+        "2 secrets were redacted",
+        "Your application's keys",
     )
 
 
@@ -68,9 +68,17 @@ def test_the_page_of_a_member_tells_its_end_and_leads_to_the_lines_that_matter()
     page = pages(exhibits())["members/tikv1.html"]
     in_order(
         page.text,
-        *("Lines that matter", "1 FATAL, 1 known cause, 1 ERROR, 1 WARN", "giving up"),
-        *("State", "exited", "exit code", "none", "SIGKILL (9)", "out of memory", "no", "asked for", "no"),
-        *("127.0.0.1:10020", "Time line", "Readings", "Command line", "server", "logs/tikv1.log", "Welcome to TiKV"),
+        *("Log highlights", "1 FATAL, 1 known cause, 1 ERROR, 1 WARN", "giving up"),
+        *("State", "exited", "exit code", "none", "SIGKILL (9)", "out of memory", "no", "exit requested", "no"),
+        *(
+            "127.0.0.1:10020",
+            "Timeline",
+            "Probe results",
+            "Command line",
+            "server",
+            "logs/tikv1.log",
+            "Welcome to TiKV",
+        ),
     )
     targets = [href[1:] for href in page.all("href") if href.startswith("#")]
     assert targets == ["log-2", "log-3", "log-4", "log-5"]
@@ -120,16 +128,18 @@ def test_nothing_of_others_gets_through_as_html_and_nothing_comes_from_elsewhere
 
 def test_a_container_tells_its_health_and_restarts() -> None:
     page = pages(exhibits(tikv1=CONTAINER))["members/tikv1.html"]
-    in_order(page.text, "exit code", "137", "yes: ended by the kernel", "pingcap/tikv:v8.5.5", "unhealthy", "curl: (7)")
-    assert "1, 2 by its policy" in page.text
+    in_order(
+        page.text, "exit code", "137", "yes, killed by the kernel", "pingcap/tikv:v8.5.5", "unhealthy", "curl: (7)"
+    )
+    assert "1 (2 automatic restarts)" in page.text
 
 
 def test_what_is_not_known_is_said_to_be() -> None:
     page = pages(OTHERS[1][1])["index.html"]
-    assert "3 of 3 members run" in page.text
-    assert "the cluster was not observed from outside" in page.text
-    assert "PD was not asked" in page.text
-    assert "There is no log of it" in pages(exhibits({}))["members/pd0.html"].text
+    assert "3 of 3 members running" in page.text
+    assert "the cluster was not being probed" in page.text
+    assert "PD was not queried" in page.text
+    assert "contains no log for this member" in pages(exhibits({}))["members/pd0.html"].text
 
 
 @pytest.mark.parametrize(
@@ -163,7 +173,7 @@ def test_of_a_long_log_the_ends_are_shown_and_what_matters_between_them() -> Non
     assert numbers == [*range(1, HEAD_LINES + 1), 5000, *range(9_901, 10_001)]
     assert ([line.number for line in found.listed], found.total) == ([5000], 10_000)
     page = pages(exhibits({"logs/tikv1.log": "\n".join(lines)}))["members/tikv1.html"]
-    assert f"{4_999 - HEAD_LINES} lines are not shown here" in page.text
+    assert f"{4_999 - HEAD_LINES} lines omitted" in page.text
 
 
 @pytest.mark.parametrize(
@@ -182,7 +192,7 @@ def test_a_long_time_line_keeps_both_ends() -> None:
     assert "entry 0." in page.text
     assert "entry 1999." in page.text
     assert "entry 1000." not in page.text
-    assert "entries are left out here; timeline.txt has all" in page.text
+    assert "events omitted; see timeline.txt for the full timeline" in page.text
 
 
 def test_the_time_line_is_in_order_and_tells_nothing_twice() -> None:

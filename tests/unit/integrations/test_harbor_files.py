@@ -50,8 +50,8 @@ def test_the_agent_is_told_neither_the_drill_nor_the_path_of_the_solution(name):
         (["store-lost", "no-such"], "there is no drill 'no-such'"),
         (["--suite", "no-such"], "there is no suite"),
         (["./my.toml"], "is a file"),
-        (["store-lost", "--image", 'a"b'], "is not the name of an image"),
-        (["store-lost", "--agent-image", "$NAME"], "is not the name of an image"),
+        (["store-lost", "--image", 'a"b'], "is not a valid image name"),
+        (["store-lost", "--agent-image", "$NAME"], "is not a valid image name"),
         (["store-lost", "-o", "a" * 300], "cannot be written"),
     ],
 )

@@ -25,7 +25,7 @@ def test_pages_without_a_script_still_allow_none() -> None:
 
 
 def test_data_never_becomes_html() -> None:
-    script = (HERE / "page.js").read_text()
+    script = (HERE / "dashboard.js").read_text()
     assert not re.search(r"innerHTML|outerHTML|insertAdjacentHTML|document\.write|\beval\b|DOMParser", script)
 
 

@@ -1,8 +1,7 @@
-"""The page of the whole: what is wrong, why and what to do; then everything that was seen, asked and configured.
+"""Renders the report's overview: the problem, its cause and its fix, followed by observations and configuration.
 
-Rules: records in, text out; the words about the cluster are those of the records, so that page, terminal and JSON say
-the same. What one needs first comes first. What is long is bounded and says so; what is not known is said to be not
-known. Pure.
+Descriptions of the cluster are taken unchanged from the records, so the report, the terminal and the JSON output
+agree. The most useful information comes first. Truncated content and unknown values are marked as such.
 """
 
 from __future__ import annotations
@@ -21,6 +20,7 @@ from drillyard.evidence.report.parts import (
     config,
     entries_table,
     foot,
+    format_count,
     readings_table,
     spaced,
     stamp,
@@ -34,24 +34,24 @@ from drillyard.health.report import Problem, ReportOutcome, gate_rows, member_ro
 from drillyard.html.markup import Html, code, el, facts, link, page, section, table
 from drillyard.model.member import DeployedMember
 
-LINES_OF_ALL = 6000  # on the pages of all members together: of a hundred members each shows fewer
+LINES_OF_ALL = 6000  # total log tail lines, divided among all members
 FEWEST_LINES = 40
-LAST_LINE_CHARS = 600  # in the headline; the member's page has more
-_STATUS = {"holds": ("good", "✓ open"), "violated": ("bad", "✗ closed"), "unknown": ("warn", "? unknown")}
+LAST_LINE_CHARS = 600  # per log line in the headline; the member's own page shows more
+_STATUS = {"holds": ("good", "✓ passed"), "violated": ("bad", "✗ failed"), "unknown": ("warn", "? unknown")}
 _STATES = {"running": "good", "exited": "bad", "down": "bad"}
 _TONES = {Mark.FATAL: "bad", Mark.KNOWN: "notice", Mark.ERROR: "bad", Mark.WARN: "warn"}
 _REASONS = {
-    "unasked-end": "saved because a member had ended unexpectedly and no bundle showed it",
-    "cut-short": "saved because a wait was cut short",
-    "block-failed": "saved because the program that used the cluster failed",
-    "diagnosis": "asked for with `drillyard diagnose`",
-    "not-ready": "saved because a wait for the gates was in vain",
-    "member-exited": "saved because a member ended during a wait",
+    "unasked-end": "saved because a member exited unexpectedly and no earlier bundle recorded the exit",
+    "cut-short": "saved because waiting for the cluster was interrupted",
+    "block-failed": "saved because the program using the cluster failed",
+    "diagnosis": "requested with `drillyard diagnose`",
+    "not-ready": "saved because the health checks did not pass in time",
+    "member-exited": "saved because a member exited while Drillyard was waiting for the cluster",
 }
 
 
 def pages_of(exhibits: Exhibits) -> Iterator[tuple[str, str]]:
-    """Every page: its path in the bundle, and its text."""
+    """Yield (path in the bundle, HTML) for the overview and for each member's page."""
     subject, members = exhibits.subject, exhibits.deployment.members
     tail = max(FEWEST_LINES, min(TAIL_LINES, LINES_OF_ALL // max(1, len(members))))
     rows = member_rows(exhibits.deployment, subject.picture.observation if subject.picture is not None else None)
@@ -68,13 +68,13 @@ def pages_of(exhibits: Exhibits) -> Iterator[tuple[str, str]]:
 def _index(sheet: Sheet) -> str:
     exhibits = sheet.exhibits
     at = stamp(sheet.exhibits.at)
-    title = f"{sheet.exhibits.deployment.name}: evidence of {at} UTC"
+    title = f"{sheet.exhibits.deployment.name}: evidence saved at {at} UTC"
     sections = (
-        ("time-line", "Time line", entries_table(sheet, time_line(exhibits.subject))),
-        ("gates", "Gates", _gates(sheet)),
+        ("time-line", "Timeline", entries_table(sheet, time_line(exhibits.subject))),
+        ("gates", "Health checks", _gates(sheet)),
         ("members", "Members", _members(sheet)),
-        ("readings", "Readings", readings_table(sheet, exhibits.readings)),
-        ("pd", "What PD says", pd_section(sheet)),
+        ("readings", "Probe results", readings_table(sheet, exhibits.readings)),
+        ("pd", "PD status", pd_section(sheet)),
         ("configuration", "Configuration", _configuration(sheet)),
         ("versions", "Versions", _versions(sheet)),
         ("host", "Host", _host(sheet)),
@@ -88,7 +88,7 @@ def _index(sheet: Sheet) -> str:
 def _about(sheet: Sheet) -> Html:
     deployment = sheet.exhibits.deployment
     why = _REASONS.get(sheet.exhibits.subject.reason, sheet.exhibits.subject.reason)
-    text = f"{deployment.name} on {deployment.runtime}, {stamp(sheet.exhibits.at)} UTC; {why}"
+    text = f"Cluster {deployment.name} ({deployment.runtime} runtime), {stamp(sheet.exhibits.at)} UTC; {why}"
     return el("p", *words(text), class_="soft")
 
 
@@ -98,35 +98,39 @@ def _headline(sheet: Sheet) -> Html:
         kind = el("div", trouble.ending.value.replace("-", " "), class_="kind")
         tone = "head warn" if trouble.ending is ReportOutcome.INTERRUPTED else "head"
         return el(
-            "header", kind, el("h1", trouble.text), el("dl", *_steps(sheet, trouble), class_="steps"), class_=tone
+            "header",
+            kind,
+            el("h1", *words(trouble.text)),
+            el("dl", *_steps(sheet, trouble), class_="steps"),
+            class_=tone,
         )
     if report is not None and report.is_ready:
         count = len(report.gates)
-        gates = f"{count} of {count} gates are open"
-        text = f"{report.deployment} {report.ready_words}: {gates}, proven from outside on {report.proven}"
+        gates = f"{count} of {count} health checks pass"
+        text = f"{report.deployment} {report.ready_words}: {gates} ({report.proven})"
         return el("header", el("h1", text), class_="head good")
     text = f"{sheet.exhibits.deployment.name}: {_run_words(sheet)}"
     return el("header", el("h1", text), el("dl", *_causes(sheet, None), class_="steps"), class_="head warn")
 
 
 def _steps(sheet: Sheet, trouble: Problem) -> Iterator[Html]:
-    """The facts besides the first sentence, the most useful first."""
+    """Yield the details shown below the headline, most useful first."""
     for lack in trouble.lacks[1:]:
         yield from step("also", lack)
     yield from _causes(sheet, trouble)
     if trouble.next_command:
         yield from (el("dt", "next"), el("dd", el("pre", code(trouble.next_command))))
-    yield from step("last reading", trouble.last_reading)
+    yield from step("last probe", trouble.last_reading)
     if trouble.culprit:
         yield from (el("dt", "check first"), el("dd", sheet.name(trouble.culprit), f" {trouble.log_path}"))
     if trouble.log_lines:
         lines = "\n".join(line[:LAST_LINE_CHARS] for line in trouble.log_lines)
-        yield from (el("dt", "last lines"), el("dd", el("pre", lines, class_="block")))
+        yield from (el("dt", "log tail"), el("dd", el("pre", lines, class_="block")))
     yield from step("state", trouble.state or _run_words(sheet))
 
 
 def _causes(sheet: Sheet, trouble: Problem | None) -> Iterator[Html]:
-    """Why members ended, each cause once."""
+    """Yield the description of each distinct cause of the problem and of member exits."""
     found = [trouble.cause if trouble is not None else None, *sheet.exhibits.causes.values()]
     for cause in {(one.name, one.members): one for one in found if one is not None}.values():
         yield from cause_steps(cause)
@@ -134,7 +138,7 @@ def _causes(sheet: Sheet, trouble: Problem | None) -> Iterator[Html]:
 
 def _run_words(sheet: Sheet) -> str:
     members = sheet.exhibits.deployment.members
-    return f"{sum(1 for member in members if member.running)} of {len(members)} members run"
+    return f"{sum(1 for member in members if member.running)} of {len(members)} members running"
 
 
 def _gates(sheet: Sheet) -> Html:
@@ -143,7 +147,7 @@ def _gates(sheet: Sheet) -> Html:
     if not rows and subject.picture is not None:
         rows = gate_rows(subject.picture.readiness, {})
     if not rows:
-        return el("p", "No gate was judged: the cluster was not observed from outside when this was saved.")
+        return el("p", "No health checks were run: the cluster was not being probed when this bundle was saved.")
     cells = []
     for row in rows:
         tone, mark = _STATUS[row.status]
@@ -152,7 +156,7 @@ def _gates(sheet: Sheet) -> Html:
         who = el("td", *spaced(sheet.name(name) for name in row.members))
         state = el("td", el("span", mark, class_=f"mark {tone}"))
         cells.append(el("tr", el("td", row.gate), state, el("td", lacks, class_="say"), who, el("td", after)))
-    return table(("gate", "", "found, or lacking", "members", ""), cells, "gates stack")
+    return table(("check", "result", "details", "members", ""), cells, "gates stack")
 
 
 def _members(sheet: Sheet) -> Html:
@@ -163,14 +167,14 @@ def _members(sheet: Sheet) -> Html:
             el("td", sheet.name(member.name)),
             el("td", f"{row.kind} {row.title} {row.version}".strip()),
             el("td", el("span", row.state, class_=f"mark {_STATES.get(row.state, 'warn')}")),
-            el("td", row.exit_text or (str(member.exit) + ", runs again" if member.exit is not None else "")),
+            el("td", row.exit_text or (str(member.exit) + ", since restarted" if member.exit is not None else "")),
             el("td", row.container or (f"pid {row.pid}" if row.pid else "")),
             el("td", starts_words(member)),
             el("td", row.addresses.get("client", ""), class_="num"),
             el("td", *spaced(_counted(sheet, member))),
         )
         rows.append(el("tr", *cells, class_="bad" if row.state == "exited" else ""))
-    heads = ("member", "runs", "state", "last end", "as", "starts", "at", "in its log")
+    heads = ("member", "server", "state", "last exit", "process", "starts", "address", "log highlights")
     return table(heads, rows, "members")
 
 
@@ -184,7 +188,7 @@ def _counted(sheet: Sheet, member: DeployedMember) -> Iterator[Html]:
 def _configuration(sheet: Sheet) -> Html:
     topology = sheet.exhibits.deployment.topology
     parts: list[object] = [
-        facts((("profile", topology.profile.value), ("replicas of a region", str(topology.replicas)))),
+        facts((("profile", topology.profile.value), ("replicas per region", str(topology.replicas)))),
     ]
     for member in sheet.exhibits.deployment.members:
         summary = el("summary", sheet.name(member.name))
@@ -198,18 +202,18 @@ def _versions(sheet: Sheet) -> Html:
 
 def _host(sheet: Sheet) -> Html:
     host = sheet.exhibits.host
-    usable = f", {host.usable_cpus} of them for this process" if host.usable_cpus not in (0, host.cpus) else ""
+    usable = f" ({host.usable_cpus} available to this process)" if host.usable_cpus not in (0, host.cpus) else ""
     memory = f"{bytes_text(host.memory)}, {bytes_text(host.memory_available)} available"
     pairs = [
         ("kernel", host.kernel),
         ("system", host.system),
-        ("processors", f"{host.cpus}{usable}" if host.cpus else ""),
+        ("CPUs", f"{host.cpus}{usable}" if host.cpus else ""),
         ("load (1, 5, 15 min)", ", ".join(f"{one:.2f}" for one in host.load)),
         ("memory", memory if host.memory else ""),
         ("swap used", bytes_text(host.swap_used) if host.swap_used else ""),
-        ("open files", host.open_files),
-        ("up for", _duration(host.uptime_s) if host.uptime_s else ""),
-        ("clock", f"{stamp(sheet.exhibits.at)} UTC; local time is {host.timezone}"),
+        ("open file limit", host.open_files),
+        ("uptime", _duration(host.uptime_s) if host.uptime_s else ""),
+        ("clock", f"{stamp(sheet.exhibits.at)} UTC (local time zone: {host.timezone})"),
     ]
     for disk in host.disks:
         free = f"{bytes_text(disk.free)} of {bytes_text(disk.total)} free"
@@ -222,12 +226,14 @@ def _files(sheet: Sheet) -> Html:
         (
             link(one.path, one.path),
             el("span", bytes_text(one.size), class_="num"),
-            f"{bytes_text(one.cut)} left out" if one.cut else "",
+            f"{bytes_text(one.cut)} omitted" if one.cut else "",
         )
         for one in sheet.exhibits.kept
     )
     return el(
-        "details", el("summary", f"{len(sheet.exhibits.kept)} files besides the pages"), table(("", "", ""), rows)
+        "details",
+        el("summary", f"{format_count(len(sheet.exhibits.kept), 'file')}, excluding this report"),
+        table(("", "", ""), rows),
     )
 
 

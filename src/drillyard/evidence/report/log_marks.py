@@ -1,8 +1,8 @@
-"""Which lines of a log matter to somebody who reads it because something went wrong.
+"""Highlights the log lines that are most useful for investigating a failure.
 
-Rules: a line is marked by what it says of itself (its level, a panic, a traceback), or because the catalogue of causes
-knows it. A mark supports the eye and decides nothing. What is shown is bounded: the beginning, the end, and between
-them the lines that matter most; a line that is left out is counted. Pure.
+A line is highlighted for its severity (log level, panic or traceback) or because it matches the catalogue of known
+causes. Highlighting affects only the display, never the diagnosis. An excerpt of a long log contains the beginning,
+the end and the most important lines in between, and counts the omitted lines.
 """
 
 from __future__ import annotations
@@ -16,16 +16,16 @@ from functools import lru_cache
 
 from drillyard.health.causes import search
 
-HEAD_LINES = 40  # version, configuration
-TAIL_LINES = 400  # more is in the log itself, one click away
-MARKED_LINES = 60  # of those between the two, the latest
-LISTED_LINES, LISTED_WARNINGS = 30, 10  # above the log
+HEAD_LINES = 40  # a log starts with the version and configuration
+TAIL_LINES = 400  # the report links to the full log
+MARKED_LINES = 60  # most recent highlighted lines kept between the head and the tail
+LISTED_LINES, LISTED_WARNINGS = 30, 10  # limits for the summary above the log
 LISTED_CHARS = 500
 LINE_CHARS = 2000  # TiKV logs its whole configuration in one line
 
 
 class Mark(StrEnum):
-    """From the most to the least important; the names are the page's classes."""
+    """The reason a log line is highlighted, from most to least important. The values are CSS class names."""
 
     FATAL = "fatal"
     KNOWN = "known"
@@ -44,7 +44,7 @@ _SAID = (
     (Mark.WARN, r"\[WARN(?:ING)?\]|\"level\": ?\"warn\"|^(?:WARN|WARNING|warning|Warning)\b[: ]"),
 )
 _LEVELS = tuple((mark, re.compile(pattern)) for mark, pattern in _SAID)
-_NUMBER = re.compile(r"\d+(?:[0-9A-F]{4,})?")  # and keys
+_NUMBER = re.compile(r"\d+(?:[0-9A-F]{4,})?")  # also matches hex-encoded keys
 
 
 def mark_of(line: str) -> Mark | None:
@@ -53,27 +53,33 @@ def mark_of(line: str) -> Mark | None:
 
 
 def _is_known(line: str) -> bool:
-    """Whether the catalogue of causes knows its words."""
+    """True if the line matches the catalogue of known causes, ignoring numbers."""
     return _is_known_pattern(_NUMBER.sub("0", line))
 
 
 @lru_cache(maxsize=4096)
 def _is_known_pattern(words: str) -> bool:
-    """A log says much the same again and again, and the catalogue is long."""
+    """Match a normalised line against the catalogue.
+
+    Cached, because logs are repetitive and the catalogue is large.
+    """
     return search.is_known(words)
 
 
 @dataclass(frozen=True, slots=True)
 class Line:
-    number: int  # from 1, in the log as the bundle has it
+    number: int  # 1-based line number in the bundle's copy of the log
     text: str
     mark: Mark | None = None
 
 
 @dataclass(frozen=True, slots=True)
 class Marked:
-    """A log as a page shows it: its lines in order (a jump in the numbers is a gap), those to list above it, and how
-    many there are of each mark in the whole log."""
+    """An excerpt of a log, prepared for display.
+
+    `lines` are in order, and a jump in line numbers means that lines were omitted. `listed` holds the lines for the
+    summary above the log. `counts` and `total` refer to the whole log.
+    """
 
     lines: tuple[Line, ...]
     listed: tuple[Line, ...]

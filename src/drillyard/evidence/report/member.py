@@ -1,4 +1,4 @@
-"""The page of one member: how it stands and ended, how it was started, what it said. Pure."""
+"""Renders one member's page of the report: its state, last exit, command line, configuration and logs."""
 
 from __future__ import annotations
 
@@ -10,6 +10,7 @@ from drillyard.evidence.report.parts import (
     config,
     entries_table,
     foot,
+    format_count,
     readings_table,
     spaced,
     stamp,
@@ -29,22 +30,22 @@ def member_page(sheet: Sheet, member: DeployedMember) -> str:
     listed = [_listed(path, log) for path, log in logs.items() if log.listed]
     others = spaced(sheet.name(one.name) for one in exhibits.deployment.members)
     parts: list[object] = [
-        el("nav", link("../index.html", "← the whole"), el("span", *others)),
+        el("nav", link("../index.html", "← Overview"), el("span", *others)),
         _head(sheet, member),
         el("dl", *cause_steps(cause), class_="steps") if cause is not None else "",
-        section("Lines that matter", "lines", *listed) if listed else "",
+        section("Log highlights", "lines", *listed) if listed else "",
         section("State", "state", _state_facts(sheet, member)),
     ]
     if member.container is not None:
-        parts.append(section("Health check", "health", *_health(member)))
-    parts.append(section("Time line", "time-line", entries_table(sheet, entries)))
+        parts.append(section("Container health check", "health", *_health(member)))
+    parts.append(section("Timeline", "time-line", entries_table(sheet, entries)))
     if readings:
-        parts.append(section("Readings", "readings", readings_table(sheet, readings)))
+        parts.append(section("Probe results", "readings", readings_table(sheet, readings)))
     parts.append(section("Command line and configuration", "argv", argv(member), config(sheet, member)))
     parts += [section(path, _anchor(path), _log(path, log)) for path, log in logs.items()]
     if not logs:
-        parts.append(section("Log", "log", el("p", "There is no log of it in this bundle.")))
-    return page(f"{member.name} of {exhibits.deployment.name}", *parts, foot(sheet))
+        parts.append(section("Log", "log", el("p", "This bundle contains no log for this member.")))
+    return page(f"{member.name} in cluster {exhibits.deployment.name}", *parts, foot(sheet))
 
 
 def _head(sheet: Sheet, member: DeployedMember) -> Html:
@@ -59,32 +60,32 @@ def _state_facts(sheet: Sheet, member: DeployedMember) -> Html:
     row, end, box = sheet.rows[member.name], member.exit, member.container
     pairs: list[tuple[str, object]] = [
         ("state", row.state),
-        ("runs", f"{row.kind} {row.title} {row.version}".strip()),
+        ("server", f"{row.kind} {row.title} {row.version}".strip()),
         ("pid", str(member.pid) if member.pid else ""),
         ("started", f"{stamp(member.started_at)} UTC" if member.started_at else ""),
         ("starts", starts_words(member)),
     ]
     if end is not None:
         pairs += [
-            ("last end", f"{stamp(end.at)} UTC{', runs again since' if member.running else ''}"),
-            ("exit code", str(end.code) if end.code is not None else "none" if end.signal is not None else "not known"),
+            ("last exit", f"{stamp(end.at)} UTC{', since restarted' if member.running else ''}"),
+            ("exit code", str(end.code) if end.code is not None else "none" if end.signal is not None else "unknown"),
             ("signal", f"{end.signal_name} ({end.signal})" if end.signal is not None else "none"),
-            ("out of memory", "yes: ended by the kernel" if end.is_oom else "no"),
-            ("asked for", "yes" if end.asked else "no"),
+            ("out of memory", "yes, killed by the kernel" if end.is_oom else "no"),
+            ("exit requested", "yes" if end.asked else "no"),
             ("note", end.note),
         ]
     pairs += [(f"{purpose} address", address) for purpose, address in member.addresses.items()]
     if box is not None:
         pairs += [("container", f"{box.name} ({box.id[:12]})"), ("image", box.image)]
     if member.files is not None:
-        pairs += [("data", str(member.files.data_dir)), ("log", str(member.files.log_path))]
+        pairs += [("data directory", str(member.files.data_dir)), ("log", str(member.files.log_path))]
     return facts(pairs)
 
 
 def _health(member: DeployedMember) -> tuple[Html, ...]:
     assert member.container is not None
-    text = member.container.probe_output.strip() or "It has said nothing yet."
-    return el("p", f"Its runtime counts it as {member.container.health or 'not checked'}; its latest check said:"), el(
+    text = member.container.probe_output.strip() or "No output yet."
+    return el("p", f"Status: {member.container.health or 'not checked'}. Output of the latest check:"), el(
         "pre", text, class_="block"
     )
 
@@ -93,10 +94,10 @@ def _log(path: str, log: Marked) -> Html:
     lines, before = [], 0
     for line in log.lines:
         if line.number != before + 1:
-            lines.append(el("div", f"{line.number - before - 1} lines are not shown here", class_="gap"))
+            lines.append(el("div", f"{format_count(line.number - before - 1, 'line')} omitted", class_="gap"))
         lines.append(_line(path, line))
         before = line.number
-    whole = el("p", link(f"../{path}", f"the file, {log.total} lines"), class_="soft")
+    whole = el("p", link(f"../{path}", f"Full log ({format_count(log.total, 'line')})"), class_="soft")
     return el("div", whole, el("div", *lines, class_="log"))
 
 

@@ -1,4 +1,4 @@
-"""Common parts of the pages: labels of members, the time line, readings, causes, command lines, times as text. Pure."""
+"""Shared report components: member labels, the timeline, probe results, causes, command lines and formatting."""
 
 from __future__ import annotations
 
@@ -24,8 +24,8 @@ from drillyard.model.member import DeployedMember
 from drillyard.model.observation import Reading
 from drillyard.model.topology import render_config
 
-FIRST_ENTRIES, LAST_ENTRIES = 100, 300  # of a time line; timeline.txt has all
-SAME_S = 1.0  # two records of one start or end differ by less
+FIRST_ENTRIES, LAST_ENTRIES = 100, 300  # timeline entries shown; timeline.txt has the full list
+SAME_S = 1.0  # start or exit records closer together than this describe the same event
 TONES = {EventKind.GATE_OPENED: "good", EventKind.GATE_CLOSED: "warn", EventKind.MEMBER_FELL: "bad"}
 _UNITS = ("B", "KiB", "MiB", "GiB", "TiB")
 _HUES = (212, 268, 172, 28, 338, 96, 240, 52, 300, 130, 192, 8)
@@ -33,15 +33,15 @@ _HUES = (212, 268, 172, 28, 338, 96, 240, 52, 300, 130, 192, 8)
 
 @dataclass(frozen=True, slots=True)
 class Sheet:
-    """The records that a page is drawn from. `root` leads from the page to the bundle's directory."""
+    """The data needed to render a report page. `root` is the relative path from the page to the bundle directory."""
 
     exhibits: Exhibits
     rows: Mapping[str, MemberRow]
-    logs: Mapping[str, Mapping[str, Marked]]  # member -> path in the bundle -> its log
+    logs: Mapping[str, Mapping[str, Marked]]  # member name -> path in the bundle -> log excerpt
     root: str = ""
 
     def name(self, name: str) -> Html:
-        """A member as a coloured label that leads to its page; who is none of them is named only."""
+        """Return a coloured link to a member's page, or plain text if `name` is not a member."""
         names = [member.name for member in self.exhibits.deployment.members]
         if name not in names:
             return text(name)
@@ -50,7 +50,7 @@ class Sheet:
 
 
 def words(text: str) -> Iterator[object]:
-    """A sentence with its commands, which stand in backquotes, set apart."""
+    """Yield the parts of `text`, turning spans in backticks into <code> elements."""
     for at, part in enumerate(text.split("`")):
         yield code(part) if at % 2 else part
 
@@ -68,7 +68,7 @@ def cause_steps(cause: Cause) -> list[Html]:
 
 
 def time_line(subject: Subject) -> tuple[TimelineEntry, ...]:
-    """The known events, with the latest start and end from the members' own records."""
+    """Return the recorded events in time order, adding each member's latest start and exit if they are missing."""
     entries = list(subject.timeline)
     for member in subject.deployment.members:
         known = [started_entry(member.name, member.started_at, member.pid)] if member.started_at else []
@@ -85,7 +85,7 @@ def _is_same(one: TimelineEntry, other: TimelineEntry) -> bool:
 def entries_table(sheet: Sheet, entries: Iterable[TimelineEntry]) -> Html:
     every = tuple(entries)
     if not every:
-        return el("p", "Nothing was recorded.")
+        return el("p", "No events were recorded.")
     gap = len(every) - FIRST_ENTRIES - LAST_ENTRIES
     rows: list[Html] = []
     day = ""
@@ -94,9 +94,9 @@ def entries_table(sheet: Sheet, entries: Iterable[TimelineEntry]) -> Html:
             if at == FIRST_ENTRIES:
                 note = el(
                     "em",
-                    f"{gap} entries are left out here; ",
+                    f"{format_count(gap, 'event')} omitted; see ",
                     link(f"{sheet.root}timeline.txt", "timeline.txt"),
-                    " has all",
+                    " for the full timeline",
                 )
                 rows.append(el("tr", el("td", note, colspan="4")))
             continue
@@ -107,7 +107,7 @@ def entries_table(sheet: Sheet, entries: Iterable[TimelineEntry]) -> Html:
         cells = (
             el("td", clock_text(entry.at), class_="time"),
             el("td", f"+{entry.at - every[0].at:.3f} s", class_="num soft"),
-            el("td", sheet.name(entry.member) if entry.member else el("b", "gate", class_=tone) if entry.gate else ""),
+            el("td", sheet.name(entry.member) if entry.member else el("b", "check", class_=tone) if entry.gate else ""),
             el("td", entry.text, class_="say"),
         )
         rows.append(el("tr", *cells, class_=tone))
@@ -117,7 +117,7 @@ def entries_table(sheet: Sheet, entries: Iterable[TimelineEntry]) -> Html:
 def readings_table(sheet: Sheet, readings: Iterable[Reading]) -> Html:
     rows = []
     for reading in readings:
-        text = answer_words(reading.answer) if reading.failure is None else f"no answer: {reading.failure.text}"
+        text = answer_words(reading.answer) if reading.failure is None else f"no response: {reading.failure.text}"
         took = f"{max(0.0, reading.answered_at - reading.asked_at) * 1000:.0f} ms"
         cells = (
             el("td", clock_text(reading.answered_at), class_="time"),
@@ -128,8 +128,8 @@ def readings_table(sheet: Sheet, readings: Iterable[Reading]) -> Html:
         )
         rows.append(el("tr", *cells, class_="warn" if reading.failure is not None else ""))
     if not rows:
-        return el("p", "No question was asked when this was saved; what PD said then is below.")
-    return table(("UTC", "question", "answered by", "answer", "took"), rows, "readings stack")
+        return el("p", "No probes were run when this bundle was saved. See the PD status below.")
+    return table(("UTC", "probe", "target", "response", "duration"), rows, "readings stack")
 
 
 def argv(member: DeployedMember) -> Html:
@@ -137,13 +137,17 @@ def argv(member: DeployedMember) -> Html:
 
 
 def config(sheet: Sheet, member: DeployedMember) -> Html:
-    """The settings in its configuration file that are not the server's default."""
+    """Render a member's configuration file, which holds only the settings that differ from the server's defaults."""
     topology = sheet.exhibits.deployment.topology
     return el("pre", code(render_config(topology.config_of(topology.member(member.name)))), class_="block")
 
 
 def starts_words(member: DeployedMember) -> str:
-    return f"{member.starts}, {member.restarts} by its policy" if member.restarts else str(member.starts)
+    return (
+        f"{member.starts} ({format_count(member.restarts, 'automatic restart')})"
+        if member.restarts
+        else str(member.starts)
+    )
 
 
 def foot(sheet: Sheet) -> Html:
@@ -151,13 +155,16 @@ def foot(sheet: Sheet) -> Html:
     taken = "1 secret was" if count == 1 else f"{count or 'No'} secrets were"
     return el(
         "footer",
-        el("p", f"{taken} taken out of this bundle: passwords, tokens, keys, by their names and shapes."),
         el(
             "p",
-            "Keys of users may stand in logs, in PD's answers and in regions' bounds. They are left, because a "
-            "region is found by them: check this before you pass it on.",
+            f"{taken} redacted from this bundle. Passwords, tokens and secret keys are detected by name and format.",
         ),
-        el("p", f"Made by drillyard {sheet.exhibits.versions.get('drillyard', '')}. All times are UTC."),
+        el(
+            "p",
+            "Your application's keys may appear in logs, PD responses and region boundaries. They are not "
+            "redacted, because they identify regions. Review the bundle before you share it.",
+        ),
+        el("p", f"Generated by Drillyard {sheet.exhibits.versions.get('drillyard', '')}. All times are UTC."),
         class_="foot",
     )
 
@@ -168,13 +175,17 @@ def spaced(parts: Iterable[object]) -> Iterator[object]:
         yield " "
 
 
+def format_count(count: int, noun: str) -> str:
+    return f"{count} {noun}" if count == 1 else f"{count} {noun}s"
+
+
 def stamp(at: float) -> str:
-    """A date and time with milliseconds, in UTC."""
+    """Format a Unix timestamp as a UTC date and time with milliseconds."""
     return f"{datetime.fromtimestamp(at, UTC):%Y-%m-%d} {clock_text(at)}"
 
 
 def bytes_text(count: int) -> str:
-    """A size as people read it."""
+    """Format a byte count in binary units, for example "1.5 KiB"."""
     size, unit = float(count), 0
     while size >= 1024 and unit < len(_UNITS) - 1:
         size, unit = size / 1024, unit + 1

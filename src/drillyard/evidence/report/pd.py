@@ -1,6 +1,6 @@
-"""PD's answers, each member for itself: so that a PD that sees another cluster than its siblings shows. Pure.
+"""Renders the report's PD section, with one row per PD member so that disagreements between members are visible.
 
-Rules: the bodies are anybody's; what is not there or has another shape is shown as not known.
+Response bodies are untrusted. Missing or malformed values are shown as unknown.
 """
 
 from __future__ import annotations
@@ -21,15 +21,15 @@ _CHECKS = ("miss-peer", "down-peer", "pending-peer")
 def pd_section(sheet: Sheet) -> Html:
     views = {name: _View(answers) for name, answers in sheet.exhibits.pd.items()}
     if not views:
-        return el("p", "PD was not asked: its members could not be reached from here.")
+        return el("p", "PD was not queried, because its members were unreachable from this machine.")
     rows = [el("tr", *_cells(sheet, name, view), class_="" if view.answers else "warn") for name, view in views.items()]
-    heads = ("PD", "says of itself", "names leader", "members healthy", "regions", *_CHECKS, "all it said")
+    heads = ("PD", "own health", "reported leader", "healthy members", "regions", *_CHECKS, "raw responses")
     stores = next((found for view in views.values() if (found := view.stores())), [])
     return el("div", table(heads, rows, "pd"), *_stores(sheet, stores))
 
 
 class _View:
-    """The answers of one PD, read as far as they can be."""
+    """One PD member's responses, with accessors that tolerate missing or malformed data."""
 
     def __init__(self, answers: Sequence[PdAnswer]) -> None:
         self._by_path = {answer.path: answer for answer in answers}
@@ -66,10 +66,10 @@ class _View:
 def _cells(sheet: Sheet, name: str, view: _View) -> Iterator[Html]:
     yield el("td", sheet.name(name))
     if not view.answers:
-        yield el("td", f"no answer: {view.failure}", colspan=str(4 + len(_CHECKS)), class_="say")
+        yield el("td", f"no response: {view.failure}", colspan=str(4 + len(_CHECKS)), class_="say")
     else:
         itself = str(view.at("/health", "health") or UNKNOWN)
-        yield el("td", {"true": "healthy", "false": "not healthy"}.get(itself.lower(), itself))
+        yield el("td", {"true": "healthy", "false": "unhealthy"}.get(itself.lower(), itself))
         yield el("td", view.at("/pd/api/v1/members", "leader", "name") or UNKNOWN)
         yield el("td", view.healthy())
         for path in ("count", *(f"check/{check}" for check in _CHECKS)):
@@ -101,7 +101,7 @@ def _stores(sheet: Sheet, stores: list[Any]) -> Iterator[Html]:
 
 
 _STATUS = (
-    ("leader_count", "0"),  # PD leaves a zero out
+    ("leader_count", "0"),  # PD omits counts that are zero
     ("region_count", "0"),
     ("capacity", UNKNOWN),
     ("available", UNKNOWN),

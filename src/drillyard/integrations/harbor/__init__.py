@@ -1,1 +1,1 @@
-"""Drills as tasks of Harbor: `tasks` writes them, and `container` runs in them."""
+"""Exports drills as Harbor tasks. `tasks` generates the files, and `container` runs inside the task containers."""

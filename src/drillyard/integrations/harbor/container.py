@@ -1,8 +1,10 @@
-"""Drillyard in the containers of a Harbor task: `serve` a virtual trial, `end` it when the agent has stopped, and
-`grade` its tape in the verifier's container.
+"""Entry point for Drillyard inside a Harbor task's containers.
 
-Rules: the session listens on all addresses of its container, and no port is published. The secret path of the solution
-is only in the task's files. A void trial gets no reward, which Harbor reports as an error.
+`serve` runs a trial in virtual time, `end` finishes the trial after the agent has stopped, and `grade` grades the
+tape in the verifier's container.
+
+The session listens on all of its container's addresses, but no port is published. The secret URL path that serves the
+solution appears only in the task's files. A void trial writes no reward, which Harbor reports as an error.
 """
 
 from __future__ import annotations
@@ -47,14 +49,17 @@ class HarborTrial:
         self._solution: Iterator[solution_requests.Request] = iter(())
 
     async def serve(self, drill: str, seed: int, secret: str) -> None:
-        """Never returns: Harbor collects the tape from a container that runs."""
+        """Run the trial and serve its session.
+
+        Never returns, because Harbor collects the tape from a running container.
+        """
 
         def on_tape(tape: LiveTape) -> None:
             self._solution = solution_requests.requests_of(catalogue.load(drill, seed), tape)
 
         async def respond(request: ServerRequest) -> Response:
             if self._tools is None:
-                return Response(503, b'{"error": "the trial has not begun"}\n', "application/json")
+                return Response(503, b'{"error": "the trial has not started yet"}\n', "application/json")
             if request.target != f"/{secret}":
                 return await http_api.respond(self._tools, SESSION, request)
             step = None if TAPE.exists() else next(self._solution, None)
@@ -65,7 +70,7 @@ class HarborTrial:
         async with http_server.serving(respond, PORT, ALL_ADDRESSES):
             with locks.holding(RUNNING):
                 (await run_drill(Scope.of(FOLDER / "home"), order, on_tape=on_tape)).tape.replace(TAPE)
-            _say_ready()  # also of a trial that was void before the agent's turn
+            _say_ready()  # in case the trial became void before the agent could start
             await asyncio.Event().wait()
 
     async def _operate(self, session: OperatorSession) -> None:
@@ -83,7 +88,7 @@ def _say_ready() -> None:
 
 
 def _end() -> None:
-    if locks.is_held(RUNNING):  # by the process that wrote its pid
+    if locks.is_held(RUNNING):  # the lock holder is the process whose PID is in READY
         os.kill(int(READY.read_text(encoding="utf-8")), signal.SIGUSR1)
     with locks.holding(RUNNING, END_S):
         pass
@@ -93,7 +98,7 @@ def _grade() -> None:
     trial = grade_tape(TAPE)
     print(*grade_lines(trial.events, trial.grade), sep="\n")
     if trial.grade.result is GradeResult.VOID:
-        sys.exit("the trial is void; run it again")
+        sys.exit("the trial is void (invalid); run it again")
     REWARD.write_text(f"{int(trial.grade.result is GradeResult.PASSED)}\n", encoding="utf-8")
 
 
@@ -101,7 +106,9 @@ def main(words: list[str]) -> None:
     match words:
         case ["serve", drill, seed, hash_, secret]:
             if catalogue.hash_of(drill) != hash_:
-                sys.exit("this image has another version of the drill; build the one that was written with the tasks")
+                sys.exit(
+                    "this image has another version of the drill; build the image that was generated with the tasks"
+                )
             FOLDER.mkdir(exist_ok=True)
             asyncio.run(HarborTrial().serve(drill, int(seed), secret))
         case ["end"]:
@@ -109,7 +116,7 @@ def main(words: list[str]) -> None:
         case ["grade"]:
             _grade()
         case _:
-            sys.exit("this is for the tasks of `drillyard render harbor`")
+            sys.exit("this module is meant to be run only by tasks generated with `drillyard render harbor`")
 
 
 if __name__ == "__main__":

@@ -1,6 +1,7 @@
-"""The files of Harbor tasks, and of the image that they need.
+"""Generates Harbor task files and the build context for their Docker image.
 
-Rules: the agent's container has nothing of Drillyard. It can see the name of its task, so that does not name the drill.
+The agent's container includes no Drillyard code. The agent can see its task's name, so that name must not reveal the
+drill.
 """
 
 from __future__ import annotations
@@ -27,9 +28,9 @@ RUN = f"python3 -P -m {container.__name__}"
 AGENT_S = 3600
 
 _HOW = f"""
-The cluster is not in this container. You reach it only through a session over HTTP, with JSON:
+The cluster runs outside this container. You can reach it only through this HTTP API, which uses JSON:
 
-    curl -s {ADDRESS}/{container.SESSION}/    # all actions and causes
+    curl -s {ADDRESS}/{container.SESSION}/    # list all actions and causes
     curl -s '{ADDRESS}/{container.SESSION}/pages?after=0'
     curl -s {ADDRESS}/{container.SESSION}/act/logs -d '{{"member": "tikv0"}}'
 
@@ -76,7 +77,7 @@ _COMPOSE = """services:
       retries: 600
 """
 _SOLVE = """#!/bin/sh
-# Drillyard reads the drill's solution, and says which request to the session is next.
+# Fetch each step of the drill's solution from Drillyard and send it to the session API.
 set -eu
 while next=$(curl -sSf --noproxy '*' {address}/{secret}) && [ -n "$next" ]; do
     echo "$next"
@@ -92,18 +93,24 @@ ENV PYTHONPATH=/drillyard/lib
 RUN python3 -m compileall -q /drillyard/lib/drillyard
 COPY test.sh /tests/
 """
-_TEST = f"#!/bin/sh\nexec {RUN} grade\n"  # Harbor copies no tests into a verifier that has an image of its own
+# Built into the image, because Harbor does not copy tests into a verifier that has its own image.
+_TEST = f"#!/bin/sh\nexec {RUN} grade\n"
 
 
 def task_files(drills: Sequence[str], rounds: range, image: str, agent_image: str) -> dict[str, str]:
-    """By their paths. Raises Misuse."""
+    """Return the files for one task per drill and round, keyed by path.
+
+    Raises Misuse for an invalid drill or image.
+    """
     for name in (image, agent_image):
         if not re.fullmatch(r"\w[\w./:@-]*", name, re.ASCII):
-            raise Misuse(f"{quoted(name)} is not the name of an image", "write it as NAME:TAG")
+            raise Misuse(f"{quoted(name)} is not a valid image name", "use the form NAME:TAG")
     files: dict[str, str] = {}
     for name in drills:
         if catalogue.is_file(name):
-            raise Misuse(f"{name} is a file, and a task takes a drill of a suite", "see `drillyard drill list`")
+            raise Misuse(
+                f"{name} is a file, but Harbor tasks support only built-in drills", "see `drillyard drill list`"
+            )
         for round_ in rounds:
             seed = catalogue.seed_in_suite(name, round_)
             folder = f"{catalogue.suite_of(name)}-{sha256(f'{name} {seed}'.encode()).hexdigest()[:10]}"
@@ -125,9 +132,9 @@ def _task(name: str, seed: int, image: str, agent_image: str) -> Iterator[tuple[
 
 
 def image_files() -> dict[str, bytes]:
-    """The context of `docker build`, with the package as it is installed here."""
+    """Return the Docker build context, including a copy of the installed Drillyard package."""
     package = Path(drillyard.__file__).parent
-    needed = requires("drillyard") or ()  # pip leaves out those of extras, by their markers
+    needed = requires("drillyard") or ()  # pip skips the extras' requirements because of their markers
     files = {"Dockerfile": _DOCKERFILE.encode(), "requirements.txt": "".join(f"{one}\n" for one in needed).encode()}
     files["test.sh"] = _TEST.encode()
     for path in package.rglob("*"):
