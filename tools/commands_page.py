@@ -6,6 +6,7 @@ from collections.abc import Iterator
 
 import click
 
+from drillyard.cli.help_pages import DocumentedCommand, HelpSection
 from drillyard.cli.main import EXIT_CODES, app
 
 INTRODUCTION = """\
@@ -23,7 +24,7 @@ def text() -> str:
     parts = [
         INTRODUCTION,
         "\n".join(["| command | description |", "| --- | --- |", *index, ""]),
-        f"{_flat(EXIT_CODES)}\n",
+        *_format_help_section(HelpSection("Exit codes", rows=EXIT_CODES)),
     ]
     return "\n".join([*parts, *(_section(path, command) for path, command in commands.items())])
 
@@ -63,7 +64,19 @@ def _section(path: str, command: click.Command) -> str:
         lines += ["| option | description | default |", "| --- | --- | --- |"]
         lines += [f"| {name} | {_cell(about)} | {default} |" for name, about, default in rows]
         lines.append("")
+    if isinstance(command, DocumentedCommand):
+        for section in (*command.sections(), HelpSection("Examples", code=command.format_examples("drillyard"))):
+            lines += _format_help_section(section)
     return "\n".join(lines)
+
+
+def _format_help_section(section: HelpSection) -> list[str]:
+    lines = [f"**{section.title}.** {section.text}".rstrip(), ""]
+    if section.rows:
+        lines += [*(f"- `{name}`: {about}" for name, about in section.rows.items()), ""]
+    if section.code:
+        lines += ["```text", *section.code.splitlines(), "```", ""]
+    return lines
 
 
 def _usage(argument: click.Argument) -> str:

@@ -16,17 +16,31 @@ try:
     import click
 
     from drillyard import __version__
-    from drillyard.cli.commands import COMMANDS, command_of
+    from drillyard.cli.commands import COMMAND_GROUPS, COMMANDS, command_of
+    from drillyard.cli.help_pages import DocumentedGroup, HelpSection
 except KeyboardInterrupt:  # Ctrl-C during the imports should not print a traceback
     raise SystemExit(130) from None
 
-EXIT_CODES = """Exit codes: 0 done; 1 a bug in drillyard; 2 bad input; 3 could not start; 4 not ready (in time); 5 a
-member ended during the wait; 6 something is left after down; 7 a third-party program failed a check; 8 an operator did
-not pass a drill; 130 interrupted; 143 terminated."""
+EXIT_CODES = {
+    "0": "success",
+    "1": "a bug in Drillyard",
+    "2": "invalid input",
+    "3": "the cluster or command could not start",
+    "4": "the cluster is not healthy, data was lost, or a trial was invalid",
+    "5": "a member exited while the command was waiting",
+    "6": "processes, containers or ports remained after `down`",
+    "7": "a third-party program failed a conformance check",
+    "8": "the operator failed a drill",
+    "130": "interrupted (Ctrl-C)",
+    "143": "terminated (SIGTERM)",
+}
 
 
-class Commands(click.Group):
+class Commands(DocumentedGroup):
     """The top-level command group, which imports each command on demand."""
+
+    def commands_by_heading(self) -> dict[str, dict[str, str]]:
+        return COMMAND_GROUPS
 
     def list_commands(self, ctx: click.Context) -> list[str]:
         return list(COMMANDS)
@@ -38,8 +52,11 @@ class Commands(click.Group):
 @click.group(
     cls=Commands,
     name="drillyard",
-    help="A TiKV cluster on one machine, started with one command.",
-    epilog=EXIT_CODES,
+    help="Start a TiKV cluster on one machine, inject faults, and run incident drills that grade the agent or person "
+    "on call.\n\nA member is one PD or TiKV server, such as pd0 or tikv1. An operator is the agent, program or person "
+    "that a drill tests. Add --help to any command for details.",
+    sections=lambda: [HelpSection("Exit codes", rows=EXIT_CODES)],
+    examples=["up", "kill tikv1 --measure", "down --delete-data", "drill run store-lost --operator human"],
     no_args_is_help=True,
     context_settings={"help_option_names": ["-h", "--help"], "max_content_width": 80, "show_default": True},
 )

@@ -126,7 +126,7 @@ def test_help_names_every_command_and_the_exit_codes(drillyard: Shell) -> None:
     assert ran.code == 0
     for command in COMMANDS:
         assert re.search(rf"^  {command} ", ran.out, re.MULTILINE), command
-    assert "130 interrupted" in ran.out
+    assert "130  interrupted" in ran.out
     assert drillyard().out == ran.out
 
 
@@ -142,6 +142,7 @@ def test_help_imports_nothing_of_ours_but_the_command_line() -> None:
         "drillyard",
         "drillyard.cli.commands",
         "drillyard.cli.commands.common",
+        "drillyard.cli.help_pages",
         "drillyard.inputs.cluster_options",
     }
     tables.add("drillyard.cli.commands.drill_authoring")  # sub-commands of `drill`; the loop checks it, too

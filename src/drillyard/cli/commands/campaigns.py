@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from drillyard.cli.commands.common import begin, extra, finish, json_option, option
+from drillyard.cli.help_pages import DocumentedGroup
 
 if TYPE_CHECKING:
     from contextlib import AbstractContextManager
@@ -18,7 +19,7 @@ if TYPE_CHECKING:
     from drillyard.cli.runner import CommandRun
 
 
-@click.group()
+@click.group(cls=DocumentedGroup, examples=["campaign run campaign.toml -o results", "campaign report results"])
 def campaign() -> None:
     """Compare operators over many drill trials."""
 
@@ -39,7 +40,9 @@ def _rate(context: click.Context, param: click.Parameter, given: str | None) -> 
     return float(f"{found[1]}e-2" if found[2] or float(found[1]) > 1 else found[1])
 
 
-@campaign.command()
+@campaign.command(
+    examples=["campaign run campaign.toml -o results", "campaign run campaign.toml -o shard2 --shard 2/4"]
+)
 @click.argument("file", metavar="FILE")
 @option("--output", "-o", help="Directory for the results.", metavar="DIR", required=True)
 @option(
@@ -122,7 +125,9 @@ def _pool(jobs: int | None, scheduler: str | None, **tls: str | None) -> Abstrac
     return on_scheduler(scheduler, Tls(tls["tls_ca_file"], tls["tls_cert"], tls["tls_key"]), jobs, console.complain)
 
 
-@campaign.command()
+@campaign.command(
+    examples=["campaign report results --fail-under 90%", "campaign report shard1 shard2 --html report.html"]
+)
 @click.argument("folders", metavar="DIR [DIR ...]", nargs=-1, required=True)
 @option("--operator", "labels", help="Include only this operator. Can be repeated.", metavar="LABEL", multiple=True)
 @option("--html", help="Write an HTML report.", metavar="FILE")

@@ -18,6 +18,7 @@ from drillyard.cli.commands.common import (
     timeout_option,
     wanted_options,
 )
+from drillyard.cli.help_pages import DocumentedCommand
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -25,7 +26,7 @@ if TYPE_CHECKING:
     from drillyard.operations.status import LogLine
 
 
-@click.command()
+@click.command(cls=DocumentedCommand, examples=["up", "up --name small --pd 1 --tikv 1", "up --topology cluster.toml"])
 @name_option
 @wanted_options
 @json_option
@@ -45,7 +46,7 @@ def up(name: str, as_json: bool, **wanted: Any) -> int:
     return finish(command, work)
 
 
-@click.command()
+@click.command(cls=DocumentedCommand, examples=["verify", "verify --wait --timeout 2m"])
 @name_option
 @option("--wait", help="Retry until all health checks pass or --timeout expires.")
 @timeout_option("timeout")
@@ -91,7 +92,7 @@ def verify(name: str, wait: bool, timeout: float, as_json: bool) -> int:
     return finish(command, work)
 
 
-@click.command()
+@click.command(cls=DocumentedCommand, examples=["diagnose", "diagnose --name prod"])
 @name_option
 @json_option
 def diagnose(name: str, as_json: bool) -> int:
@@ -117,7 +118,7 @@ def diagnose(name: str, as_json: bool) -> int:
     return finish(command, work)
 
 
-@click.command()
+@click.command(cls=DocumentedCommand, examples=["prove", "prove --pd-binary ./pd-server --tikv-binary ./tikv-server"])
 @new_name_option
 @wanted_options
 @json_option
@@ -150,7 +151,7 @@ def prove(name: str | None, as_json: bool, **wanted: Any) -> int:
     return finish(command, work)
 
 
-@click.command()
+@click.command(cls=DocumentedCommand, examples=["status", "status --name prod --json"])
 @name_option
 @json_option
 def status(name: str, as_json: bool) -> int:
@@ -176,7 +177,7 @@ def status(name: str, as_json: bool) -> int:
     return finish(command, work)
 
 
-@click.command("list")
+@click.command("list", cls=DocumentedCommand, examples=["list"])
 @json_option
 def list_(as_json: bool) -> int:
     """List all clusters, running or stopped."""
@@ -206,7 +207,7 @@ def list_(as_json: bool) -> int:
     return finish(command, work)
 
 
-@click.command()
+@click.command(cls=DocumentedCommand, examples=["logs --since 5m", "logs tikv1 --follow"])
 @click.argument("member", metavar="[MEMBER]", required=False)
 @name_option
 @option("--follow", "-f", help="Keep printing new lines as they are logged.")
@@ -262,7 +263,7 @@ def logs(member: str | None, name: str, follow: bool, lines: int | None, since: 
     return finish(command, work)
 
 
-@click.command()
+@click.command(cls=DocumentedCommand, examples=["connect", "connect --env"])
 @name_option
 @option("--hosts", help="Print only the /etc/hosts entries for members in containers.")
 @option("--write-hosts", "written", help="Write the hosts entries to FILE, replacing earlier ones.", metavar="FILE")
@@ -319,7 +320,9 @@ def connect(name: str, hosts: bool, written: str | None, removed: str | None, **
     return finish(command, work)
 
 
-@click.command()
+@click.command(
+    cls=DocumentedCommand, examples=["adopt my-compose-project", "adopt basic --context prod --namespace tidb"]
+)
 @click.argument("project", metavar="PROJECT")
 @new_name_option
 @option("--context", help="Kubernetes context in which TiDB Operator runs the cluster.", metavar="NAME")
@@ -350,7 +353,7 @@ def adopt(project: str, name: str | None, as_json: bool, **place: str | None) ->
     return finish(command, work)
 
 
-@click.command()
+@click.command(cls=DocumentedCommand, examples=["attach prod --pd pd.example.com:2379", "attach prod --allow-writes"])
 @click.argument("name", metavar="NAME")
 @option("--pd", help="PD endpoints of the cluster. One is enough.", metavar="HOST:PORT[,...]")
 @option("--cacert", help="CA certificate for TLS.", metavar="FILE")
@@ -394,7 +397,7 @@ def attach(name: str, pd: str | None, as_json: bool, **options: Any) -> int:
     return finish(command, work)
 
 
-@click.command()
+@click.command(cls=DocumentedCommand, examples=["down", "down --name small --delete-data"])
 @name_option
 @option("--all", "is_all", help="Stop all clusters.")
 @option("--delete-data", help="Also delete the data and logs.")
@@ -441,7 +444,7 @@ def down(context: click.Context, name: str, is_all: bool, delete_data: bool, if_
     return finish(command, every if is_all else one)
 
 
-@click.command()
+@click.command(cls=DocumentedCommand, examples=["reset --delete-data"])
 @name_option
 @option("--delete-data", help="Confirm that all keys may be deleted.")
 @timeout_option("timeout")

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from drillyard.cli.commands.common import begin, finish, flags_of, json_option, option
+from drillyard.cli.help_pages import DocumentedCommand
 from drillyard.inputs.cluster_options import WANTED
 
 if TYPE_CHECKING:
@@ -18,7 +19,7 @@ suite_option = option(
 )
 
 
-@click.command()
+@click.command(cls=DocumentedCommand, examples=["drill new my-drill.toml"])
 @click.argument("file", metavar="FILE")
 def new(file: str) -> int:
     """Create a drill file from a template.
@@ -53,7 +54,9 @@ def new(file: str) -> int:
     return finish(command, work)
 
 
-@click.command()
+@click.command(
+    cls=DocumentedCommand, examples=["drill check my-drill.toml --seeds 3", "drill check --suite oncall --solutions"]
+)
 @click.argument("names", metavar="[DRILL ...]", nargs=-1)
 @suite_option
 @option("--seed", help="Random seed.", metavar="N", type=click.IntRange(min=0), default=1)

@@ -18,6 +18,7 @@ from drillyard.cli.commands.common import (
     together,
 )
 from drillyard.cli.commands.drill_authoring import CLUSTER_OPTIONS, check, drills_for, new, suite_option
+from drillyard.cli.help_pages import DocumentedGroup
 from drillyard.inputs.cluster_options import WANTED
 
 if TYPE_CHECKING:
@@ -60,7 +61,7 @@ operator_options = together(  # one option per field of `OperatorOptions`
 )
 
 
-@click.group()
+@click.group(cls=DocumentedGroup, examples=["drill list", "drill run store-lost --operator human"])
 def drill() -> None:
     """Run an incident drill and grade the agent or person on call.
 
@@ -73,7 +74,7 @@ drill.add_command(new)
 drill.add_command(check)
 
 
-@drill.command("list")
+@drill.command("list", examples=["drill list", "drill list --suite oncall"])
 @suite_option
 @json_option
 def list_(suite: str | None, as_json: bool) -> int:
@@ -99,7 +100,7 @@ def list_(suite: str | None, as_json: bool) -> int:
     return finish(command, work)
 
 
-@drill.command()
+@drill.command(examples=["drill show store-lost > my-drill.toml"])
 @click.argument("name", metavar="DRILL")
 def show(name: str) -> int:
     """Print a drill's TOML file, including its causes and solutions.
@@ -119,7 +120,13 @@ def show(name: str) -> int:
     return finish(command, work)
 
 
-@drill.command()
+@drill.command(
+    examples=[
+        "drill run store-lost --operator human",
+        "drill run store-lost --operator 'exec:python3 agent.py'",
+        "drill run --suite oncall --operator expert --runtime virtual",
+    ]
+)
 @click.argument("name", metavar="[DRILL]", required=False)
 @option("--operator", help="The operator to test (see below).", metavar="OPERATOR", default="rules")
 @option(
@@ -245,7 +252,7 @@ def run(name: str | None, suite: str | None, is_all: bool, is_random: bool, **wa
     return finish(command, work)
 
 
-@drill.command()
+@drill.command(examples=["drill grade trial.jsonl"])
 @click.argument("tape", metavar="TAPE")
 @json_option
 def grade(tape: str, as_json: bool) -> int:
@@ -272,7 +279,7 @@ def grade(tape: str, as_json: bool) -> int:
     return finish(command, work)
 
 
-@drill.command()
+@drill.command(examples=["drill replay trial.jsonl"])
 @click.argument("tape", metavar="TAPE")
 @option("--drill", "file", help="The drill file, if the trial did not use a built-in drill.", metavar="FILE")
 @flags_of(one for one in WANTED if one.name == "topology")
@@ -315,7 +322,7 @@ def replay(tape: str, file: str | None, topology: str | None, as_json: bool) -> 
     return finish(command, work)
 
 
-@drill.command()
+@drill.command(examples=["drill report trial.jsonl", "drill report tapes/ -o report.html"])
 @click.argument("tapes", metavar="TAPE [TAPE ...]", nargs=-1, required=True)
 @option("--output", "-o", help="Path of the report (default: next to the first tape).", metavar="FILE")
 def report(tapes: tuple[str, ...], output: str | None) -> int:
@@ -338,7 +345,7 @@ def report(tapes: tuple[str, ...], output: str | None) -> int:
     return finish(command, work)
 
 
-@drill.command()
+@drill.command(examples=["drill answer --cause killed tikv1", "drill answer --done --note 'started tikv1'"])
 @option("--cause", help="Submit a cause for the given members. See `drill causes`.", metavar="CAUSE")
 @click.argument("members", metavar="[MEMBER ...]", nargs=-1)
 @option("--withdraw", help="Withdraw your diagnosis for the given members, or all of it.")
@@ -393,7 +400,7 @@ def answer(
     return finish(command, work)
 
 
-@drill.command()
+@drill.command(examples=["drill causes"])
 @json_option
 def causes(as_json: bool) -> int:
     """List the causes that you can submit as a diagnosis."""

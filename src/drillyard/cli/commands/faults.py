@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from drillyard.cli.commands.common import DURATION, begin, finish, json_option, name_option
+from drillyard.cli.help_pages import DocumentedGroup
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
@@ -18,12 +19,12 @@ if TYPE_CHECKING:
     from drillyard.faults.fault import InjectedFault
 
 
-@click.group()
+@click.group(cls=DocumentedGroup, examples=["fault add pause tikv1 --for 30s", "fault heal --all"])
 def fault() -> None:
     """Inject and heal network, disk, process and other faults."""
 
 
-@fault.command("list")
+@fault.command("list", examples=["fault list"])
 @name_option
 @json_option
 def list_(name: str, as_json: bool) -> int:
@@ -39,7 +40,10 @@ def list_(name: str, as_json: bool) -> int:
     return finish(command, work)
 
 
-@fault.command(context_settings={"ignore_unknown_options": True})
+@fault.command(
+    context_settings={"ignore_unknown_options": True},
+    examples=["fault add latency tikv1 --delay-ms 200 --for 1m", "fault add cut pd0 --peer pd1"],
+)
 @click.argument("kind", metavar="KIND")
 @click.argument("target", metavar="TARGET")
 @click.argument("options", metavar="[--OPTION VALUE ...]", nargs=-1, type=click.UNPROCESSED)
@@ -64,7 +68,7 @@ def add(kind: str, target: str, options: tuple[str, ...], **more: Any) -> int:
     return finish(command, work)
 
 
-@fault.command()
+@fault.command(examples=["fault heal 3", "fault heal --all"])
 @click.argument("number", metavar="[ID]", type=int, required=False)
 @name_option
 @click.option("--all", "is_all", help="Undo all of the cluster's faults.", is_flag=True)

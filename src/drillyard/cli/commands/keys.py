@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from drillyard.cli.commands.common import begin, finish, json_option, name_option, option
+from drillyard.cli.help_pages import DocumentedCommand
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -19,7 +20,7 @@ if TYPE_CHECKING:
 hex_option = option("--hex", "is_hex", help="Read and print keys and values in hexadecimal.")
 
 
-@click.command("get")
+@click.command("get", cls=DocumentedCommand, examples=["get greeting", "get --hex 6B31"])
 @click.argument("key", metavar="KEY")
 @hex_option
 @name_option
@@ -43,7 +44,7 @@ def get(key: str, is_hex: bool, name: str, as_json: bool) -> int:
     return finish(command, work)
 
 
-@click.command("put")
+@click.command("put", cls=DocumentedCommand, examples=["put greeting hello"])
 @click.argument("key", metavar="KEY")
 @click.argument("value", metavar="VALUE")
 @hex_option
@@ -64,7 +65,7 @@ def put(key: str, value: str, is_hex: bool, name: str, as_json: bool) -> int:
     return finish(command, work)
 
 
-@click.command("scan")
+@click.command("scan", cls=DocumentedCommand, examples=["scan", "scan user1 user5 --limit 10"])
 @click.argument("start", metavar="[START]", default="")
 @click.argument("end", metavar="[END]", default="")
 @option("--limit", help="Maximum number of keys to print.", metavar="N", type=click.IntRange(min=1), default=100)

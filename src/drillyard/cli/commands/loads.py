@@ -16,6 +16,7 @@ from drillyard.cli.commands.common import (
     name_option,
     option,
 )
+from drillyard.cli.help_pages import DocumentedCommand
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -23,7 +24,14 @@ if TYPE_CHECKING:
     from drillyard.load import Line, LoadPlan, LoadResult, RunningLoad
 
 
-@click.command()
+@click.command(
+    cls=DocumentedCommand,
+    examples=[
+        "load a --rate 100 --duration 30s",
+        "load bank --threads 4",
+        "load ./workload.properties -p recordcount=5000",
+    ],
+)
 @click.argument("workload", metavar="[WORKLOAD]", required=False)
 @name_option
 @option("--rate", help="Operations to start per second.", metavar="N", type=click.FloatRange(0))

@@ -20,10 +20,22 @@ from drillyard.cli.commands.common import (
     option,
     together,
 )
+from drillyard.cli.help_pages import DocumentedCommand
 
 if TYPE_CHECKING:
     from drillyard.api import Cluster
     from drillyard.cli.runner import CommandRun
+
+EXAMPLES = {
+    "scale": ["scale --tikv 5"],
+    "start": ["start tikv1"],
+    "stop": ["stop tikv1", "stop pd0 tikv2"],
+    "restart": ["restart tikv1", "restart --rolling"],
+    "kill": ["kill tikv1", "kill pd0 --measure"],
+    "pause": ["pause tikv1", "pause tikv1 --measure --watch 30s"],
+    "resume": ["resume tikv1"],
+    "replace": ["replace tikv1"],
+}
 
 measure_options = together(
     option("--measure", help="Measure the outage that clients see."),
@@ -81,7 +93,8 @@ def command_for(action: Action, forms: Mapping[str, Action]) -> click.Command:
         metavar = "MEMBER..." if own.takes_several else "MEMBER"
         metavar = metavar if all(map(_takes_member, forms.values())) else f"[{metavar}]"
         decorated = click.argument("members", metavar=metavar, nargs=-1)(decorated)
-    return click.command(action.name, help=action.help)(decorated)
+    examples = EXAMPLES.get(action.name, ())
+    return click.command(action.name, cls=DocumentedCommand, help=action.help, examples=examples)(decorated)
 
 
 def _takes_member(action: Action) -> bool:

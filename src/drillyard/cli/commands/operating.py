@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from drillyard.cli.commands.common import begin, extra, finish, json_option, name_option, option, pair_of, receiver
+from drillyard.cli.help_pages import DocumentedCommand
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -30,7 +31,7 @@ policy_option = option(
 )
 
 
-@click.command()
+@click.command(cls=DocumentedCommand, examples=["watch", "watch --alertmanager http://127.0.0.1:9093"])
 @name_option
 @option(
     "--webhook", help="Also post incidents to this URL, in Alertmanager's webhook format.", metavar="URL", type=receiver
@@ -146,7 +147,7 @@ def _time(at: float) -> str:
     return time.strftime("%H:%M:%S", time.localtime(at))
 
 
-@click.command()
+@click.command(cls=DocumentedCommand, examples=["act stores", "act evict-leaders member=tikv1 --reason maintenance"])
 @click.argument("action", metavar="[ACTION]", required=False)
 @click.argument("arguments", metavar="[NAME=VALUE ...]", nargs=-1)
 @option("--reason", help="Reason for the action, recorded in the audit log.", metavar="TEXT", default="")
@@ -210,7 +211,7 @@ def _list(actions: Any) -> list[str]:
     return lines
 
 
-@click.command()
+@click.command(cls=DocumentedCommand, examples=["mcp --policy look", "mcp --http 8700"])
 @option(
     "--http",
     "port",
@@ -243,7 +244,7 @@ def mcp(port: int | None, policy: str, name: str) -> int:
     return finish(command, work)
 
 
-@click.command()
+@click.command(cls=DocumentedCommand, examples=["web", "web --name drill --port 8080"])
 @option(
     "--port",
     help="Loopback port to listen on; 0 picks a free port.",

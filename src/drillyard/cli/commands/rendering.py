@@ -16,6 +16,7 @@ from drillyard.cli.commands.common import (
     receiver,
     shape_options,
 )
+from drillyard.cli.help_pages import DocumentedGroup
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -24,12 +25,17 @@ if TYPE_CHECKING:
     from drillyard.model.topology import Topology
 
 
-@click.group(no_args_is_help=True, help="Generate files for Compose, Kubernetes, Prometheus and more.")
+@click.group(
+    no_args_is_help=True,
+    help="Generate files for Compose, Kubernetes, Prometheus and more.",
+    cls=DocumentedGroup,
+    examples=["render compose > compose.yaml"],
+)
 def render() -> None:
     pass
 
 
-@render.command("compose")
+@render.command("compose", examples=["render compose --tikv 5 > compose.yaml"])
 @shape_options
 def render_compose(**shape: Any) -> int:
     """Print a standalone Docker Compose file."""
@@ -52,7 +58,7 @@ def _print(make: Callable[[], str]) -> int:
     return finish(command, work)
 
 
-@render.command("kubernetes")
+@render.command("kubernetes", examples=["render kubernetes --name staging > cluster.yaml"])
 @name_option
 @shape_options
 @image_options
@@ -63,7 +69,7 @@ def render_kubernetes(name: str, **wanted: Any) -> int:
     return _print(lambda: render_kubernetes(ClusterOptions(runtime="kubernetes", **wanted), name))
 
 
-@render.command("tidb-operator")
+@render.command("tidb-operator", examples=["render tidb-operator --name basic > tidb-cluster.yaml"])
 @name_option
 @shape_options
 @option("--version", help="PD and TiKV version.", metavar="TAG")
@@ -74,7 +80,7 @@ def render_tidb_operator(name: str, version: str | None, **shape: Any) -> int:
     return _print(lambda: tidb_cluster(name, _topology(shape), version))
 
 
-@render.command("tiup")
+@render.command("tiup", examples=["render tiup --topology cluster.toml > topology.yaml"])
 @shape_options
 def render_tiup(**shape: Any) -> int:
     """Print a topology for `tiup cluster deploy`."""
@@ -103,7 +109,7 @@ interval_option = option(
 )
 
 
-@render.command("prometheus")
+@render.command("prometheus", examples=["render prometheus --rules alerts.yml > prometheus.yml"])
 @name_option
 @interval_option
 @option(
@@ -130,7 +136,7 @@ def render_prometheus(name: str, interval: int, metrics: int | None, rules: str 
     return finish(command, work)
 
 
-@render.command("grafana")
+@render.command("grafana", examples=["render grafana -o grafana"])
 @option("--output", "-o", default="grafana", show_default=True, metavar="DIR", help="Output directory.")
 @option(
     "--prometheus",
@@ -161,7 +167,7 @@ def render_grafana(output: str, prometheus: str, interval: int) -> int:
     return finish(command, work)
 
 
-@render.command("harbor")
+@render.command("harbor", examples=["render harbor --suite oncall --trials 3"])
 @click.argument("drills", metavar="[DRILL ...]", nargs=-1)
 @option("--suite", help="Export the drills in this suite (default: oncall).", metavar="SUITE")
 @option("--output", "-o", default="harbor", metavar="DIR", help="Output directory. Must not contain an earlier export.")

@@ -15,9 +15,10 @@ from drillyard.cli.commands.common import (
     json_option,
     option,
 )
+from drillyard.cli.help_pages import DocumentedCommand
 
 
-@click.command()
+@click.command(cls=DocumentedCommand, examples=["sim --seeds 0..99", "sim --seed 42"])
 @option("--seed", help="Run one seed and print its history.", metavar="N", type=click.IntRange(min=0))
 @option("--seeds", help="Run every seed from A to B, inclusive.", metavar="A..B")
 @option("--minutes", help="Run random seeds for this many minutes.", metavar="MINUTES", type=MINUTES)
@@ -64,7 +65,7 @@ def sim(as_json: bool, **ordered: Any) -> int:
     return run(command, work)
 
 
-@click.command()
+@click.command(cls=DocumentedCommand, examples=["conformance --list", "conformance client-go --duration 1m"])
 @click.argument("programs", metavar="[PROGRAM]...", nargs=-1)
 @option(
     "--duration",
@@ -103,7 +104,7 @@ def conformance(
     return finish(command, work)
 
 
-@click.command()
+@click.command(cls=DocumentedCommand, examples=["version"])
 @json_option
 def version(as_json: bool) -> int:
     """Print the Drillyard and Python versions."""

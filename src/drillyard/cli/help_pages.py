@@ -1,0 +1,70 @@
+"""Click command classes whose help includes examples and reference sections."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from typing import Any, NamedTuple
+
+import click
+
+
+class HelpSection(NamedTuple):
+    """A titled part of a help page: wrapped `text`, then a two-column table of `rows`, then verbatim `code`."""
+
+    title: str
+    text: str = ""
+    rows: Mapping[str, str] = {}
+    code: str = ""
+
+    def write(self, formatter: click.HelpFormatter) -> None:
+        with formatter.section(self.title):
+            if self.text:
+                formatter.write_text(self.text)
+                if self.rows or self.code:
+                    formatter.write_paragraph()
+            if self.rows:
+                formatter.write_dl(list(self.rows.items()))
+            for line in self.code.splitlines():
+                formatter.write(f"{' ' * formatter.current_indent}{line}".rstrip() + "\n")
+
+
+class DocumentedCommand(click.Command):
+    """A command whose help ends with reference sections and examples.
+
+    `examples` are command lines without the program name. `sections` is called only when help is requested, so it may
+    import slow modules.
+    """
+
+    def __init__(
+        self, *args: Any, examples: Sequence[str], sections: Callable[[], Iterable[HelpSection]] = tuple, **kwargs: Any
+    ) -> None:
+        super().__init__(*args, **kwargs)
+        self.examples = examples
+        self.sections = sections
+
+    def format_examples(self, program: str) -> str:
+        return "\n".join(f"{program} {example}" for example in self.examples)
+
+    def format_epilog(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
+        for section in self.sections():
+            section.write(formatter)
+        HelpSection("Examples", code=self.format_examples(ctx.find_root().command_path)).write(formatter)
+
+
+class DocumentedGroup(DocumentedCommand, click.Group):
+    """A command group with examples, which lists its commands without truncating their summaries."""
+
+    command_class = DocumentedCommand
+
+    def commands_by_heading(self) -> Mapping[str, Iterable[str]]:
+        return {"Commands": sorted(self.commands)}
+
+    def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
+        width = max(map(len, self.list_commands(ctx)))  # align the summaries across headings
+        for heading, names in self.commands_by_heading().items():
+            rows = {
+                name.ljust(width): command.get_short_help_str(limit=len(command.help or ""))
+                for name in names
+                if (command := self.get_command(ctx, name))
+            }
+            HelpSection(heading, rows=rows).write(formatter)
