@@ -63,7 +63,7 @@ function drawHeadline() {
   const last = head.last
   $('head').className = `head ${head.tone}`
   draw($('title'), head.title, () => withInlineCode(head.title))
-  document.title = `${head.tone === 'good' ? '' : '⚠ '}${state.deployment}: ${$('title').textContent}`
+  document.title = `${['good', 'wait'].includes(head.tone) ? '' : '⚠ '}${state.deployment}: ${$('title').textContent}`
   const offers = head.offers ?? []
   draw($('summary'), [head, state.tolerates], () => [
     el('dl', { class: 'steps' },

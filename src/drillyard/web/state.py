@@ -8,13 +8,13 @@ can send only the sections that changed.
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import asdict, dataclass
+from dataclasses import asdict, dataclass, replace
 from typing import TYPE_CHECKING, Any
 
 from drillyard.actions.table import actions
-from drillyard.evidence.report.parts import TONES
+from drillyard.evidence.report.parts import TONES, format_count
 from drillyard.health.checks import NOT_WRITTEN, CheckStatus, HealthCheck
-from drillyard.health.cost import LoadSecond, cost_of
+from drillyard.health.cost import LoadSecond, MeasuredCost, cost_of
 from drillyard.health.report import ClusterStatus, gate_rows, leader_of, member_rows
 from drillyard.health.survivability import Survivability, survivability_of
 from drillyard.model.observation import Observation, RegionsSeen, StoreSeen, StoresSeen
@@ -32,6 +32,9 @@ if TYPE_CHECKING:
     from drillyard.health.report import MemberRow, Problem, TimelineEntry
 
 State = dict[str, Any]
+
+DETECTION_LAG_S = 5.0  # requests that fail this close to an incident are attributed to it
+RECENT_S = 10.0  # how long a failed request keeps the headline from turning green
 
 
 @dataclass(frozen=True, slots=True)
@@ -111,18 +114,21 @@ def _head(known: PageData, picture: ClusterStatus) -> State:
     now = picture.observation.at
     going_on = [one for one in known.episodes if one.incident.is_open]
     if picture.readiness.is_ready and not going_on:
-        # The checks miss some faults.
-        title = "The cluster is healthy" if known.trial is None else "All health checks pass"
-        title = title if picture.observation.started.may_write else f"The cluster serves reads, {NOT_WRITTEN}"
-        return {"tone": "good", "title": title, "last": _last(known)}
+        return _build_passing_headline(known, picture)
     trouble = known.trouble
     cause = trouble.cause if trouble is not None else None
     first = min((one.incident.first for one in going_on), default=now)
-    cost = cost_of(first, now, known.gaps, known.load)
+    cost = _measure_impact(known, first, now)
     closed = picture.readiness.first_closed
     if trouble is not None and trouble.is_down:
         fix = trouble.next_command and f"`{trouble.next_command}`"
-        return {"tone": "bad", "title": trouble.text, "since": round(first, 3), "cost": cost.text, "fix": fix}
+        return {
+            "tone": "bad",
+            "title": trouble.text,
+            "since": round(first, 3),
+            "cost": _describe_impact(known, cost),
+            "fix": fix,
+        }
     texts = [cause.text] if cause is not None else []
     texts += [one.text for one in going_on if cause is None or one.cause != cause]
     if not texts and closed is not None:
@@ -133,7 +139,7 @@ def _head(known: PageData, picture: ClusterStatus) -> State:
         "tone": "warn" if serves and cost.is_over else "bad",
         "title": texts[0],
         "since": round(first, 3),
-        "cost": cost.text,
+        "cost": _describe_impact(known, cost),
         "data": cause.data if cause is not None else "",
         "fix": cause.fix if cause is not None else "",
         "members": members,
@@ -141,6 +147,49 @@ def _head(known: PageData, picture: ClusterStatus) -> State:
         "meaning": list(dict.fromkeys(MEANINGS[one.incident.finding.symptom].description for one in going_on)),
         "others": texts[1:],
     }
+
+
+def _build_passing_headline(known: PageData, picture: ClusterStatus) -> State:
+    """Build the headline for a cluster that passes all health checks and has no active incident.
+
+    The checks miss some faults, so the headline is never green while requests are failing or a trial is running.
+    """
+    may_write = picture.observation.started.may_write
+    title = "All health checks pass" if may_write else f"The cluster serves reads, {NOT_WRITTEN}"
+    if warning := _find_warning(known, picture.observation.at):
+        return {"tone": "warn", "title": f"{title}, but {warning}", "last": _last(known)}
+    if known.trial is not None:
+        return {"tone": "wait", "title": title, "last": _last(known)}
+    return {"tone": "good", "title": "The cluster is healthy" if may_write else title, "last": _last(known)}
+
+
+def _find_warning(known: PageData, now: float) -> str:
+    """Describe a symptom that the health checks have not detected, or return "" if there is none."""
+    if failed := sum(second.failed for second in known.load if second.at >= now - RECENT_S):
+        return f"{format_count(failed, 'request')} failed in the last {RECENT_S:.0f} s"
+    if any(gap.ends is None for gap in known.gaps):
+        return "some regions are not accepting writes"
+    if known.trial is not None and any(ticket.is_open for ticket in known.trial.tickets):
+        return "an alert is active"
+    return ""
+
+
+def _measure_impact(known: PageData, start: float, end: float) -> MeasuredCost:
+    """Measure an incident's impact on clients, including requests that failed shortly before or after it.
+
+    Requests fail before the watcher detects an incident, and requests in flight can time out after it is resolved.
+    """
+    earliest, latest = start - DETECTION_LAG_S, end + DETECTION_LAG_S
+    times = [start, end, *(second.at for second in known.load if second.failed and earliest <= second.at <= latest)]
+    return cost_of(min(times), max(times), known.gaps, known.load)
+
+
+def _describe_impact(known: PageData, cost: MeasuredCost) -> str:
+    """Describe an incident's impact. Never claim that nothing failed while the load chart shows failures."""
+    failed = sum(second.failed for second in known.load)
+    if cost.failed == 0 and failed:
+        return f"{replace(cost, failed=None).text} {format_count(failed, 'request')} failed outside this incident."
+    return cost.text
 
 
 def _offers(picture: ClusterStatus, members: Sequence[str]) -> list[State]:
@@ -171,8 +220,13 @@ def _last(known: PageData) -> State | None:
     trouble.sort(key=lambda one: (one.cause is None, one.incident.first))
     begins = min(one.incident.first for one in trouble)
     ends = max(one.incident.last for one in trouble)
-    cost = cost_of(begins, ends, known.gaps, known.load)
-    return {"text": trouble[0].text, "at": round(begins, 3), "end": round(ends, 3), "cost": cost.text}
+    cost = _measure_impact(known, begins, ends)
+    return {
+        "text": trouble[0].text,
+        "at": round(begins, 3),
+        "end": round(ends, 3),
+        "cost": _describe_impact(known, cost),
+    }
 
 
 def _members_of(episodes: Sequence[Episode]) -> list[str]:
@@ -252,11 +306,11 @@ def _events(known: PageData, now: float) -> Iterator[State]:
     for episode in known.episodes:
         incident = episode.incident
         end = None if incident.is_open else round(incident.last, 3)
-        cost = cost_of(incident.first, end or now, known.gaps, known.load)
+        cost = _measure_impact(known, incident.first, end or now)
         yield {"lane": "incident", "tone": "bad", "at": round(incident.first, 3), "end": end} | {
             "text": episode.text,
             "member": incident.finding.member,
-            "cost": cost.text,
+            "cost": _describe_impact(known, cost),
         }
     for gap in known.gaps:
         text = f"regions led by {gap.left} accepted no writes for {gap.length_s:.1f} s"

@@ -5,11 +5,12 @@ from __future__ import annotations
 import json
 from dataclasses import replace
 
+import pytest
 from web_scenes import DOWN, GAP, NOW, TIKVS, TROUBLE, killed, picture
 
-from drillyard.drills.trial.public_view import TrialNotice
+from drillyard.drills.trial.public_view import Ticket, TrialNotice
 from drillyard.faults.ledger import FaultEntry, FaultState, Intent
-from drillyard.health.cost import LoadSecond
+from drillyard.health.cost import LoadSecond, MeasuredCost
 from drillyard.health.incidents import Finding, Incident, Symptom
 from drillyard.web.state import Episode, OperatorAct, PageData, state_of
 
@@ -123,3 +124,44 @@ def test_the_load_is_part_of_the_cost() -> None:
     state = state_of(killed(load=load))
     assert state["load"][0] == [NOW - 9, 100, 0, 1.0, 9.0]
     assert state["head"]["cost"].endswith("2 operations of the load failed; the slowest took 1.2 s.")
+
+
+def load_with_failures(seconds_ago: int, failed: int = 12) -> tuple[LoadSecond, ...]:
+    return tuple(LoadSecond(NOW - ago, 100, failed if ago == seconds_ago else 0) for ago in range(60, 0, -1))
+
+
+def test_failures_just_before_detection_count_towards_the_incident() -> None:
+    state = state_of(killed(load=load_with_failures(4)))
+    [incident] = [event for event in state["events"] if event["lane"] == "incident"]
+    assert state["head"]["cost"] == incident["cost"] == MeasuredCost(GAP.length_s, failed=12).text
+
+
+def test_timeouts_just_after_resolution_count_towards_the_incident() -> None:
+    resolved = replace(DOWN, incident=replace(DOWN.incident, first=NOW - 30, last=NOW - 20, is_open=False))
+    head = state_of(PageData("x", picture=picture(), episodes=(resolved,), load=load_with_failures(17)))["head"]
+    assert head["last"]["cost"] == MeasuredCost(failed=12).text
+
+
+def test_unrelated_failures_are_reported_separately() -> None:
+    head = state_of(killed(load=load_with_failures(40)))["head"]
+    assert head["cost"] == f"{MeasuredCost(GAP.length_s).text} 12 requests failed outside this incident."
+
+
+@pytest.mark.parametrize("trial", [None, TrialNotice()])
+def test_the_headline_warns_while_requests_fail(trial: TrialNotice | None) -> None:
+    head = state_of(PageData("x", picture=picture(), trial=trial, load=load_with_failures(2, failed=1)))["head"]
+    assert (head["tone"], head["title"]) == ("warn", "All health checks pass, but 1 request failed in the last 10 s")
+
+
+def test_the_headline_turns_green_after_requests_stop_failing() -> None:
+    assert state_of(PageData("x", picture=picture(), load=load_with_failures(11)))["head"]["tone"] == "good"
+
+
+def test_the_headline_warns_during_a_write_outage() -> None:
+    assert state_of(PageData("x", picture=picture(), gaps=(replace(GAP, ends=None),)))["head"]["tone"] == "warn"
+
+
+@pytest.mark.parametrize(("is_active", "tone"), [(True, "warn"), (False, "wait")])
+def test_the_headline_is_never_green_during_a_trial(is_active: bool, tone: str) -> None:
+    trial = TrialNotice(tickets=(Ticket(NOW, "requests are slow", is_active),))
+    assert state_of(PageData("x", picture=picture(), trial=trial))["head"]["tone"] == tone
