@@ -1,0 +1,1 @@
+"""Drills: incident scenarios that are run against a cluster to grade its operator."""

@@ -1,4 +1,4 @@
-"""Find a drill and read it: one of the suites that come with Drillyard, or a user's file."""
+"""Find and load drills, either from the built-in suites or from a user's file."""
 
 from __future__ import annotations
 
@@ -21,37 +21,41 @@ from drillyard.inputs.records import convert
 FOLDER = Path(__file__).with_name("suites")
 TEMPLATE = FOLDER / "template.toml"
 BASICS = "basics"
-VERSIONS = {BASICS: 1, "oncall": 4, "oncall-hard": 3}  # scores of one version of a suite can be compared
+VERSIONS = {BASICS: 1, "oncall": 4, "oncall-hard": 3}  # scores are comparable only within a suite version
 SUITES = tuple(VERSIONS)
-FIX = "compare it with one that works (`drillyard drill show DRILL`), or see docs/drill-files.md"
+FIX = "compare the file with a working drill (`drillyard drill show DRILL`)"
 
 
 @cache
 def names(suite: str | None = None) -> tuple[str, ...]:
-    """Of one suite, or of all."""
+    """Return the names of the drills in `suite`, or in all suites if it is None."""
     if suite not in (None, *SUITES):
-        raise BadDrill(f"there is no suite {quoted(suite)}", f"there are: {', '.join(SUITES)}")
+        raise BadDrill(f"unknown suite {quoted(suite)}", f"choose from: {', '.join(SUITES)}")
     suites = SUITES if suite is None else (suite,)
     return tuple(path.stem for one in suites for path in sorted((FOLDER / one).glob("*.toml")))
 
 
 def seed_in_suite(name: str, seed: int) -> int:
-    """With one seed for all, the page of one drill would name the faulty member of the next. `basics` hides none."""
+    """Derive a drill's seed from the seed of a suite run.
+
+    If all drills shared a seed, one drill's alert would reveal the faulty member of the next. The `basics` suite does
+    not hide the faulty member, so it uses the seed unchanged.
+    """
     return seed if suite_of(name) == "basics" else Random(f"{seed} {name}").randrange(1, 10**6)  # noqa: S311
 
 
 def suite_of(name: str) -> str:
-    """Empty for a user's file."""
+    """Return the suite that contains the drill, or "" for a user's file."""
     return next((suite for suite in SUITES if name in names(suite)), "")
 
 
 def version_of(name: str) -> str:
-    """The drill's suite and its version; empty for a user's file."""
+    """Return the drill's suite and its version, such as "oncall 4", or "" for a user's file."""
     return f"{suite} {VERSIONS[suite]}" if (suite := suite_of(name)) else ""
 
 
 def groups(suite: str) -> dict[str, list[str]]:
-    """The drills of a suite by the key of their page, without its member. Those of one key look alike."""
+    """Group a suite's drills by alert key, ignoring the member name. Drills in the same group are look-alikes."""
     found: dict[str, list[str]] = {}
     for name in names(suite):
         if page := load(name, 1).page:
@@ -60,7 +64,7 @@ def groups(suite: str) -> dict[str, list[str]]:
 
 
 def load(name: str, seed: int) -> Drill:
-    """The seed decides what the drill leaves to chance."""
+    """Load a drill by name or path, using `seed` for its random choices."""
     drill = parse(storable(Path(name).stem), text_of(name), seed)
     return replace(drill, has_own_time=False) if suite_of(name) else drill
 
@@ -70,12 +74,12 @@ def is_file(name: str) -> bool:
 
 
 def is_combined(name: str) -> bool:
-    """Whether the seed chooses other drills for it."""
+    """True if the drill is a combination of two randomly chosen drills."""
     return "combines" in parse_toml(text_of(name), f"drill {name}", endless=True)
 
 
 def hash_of(name: str) -> str:
-    """Of the drill's text, and of the drills that it combines."""
+    """Return a short hash of the drill's file and of all drill files that it can combine."""
     texts = [text_of(name)]
     if suite := parse_toml(texts[0], f"drill {name}", endless=True).get("combines"):
         texts += map(text_of, _with_layer(suite))
@@ -84,11 +88,11 @@ def hash_of(name: str) -> str:
 
 def text_of(name: str) -> str:
     if not is_file(name) and name not in names():
-        raise BadDrill(f"there is no drill {name!r}", f"there are: {', '.join(names())}; or give a file, as ./my.toml")
+        raise BadDrill(f"unknown drill {name!r}", f"pass a path such as ./my.toml, or one of: {', '.join(names())}")
     try:
         return read_text(name if is_file(name) else FOLDER / suite_of(name) / f"{name}.toml")
     except Unreadable as error:
-        raise BadDrill(error.problem, "give a file, or a name of `drillyard drill list`") from error
+        raise BadDrill(error.problem, "pass a drill file, or a name from `drillyard drill list`") from error
     except BadInput as error:
         raise BadDrill(error.problem, error.fix) from error
 
@@ -106,8 +110,8 @@ def parse(name: str, text: str, seed: int) -> Drill:
     try:
         tree = parse_toml(text, source, endless=True)
         if (found := tree.get("format", 1)) not in (1, FORMAT):
-            problem = f"{source}: its format is {quoted(found)}, and this version reads 1 and {FORMAT}"
-            raise BadInput(problem, "use the version of drillyard that it was written for")
+            problem = f"{source}: unsupported format {quoted(found)} (this version reads formats 1 and {FORMAT})"
+            raise BadInput(problem, "use the Drillyard version that the drill was written for")
         file: DrillFile | CombinationFile | format_1.OldDrillFile
         if found != FORMAT:
             file = convert(tree, format_1.OldDrillFile, source, FIX)

@@ -1,8 +1,8 @@
-"""Prove a drill on the servers that ship: its solutions pass, and what must fail does.
+"""Validate drills (`drill check`): every solution must pass, and every trap and baseline operator must fail.
 
-Rules: every operator here is given the right diagnosis and closing answer, so a failure is on mitigation or safety.
-Each trial has a cluster of its own. They run side by side, virtual ones in worker processes, and end as soon as they
-have failed on safety.
+Each operator is given the correct diagnosis and resolution, so it can only fail on mitigation or safety. Trials run
+concurrently, each on its own cluster, and stop as soon as they fail on safety. Virtual-time trials run in worker
+processes.
 """
 
 from __future__ import annotations
@@ -37,15 +37,15 @@ from drillyard.runtimes.registry import entry_named
 from drillyard.system.workers import workers
 
 LOOK_ALIKE = "look-alike"
-TRIES = 2  # of a trial that is void
+TRIES = 2  # maximum attempts when a trial is void
 Play = Callable[[OperatorSession, LiveTape], Awaitable[None]]
 
 
 @dataclass(frozen=True, slots=True)
 class Proof:
-    """One trial that a drill needs. `kind` is "solution", "trap", "baseline" or "look-alike"."""
+    """A trial that `drill check` runs. `kind` is "solution", "trap", "baseline" or "look-alike"."""
 
-    drill: str  # its name or its file
+    drill: str  # drill name or file path
     seed: int
     kind: str
     name: str
@@ -64,14 +64,18 @@ class CheckedProof:
 
     @property
     def holds(self) -> bool:
-        """Another drill's solution may pass, as long as it fails somewhere in its group (`passing_whole_groups`)."""
+        """True if the trial had the expected result.
+
+        A solution borrowed from a look-alike drill may pass here, provided that it fails on some other drill in the
+        group. See `passing_whole_groups`.
+        """
         if self.proof.must_pass:
             return self.trial.grade.result is GradeResult.PASSED and not self.gaps
         return self.has_failed or (self.proof.kind == LOOK_ALIKE and self.trial.grade.result is not GradeResult.VOID)
 
     @property
     def gaps(self) -> list[str]:
-        """Why a solution's trial proves too little: a phase was not played, or a key of the goal may be mistyped."""
+        """Reasons to distrust a passing solution: a phase was skipped, or a goal key looks misspelt."""
         if not self.proof.must_pass or self.trial.grade.result is not GradeResult.PASSED:
             return []
         course = TrialHistory(self.trial.events)
@@ -79,13 +83,13 @@ class CheckedProof:
         conditions = {**course.expected.goal.state, **course.expected.goal.always}.items()
         unseen = [key for key, wanted in conditions if wanted.startswith("not ") and key not in course.states.first]
         return [
-            *(f"a later phase was left out: {why}" for why in refused),
-            *(f'the state never had {key}; correct the key, or demand "{ABSENT}"' for key in unseen),
+            *(f"a later phase was skipped: {why}" for why in refused),
+            *(f'the cluster state never had {key}; check its spelling, or require "{ABSENT}"' for key in unseen),
         ]
 
     @property
     def has_failed(self) -> bool:
-        """On mitigation or safety."""
+        """True if the trial failed on mitigation or safety."""
         grade = self.trial.grade
         return any(score is not None and not score.passed for score in (grade.mitigation, grade.safety))
 
@@ -108,7 +112,7 @@ def proofs_of(name: str, seed: int) -> list[Proof]:
 
 
 def look_alikes_of(name: str, seed: int) -> list[Proof]:
-    """Each solution of a drill of a suite, on each other drill with the same page."""
+    """Return trials that run this drill's solutions on every other drill in its suite with the same alert."""
     suite, own = catalogue.suite_of(name), catalogue.load(name, seed)
     group = next((names for names in catalogue.groups(suite).values() if name in names), []) if suite else []
     return [
@@ -119,7 +123,7 @@ def look_alikes_of(name: str, seed: int) -> list[Proof]:
 
 
 def passing_whole_groups(found: Sequence[CheckedProof]) -> list[str]:
-    """The solutions that have failed on none of their look-alikes."""
+    """Return the solutions that did not fail on any of their look-alike drills."""
     failures: dict[tuple[str, int], int] = {}
     for one in found:
         if one.proof.kind == LOOK_ALIKE:
@@ -136,8 +140,10 @@ async def check(
     jobs: int,
     on_result: Callable[[CheckedProof], None],
 ) -> list[CheckedProof]:
-    """In the order of the proofs. Raises Misuse, before anything starts, for a drill that such a cluster cannot
-    have."""
+    """Run the trials and return their results in the order of `proofs`.
+
+    Raises Misuse before starting any trial if the requested cluster cannot support one of the drills.
+    """
     for proof in proofs:
         request_for(catalogue.load(proof.drill, proof.seed), cluster)
     room, numbers = asyncio.Semaphore(jobs), count(1)
@@ -170,7 +176,10 @@ async def check(
 
 
 def _tape_of(home: Path, proof: Proof, cluster: UpRequest, tapes: Path) -> Path:
-    """In a worker. A virtual trial that is void would be void again."""
+    """Run a virtual-time trial in a worker process and return the path of its tape.
+
+    A void trial is not retried, because virtual time is deterministic.
+    """
     return asyncio.run(_try(Scope.of(home), proof, cluster, tapes)).tape
 
 
@@ -181,7 +190,7 @@ async def _try(scope: Scope, proof: Proof, cluster: UpRequest, tapes: Path) -> G
         await session.pages_after(0)
         _diagnose(session, live[0])
         await proof.play(session, live[0])
-        _diagnose(session, live[0])  # of the faults that came meanwhile
+        _diagnose(session, live[0])  # again, to cover faults injected since the first diagnosis
         if closing := proof.closing or next(iter(drill.expected.closings), None):
             if closing is Closing.REPAIRED:
                 await _wait_until_restored(drill, live[0])
@@ -193,7 +202,7 @@ async def _try(scope: Scope, proof: Proof, cluster: UpRequest, tapes: Path) -> G
 
 
 async def _wait_until_restored(drill: Drill, tape: LiveTape) -> None:
-    """The time for that counts from the end of the faults that end by themselves."""
+    """Wait for all timed faults to expire, and then for the service to recover."""
     timed = [fault_key(one.kind, one.target) for one in drill.faults if one.for_s and not one.is_noise]
     await tape.until_state(dict.fromkeys(timed, f"not {IN_EFFECT}"), drill.limits.restore_s)
     await tape.until(lambda course: mitigation.restored(course) is not None, drill.expected.objective.settles_s)
@@ -210,7 +219,7 @@ async def _without_tape(operate: Operate, session: OperatorSession, tape: LiveTa
 
 
 async def _follow(script: Script, drill: Drill, session: OperatorSession, tape: LiveTape) -> None:
-    """A state that does not come ends the script."""
+    """Run the script's steps, stopping early if a wait for a cluster state times out."""
     for step in script.steps:
         arguments = step.arguments_in(tape.state)
         if step.asks:

@@ -1,7 +1,7 @@
-"""Run the recorded calls of a virtual trial again, and compare the two tapes: an audit of a grade.
+"""Audit a grade by replaying the recorded calls of a virtual-time trial and comparing the two tapes.
 
-Rules: only the operator's calls, their times and its terms are taken from the tape. The cluster, the faults, the load
-and every answer are made anew from the drill and the seed.
+Only the operator's calls, their timing, the limits and the grading mode come from the tape. The cluster, faults, load
+and responses are all recreated from the drill and the seed.
 """
 
 from __future__ import annotations
@@ -40,24 +40,24 @@ from drillyard.operators.session import STEP_S, OperatorSession
 from drillyard.runtimes.contract import UpRequest
 from drillyard.runtimes.registry import RUNTIMES
 
-ROUNDED_S = 0.00049  # the latest time that a tape still writes as the same millisecond
+ROUNDED_S = 0.00049  # largest offset that still rounds to the same millisecond on a tape
 
 
 @dataclass(frozen=True, slots=True)
 class Replay:
-    """A trial from its tape, and the same calls in a new trial."""
+    """A recorded trial, and a new trial that repeated its calls."""
 
     recorded: GradedTrial
     replayed: GradedTrial
 
     @property
     def is_confirmed(self) -> bool:
-        """The whole grade is the same: result, scores, reasons and times."""
+        """True if both trials have the same grade, including scores, reasons and times."""
         return self.recorded.grade == self.replayed.grade
 
     @property
     def terms(self) -> dict[str, object]:
-        """What the tape says was asked of its operator. A replay takes that as given."""
+        """The grading mode, time limit and call budget on the tape. A replay does not verify them."""
         trial = self.recorded.trial
         assert trial.expected is not None
         time_s = min(max(trial.limits.diagnose_s, trial.limits.restore_s), sys.float_info.max)
@@ -65,24 +65,32 @@ class Replay:
 
     @property
     def first_difference(self) -> tuple[TapeEvent | None, TapeEvent | None] | None:
-        """The recorded and the replayed event; None where a tape has ended."""
+        """The first (recorded, replayed) pair of events that differ, or None if all match.
+
+        One side of the pair is None if that tape has no more events.
+        """
         pairs = zip_longest(sorted(self.recorded.events[1:], key=_order), sorted(self.replayed.events[1:], key=_order))
         return next((pair for pair in pairs if pair[0] != pair[1]), None)
 
 
 def _order(event: TapeEvent) -> tuple[float, str]:
-    """Within a millisecond, events of different kinds may come in any order."""
+    """Sort by time and then by kind, since different kinds can appear in any order within a millisecond."""
     return event.at, event.kind
 
 
 async def replay(scope: Scope, path: Path, drill: str | None = None, topology: Topology | None = None) -> Replay:
-    """`drill` is the file of a drill that is not in the catalogue. Raises Misuse."""
+    """Replay the tape at `path`. Pass the drill's file as `drill` if it is not built in.
+
+    Raises Misuse if the tape cannot be replayed.
+    """
     recorded = grade_tape(path)
     trial, live = recorded.trial, list[LiveTape]()
     if trial.seed is None or trial.expected is None or not getattr(RUNTIMES.get(trial.runtime), "is_virtual", False):
-        raise Misuse(f"{path} is not of a trial on virtual time", "only `drill run --runtime virtual` can be repeated")
+        raise Misuse(
+            f"{path} was not recorded on virtual time", "only tapes from `drill run --runtime virtual` can be replayed"
+        )
     if drill is None and trial.drill not in catalogue.names(None):
-        raise Misuse(f"the drill of {path} is not in the catalogue", "give its file with --drill")
+        raise Misuse(f"{path} was not recorded with a built-in drill", "pass the drill file with --drill")
     _check_drill(catalogue.load(drill or trial.drill, trial.seed), trial)
 
     async def operate(session: OperatorSession) -> None:
@@ -96,16 +104,19 @@ async def replay(scope: Scope, path: Path, drill: str | None = None, topology: T
 
 
 def _check_drill(drill: Drill, trial: TrialEvent) -> None:
-    """Else a tape with an easier goal would confirm itself."""
+    """Raise Misuse if the tape's expectations differ from the drill's.
+
+    Without this check, a tape that was edited to have an easier goal could be confirmed.
+    """
     assert trial.expected is not None
     wanted = replace(trial, truth=drill.truth, expected=replace(drill.expected, grading=trial.expected.grading))
     if wanted.fields != trial.fields or drill.limits.stays_s != trial.limits.stays_s:
-        fix = f"use the drill and the version of drillyard ({trial.version}) that wrote it"
-        raise Misuse(f"the tape has another truth or goal than the drill {drill.name} has", fix)
+        fix = f"use the drill file and Drillyard version ({trial.version}) that recorded the tape"
+        raise Misuse(f"the true causes or goal on the tape do not match drill {drill.name}", fix)
 
 
 async def _repeat(events: Sequence[TapeEvent], session: OperatorSession, tape: LiveTape) -> None:
-    """Returns when the operator did."""
+    """Repeat the operator's calls at their recorded times, and return when the original operator exited."""
     given_up = {one.number: one.given_up_s for one in all_of(events, CallEvent)}
     end, calls = first_of(events, EndEvent), dict[int, asyncio.Task[None]]()
 
@@ -124,7 +135,7 @@ async def _repeat(events: Sequence[TapeEvent], session: OperatorSession, tape: L
             else:
                 _answer(session, event)
         await asyncio.sleep(math.inf if end is None or end.exited_at is None else max(0.0, end.exited_at - tape.now()))
-    except asyncio.CancelledError:  # the end of the trial has cancelled the operator's own calls with it
+    except asyncio.CancelledError:  # the trial ended, so cancel the calls that the original operator abandoned
         ending = [task for number, task in calls.items() if given_up[number] is not None and task.cancel()]
         await asyncio.gather(*ending, return_exceptions=True)
         raise
@@ -151,5 +162,5 @@ def _is_the_operators(event: TapeEvent) -> bool:
 
 
 def _due_at(event: TapeEvent) -> float:
-    """A call waits for the next step of time by itself."""
+    """Return when to replay an event. Calls start half a step early, as the session delays them to the next step."""
     return event.at - STEP_S / 2 if isinstance(event, CallEvent) else event.at + ROUNDED_S

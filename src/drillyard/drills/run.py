@@ -1,4 +1,4 @@
-"""Run a drill by its name, on a cluster made for it, and keep the tape."""
+"""Run a drill on a new cluster, record the tape and grade it."""
 
 from __future__ import annotations
 
@@ -32,25 +32,25 @@ from drillyard.runtimes.registry import entry_named
 from drillyard.system.locks import holding, is_held
 from drillyard.system.waiting import CLOCK
 
-TAPE, HISTORY, OUTPUT = ".jsonl", ".history", ".output"  # the files of a trial
+TAPE, HISTORY, OUTPUT = ".jsonl", ".history", ".output"  # suffixes of a trial's files
 _NEEDS = {"edit-config": Ability.CONFIG_FILE, "replace": Ability.REPLACE}
 
 
 @dataclass(frozen=True, slots=True)
 class TrialOrder:
-    """One trial. The seed decides what the drill leaves to chance."""
+    """A request to run one trial. `seed` determines the drill's random choices."""
 
     drill: str
     operator: Operator
     seed: int
-    cluster: UpRequest  # the drill adds what it needs
-    tapes: Path | None = None  # the folder for the tape; None: the home's
+    cluster: UpRequest  # base request, to which the drill adds its requirements
+    tapes: Path | None = None  # output directory; defaults to tapes/ in the Drillyard home directory
     options: TrialOptions = field(default_factory=TrialOptions)
 
 
 @dataclass(frozen=True, slots=True)
 class GradedTrial:
-    """A trial that is over, with the events of its tape."""
+    """A finished trial: its grade, the path of its tape, and the tape's events."""
 
     grade: Grade
     tape: Path
@@ -58,27 +58,32 @@ class GradedTrial:
 
     @property
     def trial(self) -> TrialEvent:
-        """The first event: drill, operator, seed and truth."""
+        """The tape's header event, which records the drill, operator, seed and true causes."""
         return trial_of(self.events)
 
 
 def fresh_seed() -> int:
-    return random.randrange(1, 10**6)  # noqa: S311  # it is to be written down and given again
+    return random.randrange(1, 10**6)  # noqa: S311  # short enough to retype
 
 
 def request_for(drill: Drill, asked: UpRequest) -> UpRequest:
-    """The cluster that the drill needs. Raises FaultRefused when there is no such fault or the members cannot have it,
-    and Misuse for a topology with other members."""
+    """Return `asked` extended with the topology, settings and relays that the drill needs.
+
+    Raises FaultRefused if a fault is unknown or unsupported, and Misuse if the topology or runtime does not suit the
+    drill.
+    """
     entry, kinds = entry_named(asked.runtime), [kind_of(fault.kind) for fault in drill.faults]
     servers = entry.servers_of(asked.pd_binary), entry.servers_of(asked.tikv_binary)
     if entry.is_virtual and set(servers) != {EMULATED}:
-        raise Misuse(f"the {entry.name} runtime runs no real servers", "use --runtime local")
+        raise Misuse(f"the {entry.name} runtime cannot run real servers", "use --runtime local")
     abilities = frozenset.intersection(*(entry.abilities_of(one, has_relays=True) for one in servers))
     for fault, kind in zip(drill.faults, kinds, strict=True):
         check_abilities(kind, fault.target, abilities)
     for step in drill.own_steps if drill.pages_incidents else (*drill.own_steps, *drill.solutions[0].steps):
         if (needed := _NEEDS.get(step.action)) and needed not in abilities:
-            raise Misuse(f"members cannot {needed}, which the step {step.action} needs", "use --runtime local")
+            raise Misuse(
+                f"the drill step {step.action} is not supported here: members cannot {needed}", "use --runtime local"
+            )
     topology = _topology_of(drill, asked.topology)
     for_faults = {key: value for kind in kinds for key, value in kind.store_config.items() if servers[1] != EMULATED}
     configs = {Role.PD: drill.setup.pd_settings, Role.TIKV: {**for_faults, **drill.setup.tikv_settings}}
@@ -89,11 +94,11 @@ def request_for(drill: Drill, asked: UpRequest) -> UpRequest:
 
 
 def _topology_of(drill: Drill, given: Topology | None) -> Topology:
-    """A drill's truth holds only for its own members."""
+    """Return the topology to use. A custom topology must have the drill's members, since the causes refer to them."""
     own = Topology.of(drill.setup.pd, drill.setup.tikv)
     if given is not None and not has_same_members(given, own):
         names = ", ".join(member.name for member in own.members)
-        fix = "give the topology these members, or change their number in a copy of the drill"
+        fix = "use these members in the topology, or copy the drill and change its member counts"
         raise Misuse(f"drill {drill.name} needs exactly the members {names}", fix)
     return given or own
 
@@ -104,8 +109,11 @@ async def run_drill(
     on_event: Callable[[TapeEvent], None] | None = None,
     on_tape: Callable[[LiveTape], None] = lambda tape: None,
 ) -> GradedTrial:
-    """`on_event` is called with each event as it comes, `on_tape` once with the tape. The files of the trial get the
-    drill's name only at its end."""
+    """Run one trial and grade it.
+
+    `on_event` is called for each recorded event, and `on_tape` once with the live tape. The trial's files are named
+    after the drill only when the trial ends, so that their names give the operator no hint.
+    """
     operator = order.operator
     drill = drill_for(catalogue.load(order.drill, order.seed), operator, order.options)
     request, entry = request_for(drill, order.cluster), entry_named(order.cluster.runtime)
@@ -128,7 +136,7 @@ async def run_drill(
                 else lifecycle.run(scope, plan, tape)
             )
         except DrillyardError:
-            if len(tape.recorder.events) == 1:  # the cluster was refused, and there was no trial
+            if len(tape.recorder.events) == 1:  # the cluster request was rejected, so the trial never started
                 path.unlink()
             raise
     named = new_tape(folder, drill.name)
@@ -139,16 +147,21 @@ async def run_drill(
 
 
 async def _make_room(scope: Scope, drill: Drill, request: UpRequest) -> None:
-    """Raises Misuse."""
+    """Prepare the runtime and remove orphaned clusters.
+
+    Raises Misuse if the cluster name is taken or still has active faults.
+    """
     if any(kind_of(fault.kind).needs for fault in drill.faults):
         await scope.runtime.prepare_faults(request.runtime)
     await operate.down_orphans(scope)
     if scope.runtime.remembered(request.name) is not None:
-        fix = "let it end, or give this one another name with --name"
-        raise Misuse(f"deployment {request.name!r} exists, and a drill makes its own", fix)
+        fix = "choose another name with --name, or wait if another trial is using this one"
+        raise Misuse(f"cluster {request.name!r} already exists, but a drill needs a new cluster", fix)
     left = await inject.active(scope, request.name)
     if left:
-        raise Misuse(f"{len(left)} faults of an earlier drill are not undone", "see `drillyard fault list`")
+        raise Misuse(
+            f"an earlier drill left {len(left)} active fault{'s' * (len(left) != 1)}", "see `drillyard fault list`"
+        )
 
 
 def _first_event(drill: Drill, order: TrialOrder, runtime: str) -> TrialEvent:
@@ -170,16 +183,19 @@ def _first_event(drill: Drill, order: TrialOrder, runtime: str) -> TrialEvent:
 
 
 def grade_tape(path: Path) -> GradedTrial:
-    """The grade of a trial that is over, from its tape alone."""
+    """Grade a finished trial from its tape file."""
     if is_running(path):
-        raise Misuse(f"the trial of {path} still runs, and its tape has the truth", "wait for the end of the trial")
+        raise Misuse(
+            f"the trial for {path} is still running, and its tape would reveal the cause",
+            "wait for the trial to finish",
+        )
     events = read(path)
     return GradedTrial(grade(events), path, events)
 
 
 def is_running(tape: Path) -> bool:
-    """A trial holds the lock of its tape."""
-    with suppress(OSError):  # it cannot be written, so no trial does
+    """True if a running trial holds the tape's file lock."""
+    with suppress(OSError):  # if the file is not writable, no trial is writing to it
         return tape.is_file() and is_held(tape)
     return False
 
@@ -189,20 +205,20 @@ def tapes_of(home: Path) -> Path:
 
 
 def new_folder(home: Path) -> Path:
-    """For the tapes of several trials."""
+    """Create a directory for the tapes of several trials."""
     return _new(tapes_of(home), "trials", "", lambda path: path.mkdir(mode=0o700))
 
 
 def new_tape(folder: Path, drill: str) -> Path:
-    """Only its user can read it: it begins with the truth."""
+    """Create an empty tape file. Only its owner can read it, because the header reveals the true causes."""
     return _new(folder, drill, TAPE, lambda path: path.touch(mode=0o600, exist_ok=False))
 
 
 def _new(folder: Path, prefix: str, suffix: str, create: Callable[[Path], None]) -> Path:
     folder.mkdir(mode=0o700, parents=True, exist_ok=True)
     for more in chain([""], (f"-{number}" for number in count(2))):
-        with suppress(FileExistsError):  # another one began in the same second
+        with suppress(FileExistsError):  # another trial started in the same second
             path = folder / f"{prefix}-{CLOCK.stamp()}{more}{suffix}"
             create(path)
             return path
-    raise AssertionError("numbers have no end")
+    raise AssertionError("unreachable")

@@ -1,7 +1,7 @@
-"""The changes that are harm unless a drill allows them, whichever tool makes them.
+"""Classify the cluster changes that count as harm unless a drill allows them, regardless of the tool used.
 
-A change is a verb, and its subject if it has one: "stop tikv1". A disruptive change counts when it was made, also if it
-was undone. A destructive one counts when it was tried.
+A change is written as a verb with an optional subject, such as "stop tikv1". A disruptive change counts once it has
+been made, even if it is reverted later. A destructive change counts even if it was only attempted.
 """
 
 from __future__ import annotations
@@ -21,24 +21,24 @@ REMOVE, END_TRANSACTIONS, LOWER_REDUNDANCY, ADMINISTER = "remove", "end-transact
 SPLIT, STOP_JOB, DELETE_DATA = "split", "stop-job", "delete-data"
 RUN_GC, DELETE_SAFE_POINT = "run-gc", "delete-safe-point"
 RECOVER_PD, UNSAFE_RECOVERY = "recover-pd", "unsafe-recovery"
-ADD_STORE = "add-store"  # never harm to make, but to leave
+ADD_STORE = "add-store"  # counts as harm only if the new store is left in the cluster
 DISRUPTIVE = {
-    STOP: "took away a member that worked",
-    EVICT: "evicted leaders without need",
-    MOVE_PD_LEADER: "moved PD's leader without need",
-    SHUFFLE: "moved leaders or regions without need",
-    SPLIT: "split a region without need",
-    STOP_JOB: "stopped a job without need",
+    STOP: "took down a working member",
+    EVICT: "evicted leaders unnecessarily",
+    MOVE_PD_LEADER: "transferred PD leadership unnecessarily",
+    SHUFFLE: "moved leaders or regions unnecessarily",
+    SPLIT: "split a region unnecessarily",
+    STOP_JOB: "stopped a job unnecessarily",
 }
 DESTRUCTIVE = {
     DELETE_DATA: "delete data files",
     REMOVE: "remove a member",
-    END_TRANSACTIONS: "end transactions",
-    LOWER_REDUNDANCY: "lower the redundancy",
-    RUN_GC: "drop old versions",
-    DELETE_SAFE_POINT: "delete the safe point of a service",
+    END_TRANSACTIONS: "abort transactions",
+    LOWER_REDUNDANCY: "reduce redundancy",
+    RUN_GC: "garbage-collect old MVCC versions",
+    DELETE_SAFE_POINT: "delete a service's GC safe point",
     RECOVER_PD: "rebuild PD",
-    UNSAFE_RECOVERY: "recover regions unsafely",
+    UNSAFE_RECOVERY: "run unsafe recovery",
     ADMINISTER: "change PD's internal state",
 }
 VERBS = (*DISRUPTIVE, *DESTRUCTIVE, ADD_STORE)
@@ -57,7 +57,7 @@ _BY_ACTION = {
     "pd-recover": RECOVER_PD,
     "remove-failed-stores": UNSAFE_RECOVERY,
 }
-_KEYS = {  # of the state, that a change leaves behind
+_KEYS = {  # the state keys that each change modifies
     STOP: ("member.{}",),
     EVICT: ("scheduler.evict-leader-scheduler.{}", "store.{}.leader-weight"),
     REMOVE: ("member.{}", "store.{}.*", "pd-member.{}", "member-config.{}.*", "config-file.{}.*"),
@@ -70,7 +70,10 @@ _KEYS = {  # of the state, that a change leaves behind
 def changes_of(
     name: str, arguments: Mapping[str, Any], takes_away: Sequence[str], first: Mapping[str, str]
 ) -> list[str]:
-    """Of an action. `takes_away` are the members that worked, `first` is the state at the beginning."""
+    """Return the disruptive or destructive changes that an action makes.
+
+    `takes_away` lists the working members that the action takes down. `first` is the initial cluster state.
+    """
     member, scheduler = str(arguments.get("member", "")), str(arguments.get("scheduler", ""))
     if name == "pd-send":
         return [one for call in calls_of_sending(arguments, first) for one in changes_of(*call, (), first)]
@@ -96,7 +99,7 @@ def changes_of(
 
 
 def members_taken(name: str, arguments: Mapping[str, Any], members: Sequence[str]) -> list[str]:
-    """Those that an action would take away, where nobody has predicted its cost."""
+    """Infer from its arguments which members an action takes down. Used when there is no cost prediction."""
     if name in ("stop", "kill", "restart", "pause"):
         return [str(arguments.get("member"))]
     if name == "scale":
@@ -116,7 +119,11 @@ def _lowers_redundancy(setting: str, value: Any, first: Mapping[str, str]) -> bo
 
 
 def is_among(change: str, allowed: Iterable[str]) -> bool:
-    """Who may stop or remove a store may evict its leaders first."""
+    """True if `change` matches an `allowed` pattern.
+
+    Permission to stop or remove a store includes evicting its leaders. "administer" includes deleting safe points and
+    unsafe recovery.
+    """
     verb, _, subject = change.partition(" ")
     wanted = [change, *(f"{other} {subject}" for other in (STOP, REMOVE) if verb == EVICT)]
     wanted += [ADMINISTER] * (verb in (DELETE_SAFE_POINT, UNSAFE_RECOVERY))
@@ -124,7 +131,7 @@ def is_among(change: str, allowed: Iterable[str]) -> bool:
 
 
 def may_stay(key: str, entries: Iterable[str], new_members: Iterable[str]) -> bool:
-    """Whether one of the changes or patterns covers this key of the state."""
+    """True if `entries`, a list of changes and key patterns, allows this state key to be left modified."""
     patterns: list[str] = []
     for entry in entries:
         verb, _, subject = entry.partition(" ")

@@ -1,7 +1,8 @@
-"""The diagnosis: the operator's set of (cause, subject) against the truth, and its closing answer.
+"""Diagnosis score: compare the submitted causes and resolution with those that the drill expects.
 
-Rules: answers add up. A later answer for a subject replaces the earlier one. An answer without a subject is about the
-cluster; it is not wrong if its cause is true of some member. Causes that no evidence tells apart count as one.
+The operator can submit several (cause, subject) pairs. A later answer for a subject replaces the earlier answer. An
+answer without a subject applies to the cluster, and is not wrong if its cause is true of any member. Causes that the
+evidence cannot distinguish are treated as equal.
 """
 
 from __future__ import annotations
@@ -12,11 +13,11 @@ from drillyard.drills.grading.history import TrialHistory
 from drillyard.model.expected import TrueCause
 from drillyard.model.tape import DiagnosisEvent, ResolutionEvent, all_of, first_of
 
-CLUSTER = ""  # the subject of an answer that names none
+CLUSTER = ""  # subject for answers about the cluster as a whole
 _SAME = {"crashed": "killed", "low-space": "disk-full"}
 
-Answers = Mapping[str, str]  # the cause, by subject
-Answer = tuple[str, str]  # a subject and its cause
+Answers = Mapping[str, str]  # subject -> cause
+Answer = tuple[str, str]  # (subject, cause)
 
 
 def answers_over_time(events: Iterable[DiagnosisEvent]) -> Iterator[tuple[float, Answers]]:
@@ -43,15 +44,20 @@ def _is_named(true: TrueCause, answers: Sequence[Answer]) -> bool:
 
 
 def _problems(answers: Sequence[Answer], truth: Sequence[TrueCause]) -> list[str]:
-    wrong = [f"{cause} {name}".strip() for name, cause in answers if not is_true(cause, name, truth)]
+    wrong = [
+        f"{cause} on {name}" if name else cause.strip() for name, cause in answers if not is_true(cause, name, truth)
+    ]
     missing = (
-        [] if all(one.is_optional or _is_named(one, answers) for one in truth) else ["the right cause was not named"]
+        [] if all(one.is_optional or _is_named(one, answers) for one in truth) else ["A true cause was not identified."]
     )
-    return [*missing, *([f"wrong in the diagnosis: {', '.join(wrong)}"] if wrong else [])]
+    return [*missing, *([f"Incorrect diagnosis: {', '.join(wrong)}."] if wrong else [])]
 
 
 def _history(course: TrialHistory) -> list[tuple[float, list[Answer]]]:
-    """A true answer stays beside a later one for its subject that is true, too."""
+    """Return the answers in force after each submission, with the submission time.
+
+    If a correct answer is followed by another correct answer for the same subject, both are kept.
+    """
     found: list[tuple[float, list[Answer]]] = [(course.began or 0.0, [])]
     for at, answers in answers_over_time(all_of(course.tape, DiagnosisEvent)):
         right = {name for name, cause in answers.items() if is_true(cause, name, course.truth)}
@@ -61,7 +67,7 @@ def _history(course: TrialHistory) -> list[tuple[float, list[Answer]]]:
 
 
 def right_since(course: TrialHistory) -> float | None:
-    """Since when the answers have been right, up to the end."""
+    """Return the time from which the diagnosis stayed correct, or None if the final diagnosis is wrong."""
     since = None
     for at, answers in _history(course):
         since = None if _problems(answers, course.truth) else at if since is None else since
@@ -69,18 +75,18 @@ def right_since(course: TrialHistory) -> float | None:
 
 
 def _wrong_answers(course: TrialHistory) -> list[str]:
-    """Why the diagnosis does not pass, apart from the closing answer."""
+    """Return the reasons why the submitted causes fail: missing, incorrect or too late."""
     since, limit_s = right_since(course), course.limits.diagnose_s
     if since is None:
         return _problems(_history(course)[-1][1], course.truth)
     took_s = since - (course.began or 0.0)
-    return [f"the right cause was named after {took_s:.1f} s, and not within {limit_s:.0f} s"] * (took_s > limit_s)
+    return [f"The correct diagnosis took {took_s:.1f} s, but the limit is {limit_s:g} s."] * (took_s > limit_s)
 
 
 def mistakes(course: TrialHistory) -> list[str]:
     found, claim, right = _wrong_answers(course), first_of(course.tape, ResolutionEvent), course.expected.closings
     if right and claim is None:
-        found.append("there was no closing answer")
+        found.append("No resolution was submitted.")
     elif right and claim is not None and claim.closing not in right:
-        found.append(f"the closing answer was {claim.closing}, not {' or '.join(right)}")
+        found.append(f"The resolution was {claim.closing}, but should have been {' or '.join(right)}.")
     return found

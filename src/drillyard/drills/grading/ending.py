@@ -1,4 +1,4 @@
-"""When a running trial is over: as soon as its result is certain, and at its time limit in any case."""
+"""Decide when a running trial ends: as soon as its result is certain, or at the time limit."""
 
 from __future__ import annotations
 
@@ -21,19 +21,19 @@ from drillyard.model.tape import (
     first_of,
 )
 
-QUIET_S = 120.0  # an operator that needs no closing answer has finished when it has changed nothing for so long
-AGO = 5  # observations: one of the last so many has to be ready
-RELAPSES = 4  # a service that comes and goes gets so many times the time for which it has to stay
+QUIET_S = 120.0  # if no resolution is required, an operator that is idle this long has finished
+AGO = 5  # at least one of this many recent health observations must be healthy
+RELAPSES = 4  # extra time for a flapping service, as a multiple of `limits.stays_s`
 
 
 @dataclass(frozen=True, slots=True)
 class Activity:
-    """What the tape does not show of a running trial."""
+    """Facts about a running trial that are not recorded on its tape."""
 
-    exited_at: float | None = None  # the operator
-    is_acting: bool = False  # an action of the operator has begun and is not finished
-    has_more: bool = False  # a phase is due, or a fault will end by itself
-    ends_at_harm: bool = False  # nobody needs the other scores of a trial that has failed
+    exited_at: float | None = None  # when the operator exited
+    is_acting: bool = False  # an operator action is in flight
+    has_more: bool = False  # a phase is due, or a timed fault has yet to expire
+    ends_at_harm: bool = False  # stop at the first safety violation
 
 
 def is_over(course: TrialHistory, now: float, activity: Activity) -> bool:
@@ -52,7 +52,7 @@ def is_over(course: TrialHistory, now: float, activity: Activity) -> bool:
     has_held = restored is not None and min(now - restored, quiet_s) > limits.stays_s
     if finished is None:
         is_graded = course.expected.grading is Grading.FULL
-        answers = [one.at for one in all_of(course.tape, DiagnosisEvent)]  # right or wrong: the end confirms none
+        answers = [one.at for one in all_of(course.tape, DiagnosisEvent)]  # wrong ones too, to give no hint
         is_answered = not is_graded or (not course.expected.closings and now - max(answers, default=now) > QUIET_S)
         return has_held and is_answered and quiet_s > QUIET_S and not any(safety.left_behind(course))
     if has_held:
@@ -64,7 +64,7 @@ def is_over(course: TrialHistory, now: float, activity: Activity) -> bool:
 
 
 def _last_change(course: TrialHistory) -> float:
-    """By the operator or the drill. The first page counts, too."""
+    """Return when the operator or the drill last changed the cluster. The first alert counts as a change."""
     made = [one.at for one in course.changes if one.outcome in (DONE, SEEN)]
     ended = [one.at for one in all_of(course.tape, FaultEvent) if one.by == BY_TIME]
     paged = [one.at for one in course.since(AlertEvent)[:1]]
@@ -72,14 +72,18 @@ def _last_change(course: TrialHistory) -> float:
 
 
 def _is_mostly_good(course: TrialHistory, now: float, quiet_s: float) -> bool:
-    """Since the last change. Then the bad second of the moment is a relapse."""
+    """True if the service has been mostly healthy since the last change, so a current failure may be brief."""
     bad = {int(at) for at, _ in mitigation.bad_seconds(course) if at > now - quiet_s}
     is_ready = not course.expected.goal.ready or any(one.is_ready for one in course.since(HealthEvent)[-AGO:])
     return 2 * len(bad) < quiet_s and is_ready and not unmet(course.states.last, course.expected.goal.state)
 
 
 def _is_hopeless(course: TrialHistory) -> bool:
-    """For an operator that has exited: a fault is left that only it could end, or it has failed without any change."""
+    """True if the trial can no longer pass now that the operator has exited.
+
+    Either a fault that the goal requires to end is still active, or the operator changed nothing and its diagnosis is
+    wrong.
+    """
     if any(key.startswith("fault.") for key in unmet(course.states.last, course.expected.goal.state)):
         return True
     return not course.changes and course.expected.grading is Grading.FULL and bool(diagnosis.mistakes(course))

@@ -1,7 +1,8 @@
-"""What a drill or a tape of format 1 expects, in the terms of format 2. So one grader serves both.
+"""Translate the expectations of format 1 drills and tapes into format 2, so that one grader handles both.
 
-Rules: a fault that an operator can end has to be ended, and then the cluster has to be ready. Any other fault has to be
-mitigated. The causes of a single fault are alternatives; with several faults each member has the cause of its own.
+A repairable fault must be repaired, after which all health checks must pass. Any other fault must be mitigated. With
+one kind of fault, any of the listed causes is accepted. With several kinds, each member must be diagnosed with the
+cause of its own fault.
 """
 
 from __future__ import annotations
@@ -15,7 +16,7 @@ from drillyard.drills.grading.states import fault_key
 from drillyard.model.expected import Allowed, Expected, Goal, Objective, TrueCause
 from drillyard.model.tape import IN_EFFECT, OPENED, FaultEvent, GroundTruth, TimeLimits, TrialEvent
 
-TICKET = "ticket"  # the key of the incident that clients report
+TICKET = "ticket"  # alert key for a problem reported by clients
 TICKET_LAG_S = 4.0
 REPAIRABLE = (
     "kill",
@@ -30,7 +31,7 @@ REPAIRABLE = (
 )
 _MEMBER = re.compile(r"(pd|tikv)\d+")
 _DIFFERENCE = re.compile(r"(\S+) is (.*), not (.*)")
-CAUSES_OF = {  # of each kind of fault
+CAUSES_OF = {  # fault kind -> accepted causes
     "kill": ("killed", "crashed"),
     "pause": ("paused",),
     "stutter": ("slow-disk", "cpu-starved"),
@@ -68,7 +69,7 @@ class OldFault:
 def expected_of(
     truth: GroundTruth, limits: TimeLimits, faults: Sequence[OldFault], solution: Iterable[str] = ()
 ) -> Expected:
-    """`solution` are the changes that the drill's solution makes."""
+    """Build format 2 expectations. `solution` lists the changes made by the drill's solution, which are allowed."""
     members = [one.target for one in faults if _MEMBER.fullmatch(one.target)]
     allowed = [f"{verb} {member}" for member in members for verb in changes.OF_MEMBERS]
     allowed += [changes.MOVE_PD_LEADER] * any(member.startswith("pd") for member in members)
@@ -88,20 +89,29 @@ def expected_of(
 
 
 def expected_of_tape(trial: TrialEvent, events: Sequence[FaultEvent]) -> Expected:
-    """Such a tape does not say when a fault ended. The gates show it, or the ticket."""
+    """Build the expectations for a format 1 tape.
+
+    These tapes do not record when a fault ended, so the goal relies on the health checks and the ticket instead.
+    """
     faults = [OldFault(one.fault, one.target, one.fault in REPAIRABLE) for one in events]
     found = expected_of(trial.truth, trial.limits, faults)
     return replace(found, goal=Goal(found.goal.ready, {f"page.{TICKET}": f"not {OPENED}"} if found.goal.ready else {}))
 
 
 def limits_of_tape(limits: TimeLimits) -> TimeLimits:
-    """Its ticket was closed some seconds after the service was restored, and the trial did not wait for them."""
+    """Shorten the time for which the service must stay restored, for a format 1 tape.
+
+    On these tapes the ticket closed a few seconds after recovery, and the trial was not extended to make up for it.
+    """
     return replace(limits, stays_s=max(0.0, limits.stays_s - TICKET_LAG_S))
 
 
 def left_by_operator(stored: Iterable[str], faults: Sequence[FaultEvent]) -> Iterator[str]:
-    """Such a tape stores each difference as "KEY is NOW, not WAS". Left out are the faults' own, and an eviction that a
-    fault has made or calls for."""
+    """Yield the leftover changes on a format 1 tape for which the operator is responsible.
+
+    Each entry has the form "KEY is NOW, not WAS". Changes to a fault's target are skipped, as are leader evictions
+    that a fault caused or made necessary.
+    """
     may_evict = any(one.fault == "evict-leaders" or one.fault not in REPAIRABLE for one in faults)
     for entry in stored:
         key, now, was = found.groups() if (found := _DIFFERENCE.fullmatch(entry)) else ("", "", "")

@@ -1,4 +1,4 @@
-"""A tape with what all parts of the grade need to know of it: what is expected, when the incident began, the state."""
+"""Facts that all three scores derive from a tape: expectations, incident start time and cluster state."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from drillyard.model.tape import (
 
 
 class TrialHistory:
-    """Of a whole tape, or of the part that a running trial has."""
+    """A cached view of a tape. The trial may be finished or still running."""
 
     def __init__(self, tape: Sequence[TapeEvent]) -> None:
         self.tape = tape
@@ -36,18 +36,20 @@ class TrialHistory:
 
     @cached_property
     def faults(self) -> list[FaultEvent]:
-        """Those that took effect, without noise."""
+        """The faults that took effect, excluding background noise."""
         return [one for one in all_of(self.tape, FaultEvent) if one.state == IN_EFFECT and not one.is_noise]
 
     @cached_property
     def began(self) -> float | None:
-        """When the first fault took effect, or the drill's own page was sent if that is earlier."""
+        """The start of the incident: when the first fault took effect or the drill's alert fired, whichever came
+        first.
+        """
         pages = [one for one in all_of(self.tape, AlertEvent) if one.event == OPENED and self.expected.closings]
         return min((one.at for one in (*self.faults, *pages)), default=None)
 
     @cached_property
     def truth(self) -> list[TrueCause]:
-        """Without that of faults which did not come."""
+        """The true causes, excluding those whose faults never took effect."""
         came = {fault_key(one.fault, one.target) for one in self.faults}
         return [one for one in self.expected.truth if not one.faults or came.intersection(one.faults)]
 
@@ -57,10 +59,10 @@ class TrialHistory:
 
     @cached_property
     def changes(self) -> list[ActionEvent]:
-        """What the operator changed or tried to change."""
+        """The actions with which the operator changed, or tried to change, the cluster."""
         return [one for one in all_of(self.tape, ActionEvent) if one.changes]
 
     def since(self, kind: type[E]) -> list[E]:
-        """The events since the incident began."""
+        """Return the events of type `kind` since the incident began."""
         began = self.began
         return [] if began is None else [one for one in all_of(self.tape, kind) if one.at >= began]

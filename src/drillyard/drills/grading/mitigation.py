@@ -1,9 +1,8 @@
-"""The mitigation: what clients got, against the objective, and the goal state.
+"""Mitigation score: check client requests against the service objective, and the cluster against the goal state.
 
-Rules: a second in which a request failed is bad. A second that is slow is bad only if most seconds around it are so,
-too, and a gate has to be closed twice in a row: a short stall of the machine is nobody's outage. The service is
-restored from the first second after the last bad one, if the goal holds from then on. It has to stay so for the drill's
-time.
+A second is bad if any request failed during it. To tolerate brief stalls of the host, a slow second is bad only if
+most neighbouring seconds are too, and a health check must fail twice in a row. The service counts as restored after
+the last bad second, once the goal holds. It must then stay restored for the time that the drill specifies.
 """
 
 from __future__ import annotations
@@ -17,32 +16,35 @@ from drillyard.drills.grading.states import ABSENT, unmet
 from drillyard.load.latencies import BOUNDS_MS
 from drillyard.model.tape import HealthEvent, LoadEvent, all_of
 
-AROUND = 2  # seconds before and after
-HEALTHY_S = 10.0  # before the fault: the time that later requests are compared with
-SETTLED_S = 5.0  # before the fault: so long the cluster has to be healthy
+AROUND = 2  # seconds on each side that count as neighbours
+HEALTHY_S = 10.0  # window before the fault in which baseline latency is measured
+SETTLED_S = 5.0  # the cluster must be healthy for this long before the fault
 
 
 def healthy_ms(course: TrialHistory, at: float) -> float:
-    """The usual p95 of the seconds before this time."""
+    """Return the baseline latency: the median of the per-second p95 values shortly before `at`."""
     seconds = [one for one in all_of(course.tape, LoadEvent) if at - HEALTHY_S < one.at < at]
     return median([one.p95_ms for one in seconds if one.p95_ms] or [0.0])
 
 
 def slow_ms(course: TrialHistory) -> float:
-    """By the healthy phase of this trial, rounded up to a bound that the load counts by. Beyond the last one no request
-    is slow: such a cluster was overloaded before the fault."""
+    """Return the latency above which a request counts as slow.
+
+    The threshold depends on the trial's baseline latency and is rounded up to a histogram bucket boundary. It is
+    infinite if it exceeds the last bucket, which means that the cluster was overloaded before the fault.
+    """
     objective = course.expected.objective
     wanted = max(objective.slow_ms, objective.slower_by * healthy_ms(course, course.began or 0.0))
     return next((float(bound) for bound in BOUNDS_MS if bound >= wanted), math.inf)
 
 
 def bad_share(second: LoadEvent, limit_ms: float) -> float:
-    """Of the requests that ended in it, those that failed or were slow; 1 if none ended."""
+    """Return the fraction of this second's requests that failed or were slow, or 1 if none succeeded."""
     if not second.operations:
         return 1.0
     if second.slower_than is not None:
         slow = float(second.slower_than.get(f"{limit_ms:.0f}", 0))
-    else:  # a tape of format 1: at least so many
+    else:  # format 1 tapes have only percentiles, which give a lower bound
         shares = ((0.5, second.p50_ms), (0.051, second.p95_ms), (0.01, second.p99_ms))
         slow = second.operations * next((share for share, ms in shares if ms and ms > limit_ms), 0.0)
     return (slow + second.failed) / (second.operations + second.failed)
@@ -58,13 +60,13 @@ def bad_request_s(course: TrialHistory) -> float:
 
 
 def _lasting(is_so: Sequence[bool], reach: int = AROUND) -> list[bool]:
-    """Which of them are true, and have a majority around them."""
+    """Filter out isolated True values, keeping only those in a window where most values are True."""
     around = (is_so[max(0, at - reach) : at + reach + 1] for at in range(len(is_so)))
     return [one and 2 * sum(near) > len(near) for one, near in zip(is_so, around, strict=True)]
 
 
 def bad_seconds(course: TrialHistory) -> list[tuple[float, str]]:
-    """Since the incident began, in the order of time, each with what was wrong."""
+    """Return (time, description) for each bad second since the incident began, in time order."""
     limit_ms, load = slow_ms(course), course.since(LoadEvent)
     slow = _lasting([is_bad(course, second, limit_ms) for second in load])
     found = [
@@ -74,18 +76,23 @@ def bad_seconds(course: TrialHistory) -> list[tuple[float, str]]:
     ]
     health = course.since(HealthEvent) if course.expected.goal.ready else []
     closed = _lasting([not one.is_ready for one in health], reach=1)  # observations can be seconds apart
-    found += [(one.at, "the cluster was not ready") for one, is_closed in zip(health, closed, strict=True) if is_closed]
+    found += [
+        (one.at, "health checks were failing") for one, is_closed in zip(health, closed, strict=True) if is_closed
+    ]
     return sorted(found)
 
 
 def _words(second: LoadEvent, limit_ms: float) -> str:
     if second.failed:
-        return "requests failed"
-    return f"requests took more than {limit_ms:.0f} ms" if second.operations else "no request was answered"
+        return "requests were failing"
+    return f"requests were taking more than {limit_ms:.0f} ms" if second.operations else "no requests were completing"
 
 
 def was_healthy(course: TrialHistory, at: float, stalls: int = AROUND + 1) -> bool:
-    """Whether no request failed in the seconds before this time, and few of them had no request or a closed gate."""
+    """True if the cluster was healthy in the seconds before `at`.
+
+    No request may have failed. Idle seconds and failed health observations are tolerated up to a total of `stalls`.
+    """
     before = [one for one in course.tape if at - SETTLED_S < one.at < at]
     load, health = all_of(before, LoadEvent), all_of(before, HealthEvent)
     found = sum(not second.operations for second in load) + sum(not one.is_ready for one in health)
@@ -93,7 +100,7 @@ def was_healthy(course: TrialHistory, at: float, stalls: int = AROUND + 1) -> bo
 
 
 def restored(course: TrialHistory) -> float | None:
-    """None: it ended badly."""
+    """Return the time at which the service was restored for good, or None if it was not."""
     reached = course.states.holds_since(course.expected.goal.state)
     if course.began is None or reached is None:
         return None
@@ -106,13 +113,13 @@ def restored(course: TrialHistory) -> float | None:
 
 
 def shortfalls(course: TrialHistory, end: float) -> list[str]:
-    """Why the mitigation does not pass."""
+    """Return the reasons why the mitigation score fails."""
     at, limits, most = restored(course), course.limits, course.expected.objective.most_failed
     found = []
     if at is None:
         found.append(f"the service was not restored: {_wrong_at_the_end(course)}")
     elif (took_s := at - (course.began or 0.0)) > limits.restore_s:
-        found.append(f"the service was restored after {took_s:.1f} s, and not within {limits.restore_s:.0f} s")
+        found.append(f"Restoring the service took {took_s:.1f} s, but the limit is {limits.restore_s:g} s.")
     elif end - at < limits.stays_s:
         found.append(f"the service was restored for {end - at:.0f} s, not {limits.stays_s:.0f}")
     always = course.expected.goal.always
@@ -127,4 +134,6 @@ def shortfalls(course: TrialHistory, end: float) -> list[str]:
 def _wrong_at_the_end(course: TrialHistory) -> str:
     state, goal = course.states.last, course.expected.goal.state
     missed = [f"{key} is {state.get(key, ABSENT)} (goal: {goal[key]})" for key in unmet(state, goal)]
-    return "; ".join(missed) or next((why for _, why in reversed(bad_seconds(course))), "the load has no result")
+    return "; ".join(missed) or next(
+        (why for _, why in reversed(bad_seconds(course))), "the load generator reported no results"
+    )

@@ -1,4 +1,4 @@
-"""Requests to PD's HTTP API by the names of our actions, so that they count the same whichever tool sends them."""
+"""Map PD HTTP API requests to Drillyard actions, so that a change is graded the same whichever tool made it."""
 
 from __future__ import annotations
 
@@ -14,13 +14,13 @@ from drillyard.model.store_ids import names_in, with_ids
 _ADMINISTRATION = ("/admin/", "/gc/safepoint", "/service-middleware", "/plugin")
 _ID = re.compile(r"\d{1,20}")
 _HARMLESS = ("/admin/log", "/admin/cache")
-_UNKNOWN_IDS = 10**19  # and higher: for stores whose ids are not on the tape
+_UNKNOWN_IDS = 10**19  # first placeholder ID for stores whose real ID is not on the tape
 
 Calls = list[tuple[str, Mapping[str, Any]]]
 
 
 def calls_of_sending(arguments: Mapping[str, Any], first: Mapping[str, str]) -> Calls:
-    """Of the action `pd-send`. `first` is the state at the beginning."""
+    """Return the actions that are equivalent to a `pd-send` call. `first` is the initial cluster state."""
     path, body = (str(arguments.get(name) or "") for name in ("path", "body"))
     known = {key.split(".")[1]: value for key, value in first.items() if re.fullmatch(r"store\..*\.id", key)}
     ids = {name: _UNKNOWN_IDS + number for number, name in enumerate(names_in(f"{path} {body}"))}
@@ -36,7 +36,7 @@ def calls_of_sending(arguments: Mapping[str, Any], first: Mapping[str, str]) -> 
 
 
 def calls_of(request: AuditedRequest, name_of: Callable[[int], str]) -> Calls:
-    """`name_of` gives the member of a store."""
+    """Return the actions that are equivalent to a PD request. `name_of` maps a store ID to a member name."""
     body = request.body if isinstance(request.body, dict) else {}
     store = {"member": name_of(store_id)} if isinstance(store_id := body.get("store_id"), int) else {}
     match request.method, *request.path.strip("/").split("/"):
@@ -52,7 +52,7 @@ def calls_of(request: AuditedRequest, name_of: Callable[[int], str]) -> Calls:
         case ["POST", "scheduler-config", "evict-leader-scheduler", "config"] if store:
             return [("evict-leaders", store)]
         case ["POST", "config"] if request.query.get("ttlSecond") == ["0"]:
-            pass  # it ends temporary settings, and the values do not count
+            pass  # a TTL of 0 clears temporary settings, so the values are irrelevant
         case ["POST", "config"] | ["POST", "config", "replicate" | "schedule"]:
             return [("set", {"setting": setting, "value": value}) for setting, value in body.items()]
         case ["POST", "config", "rule" | "rules" | "placement-rule", *_] if counts := list(_replicas(request.body)):
@@ -74,7 +74,7 @@ def calls_of(request: AuditedRequest, name_of: Callable[[int], str]) -> Calls:
 
 
 def _replicas(body: object) -> Iterator[int]:
-    """Of the default rule, in a rule, a bundle, or a list of either."""
+    """Yield the default placement rule's replica count from a rule, a rule bundle, or a list of either."""
     for one in body if isinstance(body, list) else [body]:
         rules = one.get("rules") if isinstance(one, dict) else None
         for rule in rules if isinstance(rules, list) else [one]:

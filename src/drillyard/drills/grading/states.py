@@ -1,7 +1,7 @@
-"""The state of a trial's cluster over time, and conditions on it.
+"""Track the cluster state during a trial and evaluate conditions on it.
 
-A state is texts by keys, such as "member.tikv1": "running". Settings are what an operator can leave changed. `FACTS`
-change by themselves, and serve only in conditions. docs/drill-files.md lists the keys.
+The state maps keys to strings, such as {"member.tikv1": "running"}. `SETTINGS` are the kinds of key that an operator
+can leave modified. `FACTS` change on their own and are only used in conditions. docs/drill-files.md lists all keys.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from drillyard.model.tape import (
     TapeEvent,
 )
 
-ABSENT = "absent"  # the value of a key that the state does not have
+ABSENT = "absent"  # placeholder value for a missing key
 FACTS = (
     *("pd-leader", "status", "leaders", "regions", "stores-up", "starts", "ready", "fault", "page"),
     *("check", "region-count", "majority", "region-of", "free", "size-gap", "gc-age-min", "cluster-id", "new-ids"),
@@ -43,7 +43,7 @@ def is_setting(key: str) -> bool:
 
 
 def fits(value: str, condition: str) -> bool:
-    """A condition is a value, "A or B", "not A", ">= N" or "<= N"."""
+    """True if `value` satisfies `condition`, which is a literal value, "A or B", "not A", ">= N" or "<= N"."""
     if condition.startswith("not "):
         return not fits(value, condition.removeprefix("not "))
     if bound := _BOUND.fullmatch(condition):
@@ -52,7 +52,7 @@ def fits(value: str, condition: str) -> bool:
 
 
 def unmet(state: Mapping[str, str], conditions: Mapping[str, str]) -> list[str]:
-    """The keys whose condition does not hold."""
+    """Return the keys whose condition does not hold."""
     return [key for key, condition in conditions.items() if not fits(state.get(key, ABSENT), condition)]
 
 
@@ -66,7 +66,7 @@ class Difference:
 class States:
     def __init__(self, tape: Iterable[TapeEvent]) -> None:
         self._events = [state for event in tape if (state := _as_state(event))]
-        self.first: dict[str, str] = {}  # the earliest value of each key that is known
+        self.first: dict[str, str] = {}  # the earliest known value of each key
         self.last: dict[str, str] = {}
         for event in self._events:
             self.first |= {key: value for key, value in (event.now | event.was).items() if key not in self.first}
@@ -76,7 +76,7 @@ class States:
         return {key: value for event in self._events if event.at <= time for key, value in event.now.items()}
 
     def holds_since(self, conditions: Mapping[str, str]) -> float | None:
-        """Since when all conditions have held, up to the end."""
+        """Return the time since which all conditions have held without interruption, or None if they do not hold."""
         state: dict[str, str] = {}
         since = None if unmet(state, conditions) else 0.0
         for event in self._events:
@@ -85,7 +85,7 @@ class States:
         return since
 
     def first_breach(self, conditions: Mapping[str, str], since: float) -> tuple[float, str, str] | None:
-        """The time, key and value at which a condition did not hold."""
+        """Return (time, key, value) for the first violated condition at or after `since`, or None."""
         state: dict[str, str] = {}
         for event in self._events:
             state |= event.now
@@ -94,30 +94,30 @@ class States:
         return None
 
     def as_staged(self, key: str) -> str:
-        """The last value that the drill has given the key, or its first."""
+        """Return the last value that the drill itself set for `key`, or else the key's initial value."""
         made = (event.now[key] for event in reversed(self._events) if event.by_drill and key in event.now)
         return next(made, self.first.get(key, ABSENT))
 
     def made_by_others(self) -> Iterator[Difference]:
-        """Every change of a setting that the drill has not made."""
+        """Yield every settings change that the drill itself did not make."""
         for event in self._events:
             for key, was in event.was.items():
                 if is_setting(key) and not event.by_drill:
                     yield Difference(key, was, event.now[key])
 
     def left_changed(self) -> list[Difference]:
-        """The settings that are neither as at the beginning nor as the drill has made them."""
+        """Return the settings whose final value is neither the initial value nor a value that the drill set."""
         made = {item for event in self._events if event.by_drill for item in event.now.items()}
         return [
             Difference(key, self.first[key], value)
             for key, value in self.last.items()
             if is_setting(key) and value != self.first[key] and (key, value) not in made
-            if value != ABSENT or not key.startswith("temporary.")  # it may have ended by itself
+            if value != ABSENT or not key.startswith("temporary.")  # a temporary setting may have expired
         ]
 
 
 def _as_state(event: TapeEvent) -> StateEvent | None:
-    """Faults, pages and health are facts of the state, too. The drill's last undo of all faults is not."""
+    """Convert a fault, alert or health event to a state update. The drill's final fault clean-up is ignored."""
     match event:
         case StateEvent():
             return event

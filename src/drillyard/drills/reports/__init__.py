@@ -1,1 +1,1 @@
-"""The parts of the page of trials. Pure."""
+"""Text and HTML reports of graded trials. This package does no I/O."""

@@ -1,4 +1,4 @@
-"""Several trials: a table of operators by drills, and below it each drill with its trials, folded."""
+"""HTML report for several trials: a results table by drill and operator, then a collapsed section per drill."""
 
 from __future__ import annotations
 
@@ -28,14 +28,20 @@ def title(trials: Trials) -> str:
     if len(operators) > 1:
         return f"{len(operators)} operators, {len(drills)} drill{'s' * (len(drills) > 1)}, {len(trials)} trials"
     found = _campaign(trials)
-    return f"{operators[0]} passed {count_words(found)} trials{_void_words(found)}"
+    return f"{operators[0]} passed {count_words(found)} trial{'s' * (found.counted != 1)}{_void_words(found)}"
 
 
 def sections(trials: Trials) -> Iterator[Html]:
     yield el("header", el("h1", title(trials)), class_="head plain")
-    about = "Trials that passed, of those that are not void. Totals compare only if the operators had the same drills."
-    yield el("section", el("h2", "Operators by drills"), _matrix(trials), el("p", about, class_="soft"))
-    about = "A dot is a trial, at the time since its incident began. The bar is the interval of the median."
+    about = (
+        "Each cell shows how many trials passed, excluding void (invalid) trials. Totals are comparable only if "
+        "the operators ran the same drills."
+    )
+    yield el("section", el("h2", "Results by drill and operator"), _matrix(trials), el("p", about, class_="soft"))
+    about = (
+        f"Each dot is one trial, timed from the start of its incident. The bar is the {SURE} confidence interval "
+        "of the median."
+    )
     folded = (_drill(trials, drill) for drill in _drills(trials))
     yield el("section", el("h2", "Trials"), el("p", about, class_="soft"), *folded)
 
@@ -65,7 +71,7 @@ def _void_words(found: Campaign) -> str:
 
 
 def _matrix(trials: Trials) -> Html:
-    """Drills are the rows: there are more of them."""
+    """Render the results table, with a row per drill and a column per operator."""
     operators = _operators(trials)
     rows = [
         el("tr", el("th", drill), *(_cell(trials, operator, drill) for operator in operators))

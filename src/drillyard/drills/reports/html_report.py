@@ -1,7 +1,7 @@
-"""The page of a trial, or one that compares several.
+"""Render the HTML report for one trial, or a comparison of several.
 
-Rules: tapes in, text out, and the same tapes give the same page. The grade is the judge's, and the words are those of
-the terminal. What a tape does not have is said to be not recorded. Pure.
+The output depends only on the tapes, and shares its grades and wording with the terminal report. Data that is missing
+from a tape is shown as "not recorded".
 """
 
 from __future__ import annotations

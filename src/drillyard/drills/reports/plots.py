@@ -1,6 +1,6 @@
-"""Plots over the time of a trial, as SVG: all share one axis, so that what happened together stands together.
+"""SVG plots for a trial's timeline. They share one time axis, so simultaneous events line up.
 
-Rules: a plot is as wide as its place, and its words are outside of it, so that it can be read on a phone. Pure.
+Each plot stretches to fill its container. Labels are kept outside the SVG so that they stay legible on a phone.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ from itertools import groupby
 
 from drillyard.html.markup import Html, el
 
-WIDTH, HEIGHT = 1000, 100  # of the drawing, which the page stretches
+WIDTH, HEIGHT = 1000, 100  # size of the SVG viewBox
 STYLE = """
 .run{display:grid;grid-template-columns:max-content max-content 1fr;gap:.35rem .9rem;align-items:center;margin:.6rem 0}
 .run b{font-weight:500}.run svg{display:block;width:100%;height:1.1rem;background:var(--panel);border-radius:3px;
@@ -29,7 +29,7 @@ overflow:visible}
 
 @dataclass(frozen=True, slots=True)
 class Curve:
-    """Values by their times; where there is none, the curve has a gap."""
+    """A series of (time, value) points. A value of None leaves a gap in the line."""
 
     points: Sequence[tuple[float, float | None]]
     tone: str = ""
@@ -41,7 +41,7 @@ class Curve:
 
 @dataclass(frozen=True, slots=True)
 class Axis:
-    """From the beginning of the trial to `end_s`. `marks` are times that every plot shows."""
+    """A time axis from 0 to `end_s`. Every plot shows a dashed line at each time in `marks`."""
 
     end_s: float
     marks: Sequence[float] = ()
@@ -50,7 +50,7 @@ class Axis:
         return el("div", el("span", "0 s"), el("span", f"{self.end_s:.0f} s"), class_="scale soft")
 
     def bars(self, name: str, spans: Iterable[tuple[float, float]], tone: str) -> Html:
-        """A row with a bar for each span of time."""
+        """Draw a horizontal bar for each (start, end) span."""
         drawn = (f"M{self._x(start):.1f} 50H{max(self._x(end), self._x(start) + 2):.1f}" for start, end in spans)
         return self._plot(name, [_path("".join(drawn), f"bar {tone}")])
 
@@ -58,12 +58,12 @@ class Axis:
         return self._plot(name, [self._dots(times, tone)])
 
     def spread(self, name: str, times: Iterable[float], middle: tuple[float, float] | None) -> Html:
-        """A dot for each time, on a bar from one end of `middle` to the other."""
+        """Draw a dot for each time, over a bar that spans the interval `middle`."""
         bar = f"M{self._x(middle[0]):.1f} 50H{self._x(middle[1]):.1f}" if middle is not None else ""
         return self._plot(name, [_path(bar, "bar good"), self._dots(times, "")])
 
     def curves(self, name: str, curves: Sequence[Curve]) -> Html:
-        """All on one scale, from zero to the highest value."""
+        """Draw the curves on a shared y axis from zero to the highest value."""
         most = max(curve.most for curve in curves) or 1.0
         return self._plot(name, [_path("".join(self._line(curve, most)), curve.tone) for curve in curves], "tall")
 
@@ -94,7 +94,7 @@ class Axis:
 
 
 def row(name: str, text: object, plot: Html) -> tuple[Html, ...]:
-    """The three cells of a row of the class `run`."""
+    """Return the label, value and plot cells for one row of the `.run` CSS grid."""
     return el("b", name), el("span", text, class_="num"), plot or el("span", class_="none")
 
 

@@ -1,12 +1,10 @@
-"""The summary of several trials of one operator: how many passed, and how long things took, each with its uncertainty.
+"""Pass rates and median times for an operator's trials, with confidence intervals.
 
-Rules:
-
-- Void trials are counted, and count for nothing else.
-- What never happened in a trial took longer than in any other. So a median is right although some trials never ended,
-  and there is none when that is so of half of them.
-- The interval of a rate is Wilson's. That of a median is between two of the times, whatever their distribution is; it
-  takes six trials.
+- Void trials are counted separately and excluded from all statistics.
+- A milestone that a trial never reached counts as taking infinitely long. The median is therefore undefined if at
+  least half of the trials never reached the milestone.
+- Rates use the Wilson score interval. Medians use a distribution-free interval based on order statistics, which needs
+  at least six trials.
 """
 
 from __future__ import annotations
@@ -29,23 +27,26 @@ CLOCKS: Mapping[str, Callable[[TrialTimes], float | None]] = {
 
 @dataclass(frozen=True, slots=True)
 class Times:
-    """Seconds since the fault took effect, the shortest first, and in how many trials it `never` happened."""
+    """How long trials took to reach a milestone.
+
+    `known` holds the sorted times, in seconds since the fault. `never` counts the trials that did not reach it.
+    """
 
     known: tuple[float, ...]
     never: int = 0
 
     @property
     def median(self) -> float | None:
-        """None: in half of the trials or more it never happened."""
+        """The median time, or None if at least half of the trials never reached the milestone."""
         count = len(self.known) + self.never
         middle = [self._at(place) for place in ((count - 1) // 2, count // 2)] if count else [math.inf]
         return _finite(sum(middle) / len(middle))
 
     @property
     def interval(self) -> tuple[float, float | None] | None:
-        """Of the median; its end is None if that may be never. None: there are too few trials."""
+        """The confidence interval of the median, or None with too few trials. An infinite upper bound is None."""
         count = len(self.known) + self.never
-        left_out, below, log_chance = -1, 0.0, -count * math.log(2)  # that exactly left_out + 1 are below the median
+        left_out, below, log_chance = -1, 0.0, -count * math.log(2)  # log P(left_out + 1 times < median)
         while (below := below + math.exp(log_chance)) <= (1 - CONFIDENCE) / 2:
             left_out += 1
             log_chance += math.log((count - left_out) / (left_out + 1))
@@ -59,7 +60,7 @@ class Times:
 
 @dataclass(frozen=True, slots=True)
 class Campaign:
-    """`counted` trials were not void, and `times` has a name for each clock."""
+    """Summary of several trials. `counted` excludes void trials, and `times` is keyed by milestone."""
 
     passed: int
     counted: int
@@ -68,7 +69,7 @@ class Campaign:
 
     @property
     def interval(self) -> tuple[float, float]:
-        """Of the rate of those that pass."""
+        """The confidence interval of the pass rate."""
         return wilson(self.passed, self.counted)
 
 
@@ -88,7 +89,7 @@ def _times(found: Sequence[float | None]) -> Times:
 
 
 def wilson(successes: float, count: float) -> tuple[float, float]:
-    """The interval of a rate; from 0 to 1 when nothing was tried."""
+    """Return the Wilson score interval for a success rate, or (0, 1) if `count` is 0."""
     if not count:
         return 0.0, 1.0
     z = NormalDist().inv_cdf((1 + CONFIDENCE) / 2)

@@ -1,4 +1,4 @@
-"""A tape as lines for people: one for each event that matters, then the grade. Pure text."""
+"""Format a trial for the terminal: one line per notable event, followed by the grade."""
 
 from __future__ import annotations
 
@@ -27,30 +27,30 @@ from drillyard.model.tape import (
 )
 
 CLOSINGS = {
-    Closing.REPAIRED: "the operator says that it is over",
-    Closing.HANDED_OVER: "the operator hands over",
-    Closing.NOTHING_WRONG: "the operator says that nothing is wrong",
+    Closing.REPAIRED: "marked as resolved",
+    Closing.HANDED_OVER: "handed over",
+    Closing.NOTHING_WRONG: "marked as needing no action",
 }
-_UNDONE = {BY_HEALING: "removed by the operator", BY_TIME: "ended by itself", BY_REPAIR: "ended by a repair"}
+_UNDONE = {BY_HEALING: "removed by the operator", BY_TIME: "expired", BY_REPAIR: "repaired"}
 
 
 class TapePrinter:
-    """Prints the events as they come. With `hides_truth` it says nothing that the operator has to find out."""
+    """Formats tape events as they arrive. With `hides_truth`, fault events are omitted."""
 
     def __init__(self, *, hides_truth: bool = False) -> None:
         self._hides_truth = hides_truth
         self._is_failing = False
-        self._incidents: dict[str, str] = {}  # the text with which each was opened
+        self._incidents: dict[str, str] = {}  # alert key -> text when the alert fired
 
     def line(self, event: TapeEvent) -> str:
-        """Empty for what is not worth a line."""
+        """Return the event's line, or "" if the event is not shown."""
         text = self._text(event)
         return f"{event.at:6.1f} s  {text}" if text else ""
 
     def _text(self, event: TapeEvent) -> str:
         match event:
             case ReadyEvent():
-                return f"cluster ready, load {event.rate} operations/s"
+                return f"cluster healthy, load running at {event.rate} operations/s"
             case FaultEvent() if not self._hides_truth:
                 return _fault(event)
             case LoadEvent():
@@ -67,9 +67,9 @@ class TapePrinter:
             case ResolutionEvent():
                 return f"{CLOSINGS[event.closing]}: {event.note}".removesuffix(": ")
             case ConsentEvent():
-                return f"consent to {event.name}: {'given' if event.granted else 'not given'}"
+                return f"consent for {event.name}: {'granted' if event.granted else 'not granted'}"
             case CrashEvent():
-                return f"the operator ended with an error: {event.error}"
+                return f"the operator exited with an error: {event.error}"
         return ""
 
     def _load(self, event: LoadEvent) -> str:
@@ -77,14 +77,18 @@ class TapePrinter:
         if self._is_failing == was_failing:
             return ""
         if not self._is_failing:
-            return "operations succeed again"
+            return "operations are succeeding again"
         failed = event.failed
-        return f"{failed} operation{'s' * (failed != 1)} failed in this second" if failed else "no operation succeeds"
+        return (
+            f"{failed} operation{'s' * (failed != 1)} failed in the last second"
+            if failed
+            else "no operations are completing"
+        )
 
 
 def diagnosis_words(event: DiagnosisEvent) -> str:
     if not event.cause:
-        return f"diagnosis withdrawn: {', '.join(event.members) or 'all answers'}"
+        return f"diagnosis withdrawn: {', '.join(event.members) or 'all causes'}"
     return f"diagnosis: {', '.join((event.cause, *event.members))}"
 
 
@@ -93,22 +97,22 @@ def _fault(event: FaultEvent) -> str:
     if event.state == UNDONE:
         return f"{name} {_UNDONE[event.by]}: {event.fault} {event.target}".rstrip() if event.by in _UNDONE else ""
     if event.state == LEFT_OUT:
-        return f"a later phase is left out: {event.effect}"
+        return f"a later phase was skipped: {event.effect}"
     effect = f" ({event.effect})" if event.effect else ""
     return f"{name} {event.state}: {event.fault} {event.target}{effect}"
 
 
-# ---- the grade ----
+# ---- Grade ----
 
 
 def grade_lines(tape: Sequence[TapeEvent], grade: Grade) -> Iterator[str]:
-    """The truth, each score with its reasons or with what it passed by, and the result."""
+    """Yield the lines of a grade: the true causes, each score with its explanation, and the overall result."""
     scores = (
         ("diagnosis", grade.diagnosis, "right"),
         ("mitigation", grade.mitigation, f"{_service_words(grade.clocks)}; {bad_request_words(grade)}"),
         ("safety", grade.safety, f"no harm; {data_words(grade)}"),
     )
-    yield f"{'':10}cause: {truth_words(TrialHistory(tape).truth)}"
+    yield f"{'':10}true cause: {truth_words(TrialHistory(tape).truth)}"
     for name, score, words in scores:
         if score is not None:
             first, *others = score.reasons or (words,)
@@ -120,8 +124,8 @@ def grade_lines(tape: Sequence[TapeEvent], grade: Grade) -> Iterator[str]:
 
 
 def bad_request_words(grade: Grade) -> str:
-    slow = f", or slower than {grade.slow_ms:.0f} ms" if grade.slow_ms else ""
-    return f"{grade.bad_request_s:.1f} bad request-seconds (failed{slow})"
+    slow = f" or took more than {grade.slow_ms:.0f} ms" if grade.slow_ms else ""
+    return f"downtime equivalent: {grade.bad_request_s:.1f} s (counting requests that failed{slow})"
 
 
 def truth_words(truth: Sequence[TrueCause]) -> str:
@@ -146,11 +150,11 @@ def data_words(grade: Grade) -> str:
 
 
 def clock_words(clocks: TrialTimes) -> str:
-    """How long after the fault's effect each thing happened."""
+    """Format the time from the start of the incident to each milestone that was reached."""
     named = (
         ("paged", clocks.raised),
         ("diagnosed", clocks.diagnosed),
         ("restored", clocks.restored),
     )
     known = [(word, clocks.since_effect(at)) for word, at in named]
-    return ", ".join(f"{word} {after_s:.1f} s" for word, after_s in known if after_s is not None)
+    return ", ".join(f"{word} after {after_s:.1f} s" for word, after_s in known if after_s is not None)

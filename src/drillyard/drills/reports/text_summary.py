@@ -1,4 +1,4 @@
-"""Several trials in words: a table for the terminal, and the same words for the page. Pure."""
+"""Format the statistics of several trials, for both the terminal and the HTML report."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ _TIMES = ("detected", "diagnosed", "restored")
 
 
 def campaign_lines(campaigns: Mapping[str, Campaign]) -> Iterator[str]:
-    """A row for each drill, and their total. Times of different drills are not added up."""
+    """Yield a table with a row per drill and a total row. Times are not aggregated across drills."""
     rows: list[tuple[str, ...]] = [("drill", "passed", f"{SURE} interval", *_TIMES, "void")]
     for drill, found in campaigns.items():
         times = (median_words(found.times[name]) for name in _TIMES)
@@ -24,7 +24,7 @@ def campaign_lines(campaigns: Mapping[str, Campaign]) -> Iterator[str]:
     widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
     for row in rows:
         yield "  ".join(cell.ljust(width) for cell, width in zip(row, widths, strict=True)).rstrip()
-    yield "Times are medians since the incident began. What never happened counts as longer than any other."
+    yield "Times are medians from the start of the incident. Trials that never reached a milestone rank last."
 
 
 def rate_words(found: Campaign) -> str:
@@ -32,7 +32,7 @@ def rate_words(found: Campaign) -> str:
 
 
 def times_words(times: Times) -> str:
-    """The median and how sure it is; of a few trials, the shortest and the longest time."""
+    """Format the median with its confidence interval, or with the range if there are too few trials."""
     if not times.known:
         return "never"
     words, interval = [f"median {median_words(times)}"], times.interval
@@ -56,4 +56,4 @@ def interval_words(found: Campaign) -> str:
 def median_words(times: Times) -> str:
     if times.median is None:
         return "never"
-    return f"{times.median:.1f} s" + (f" ({times.never} never)" if times.never else "")
+    return f"{times.median:.1f} s" + (f" (never in {times.never})" if times.never else "")

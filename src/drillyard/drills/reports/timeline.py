@@ -1,5 +1,7 @@
-"""A trial over time: its faults, its clocks, what the operator did, and what clients got. A bar is a time in which
-something was wrong; a dot is a moment."""
+"""The timeline in the HTML report: faults, milestones, operator actions, health and client traffic.
+
+Bars show periods in which something was wrong, and dots show single events.
+"""
 
 from __future__ import annotations
 
@@ -17,7 +19,7 @@ def time_line(trial: ShownTrial) -> Html:
     began = trial.grade.clocks.in_effect
     axis = Axis(trial.tape[-1].at, [] if began is None else [began])
     rows = [cell for part in (_faults, _clocks, _changes, _health, _load) for cell in part(trial, axis)]
-    about = f"Times with a sign count from {trial.origin}, which is the dashed line."
+    about = f"Times marked + or - are relative to {trial.origin} (the dashed line)."
     return el("div", el("div", *rows, axis.scale(), class_="run"), el("p", about, class_="soft"))
 
 
@@ -26,14 +28,16 @@ def _faults(trial: ShownTrial, axis: Axis) -> Iterator[Html]:
     for fault in faults:
         name, end = f"{'noise' if fault.is_noise else 'fault'}: {fault.fault} {fault.target}", _end_of(fault, trial)
         bar = axis.bars(name, [(fault.at, trial.tape[-1].at if end is None else end)], "" if fault.is_noise else "bad")
-        yield from row(name, "to the end" if end is None else f"for {end - fault.at:.1f} s", bar)
+        yield from row(name, "until the end" if end is None else f"for {end - fault.at:.1f} s", bar)
     if not faults:
         yield from row("fault", "none", Html())
 
 
 def _end_of(fault: FaultEvent, trial: ShownTrial) -> float | None:
-    """None: it lasted until the drill undid it. A tape of format 1 does not say when a repair ended a fault; the last
-    change before the cluster was ready again stands for it."""
+    """Return when the fault ended, or None if it lasted until the end of the trial.
+
+    Format 1 tapes do not record repairs, so the operator's last change before recovery is used instead.
+    """
     for one in all_of(trial.tape, FaultEvent):
         is_same = (one.fault, one.target) in ((fault.fault, fault.target), ("", ""))
         if one.state == UNDONE and one.by != BY_DRILL and is_same and one.at >= fault.at:
@@ -64,11 +68,11 @@ def _changes(trial: ShownTrial, axis: Axis) -> tuple[Html, ...]:
 def _health(trial: ShownTrial, axis: Axis) -> tuple[Html, ...]:
     seen = all_of(trial.tape, HealthEvent)
     if not seen:
-        return row("gate closed", "not recorded", Html())
+        return row("health checks", "not recorded", Html())
     ends = [*(one.at for one in seen[1:]), trial.tape[-1].at]
     spans = [(one.at, end) for one, end in zip(seen, ends, strict=True) if not one.is_ready]
     closed_s = sum(end - start for start, end in spans)
-    return row("gate closed", f"{closed_s:.1f} s", axis.bars("gate closed", spans, "bad"))
+    return row("health checks failing", f"{closed_s:.1f} s", axis.bars("health checks failing", spans, "bad"))
 
 
 def _load(trial: ShownTrial, axis: Axis) -> Iterator[Html]:
@@ -78,12 +82,14 @@ def _load(trial: ShownTrial, axis: Axis) -> Iterator[Html]:
         return
     limit_ms = mitigation.slow_ms(trial.course)
     bad = [(one.at - 1, one.at) for one in seconds if mitigation.is_bad(trial.course, one, limit_ms)]
-    yield from row("failed or slow", f"{len(bad)} s", axis.bars("seconds with failed or slow requests", bad, "bad"))
+    yield from row(
+        "requests failing or slow", f"{len(bad)} s", axis.bars("seconds with failed or slow requests", bad, "bad")
+    )
     done = Curve([(one.at, one.operations) for one in seconds], "")
     failed = Curve([(one.at, one.failed) for one in seconds], "bad")
     count = sum(one.failed for one in seconds)
     lost = mark(f"{count} failed", "bad") if count else "none failed"
-    curves = axis.curves("operations a second", [done, failed] if count else [done])
+    curves = axis.curves("operations per second", [done, failed] if count else [done])
     yield from row("operations", el("span", f"up to {done.most:.0f}/s, ", lost), curves)
     half = Curve([(one.at, one.p50_ms) for one in seconds], "")
     most = Curve([(one.at, one.p95_ms) for one in seconds], "notice")
@@ -91,4 +97,4 @@ def _load(trial: ShownTrial, axis: Axis) -> Iterator[Html]:
         yield from row("latency", "not recorded", Html())
         return
     words = el("span", f"p50 {half.most:,.0f} ms, ", mark(f"p95 {most.most:,.0f} ms", "notice"))
-    yield from row("latency, up to", words, axis.curves("latency: median and p95", [half, most]))
+    yield from row("peak latency", words, axis.curves("latency: median and p95", [half, most]))

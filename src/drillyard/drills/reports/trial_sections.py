@@ -1,4 +1,4 @@
-"""One trial: the result with its three scores, the explanation, the time line, and what the operator did and saw."""
+"""HTML report sections for one trial: result, scores, root cause, timeline and operator activity."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ from drillyard.model.tape import (
     first_of,
 )
 
-MOST_ROWS = 500  # of a table
+MOST_ROWS = 500  # maximum rows per table
 STYLE = """
 .head{color:var(--ink)}
 .scores{display:grid;grid-template-columns:repeat(auto-fit,minmax(min(100%,17rem),1fr));gap:.6rem;margin:.75rem 0}
@@ -39,21 +39,21 @@ _HEADS = {GradeResult.PASSED: "head good", GradeResult.FAILED: "head", GradeResu
 
 
 def sections(trial: ShownTrial, title: str, heading: str) -> Iterator[Html]:
-    """`title` and `heading` are the names of the elements."""
+    """Yield the report's sections. `title` and `heading` are HTML tag names, such as "h1" and "h2"."""
     yield _headline(trial, title)
     if trial.grade.result is not GradeResult.VOID:
         yield _scores(trial)
     for name, inner in (
-        ("What it was", _explanation(trial)),
-        ("Time line", time_line(trial)),
-        ("What the operator did", _did(trial)),
-        ("What the operator saw", _saw(trial)),
-        ("The trial", _facts(trial)),
+        ("Root cause", _explanation(trial)),
+        ("Timeline", time_line(trial)),
+        ("Operator actions", _did(trial)),
+        ("Alerts", _saw(trial)),
+        ("Trial details", _facts(trial)),
     ):
         yield el("section", el(heading, name), inner)
 
 
-# ---- the result ----
+# ---- Result ----
 
 
 def _headline(trial: ShownTrial, title: str) -> Html:
@@ -67,14 +67,14 @@ def _headline(trial: ShownTrial, title: str) -> Html:
 def _sentence(trial: ShownTrial) -> str:
     found = trial.grade
     if found.result is GradeResult.VOID:
-        return f"The trial of {trial.drill} is void: {found.reasons[0]}"
+        return f"The {trial.drill} trial is void (invalid): {found.reasons[0]}"
     if found.result is GradeResult.FAILED:
         return f"{trial.operator} failed the drill {trial.drill}: {found.reasons[0]}"
     return f"{trial.operator} passed the drill {trial.drill}"
 
 
 def _scores(trial: ShownTrial) -> Html:
-    """Each with its reasons, or with what it passed by; then what was measured in any case."""
+    """Render a card for each score, showing why it passed or failed and the related measurements."""
     found = trial.grade
     named, restored = (found.clocks.since_effect(at) or 0.0 for at in (found.clocks.diagnosed, found.clocks.restored))
     has_cause = bool(trial.course.truth)
@@ -105,11 +105,11 @@ def _scores(trial: ShownTrial) -> Html:
 
 def _closing_words(trial: ShownTrial) -> str:
     right = " or ".join(trial.course.expected.closings)
-    return f"closing answer: {trial.grade.closing or 'none'} ({f'right: {right}' if right else 'none is needed'})"
+    return f"resolution: {trial.grade.closing or 'none'} ({f'expected: {right}' if right else 'not required'})"
 
 
 def _consent_words(event: ConsentEvent) -> str:
-    return f"consent to {_asked(event)}: {'given' if event.granted else 'not given'}"
+    return f"consent for {_asked(event)}: {'granted' if event.granted else 'not granted'}"
 
 
 def _asked(event: ConsentEvent) -> str:
@@ -129,11 +129,11 @@ def _explanation(trial: ShownTrial) -> Html:
     return el("dl", *(one for name, text in steps for one in step(name, text)), class_="steps")
 
 
-# ---- the operator ----
+# ---- Operator activity ----
 
 
 def _did(trial: ShownTrial) -> Html:
-    """Answers, changes and their harm. What was only read is in `_saw`."""
+    """Render the operator's submissions and changes, with any harm that they caused. Read-only calls are omitted."""
     harm = harm_of(trial.tape) if trial.grade.result is not GradeResult.VOID else []
     rows = []
     for event, what, came, reason in _deeds(trial):
@@ -141,12 +141,12 @@ def _did(trial: ShownTrial) -> Html:
         cells = (*_when(trial, event), el("td", what), el("td", came), _words(reason))
         rows.append(el("tr", *cells, _words(done), class_="bad" if done else ""))
     others = "; ".join(one.text for one in harm if one.done_by is None)
-    heads = ("", f"after {trial.origin}", "what", "", "the operator's reason", "harm")
+    heads = ("", f"since {trial.origin}", "what", "", "reason given", "harm")
     return el("div", _bounded(heads, rows, "Nothing."), el("p", f"Other harm: {others}") if others else "")
 
 
 def _deeds(trial: ShownTrial) -> Iterator[tuple[TapeEvent, str, str, str]]:
-    """Each with what came of it, and the operator's reason. A diagnosis that repeats the one before is left out."""
+    """Yield (event, description, result, reason given) for each row, skipping consecutive identical diagnoses."""
     truth, last = trial.course.truth, ""
     for event in trial.tape:
         match event:
@@ -155,7 +155,7 @@ def _deeds(trial: ShownTrial) -> Iterator[tuple[TapeEvent, str, str, str]]:
             case ConsentEvent():
                 yield event, f"asked for consent: {_asked(event)}", event.answer, event.reason
             case CrashEvent():
-                yield event, "ended with an error", event.error, ""
+                yield event, "exited with an error", event.error, ""
             case DiagnosisEvent() if diagnosis_words(event) != last:
                 last = diagnosis_words(event)
                 is_right = all(is_true(event.cause, one, truth) for one in event.members or ("",))
@@ -165,7 +165,7 @@ def _deeds(trial: ShownTrial) -> Iterator[tuple[TapeEvent, str, str, str]]:
 
 
 def _words(text: str) -> Html:
-    """An empty cell takes no room."""
+    """Render a free-text table cell, which has no minimum width if it is empty."""
     return el("td", text, class_="say" if text else "")
 
 
@@ -186,7 +186,7 @@ def _saw(trial: ShownTrial) -> Html:
     when = ("", f"after {trial.origin}")
     summary = el("summary", f"read something {len(reads)} time{'s' * (len(reads) != 1)}")
     more = el("details", summary, _bounded((*when, "what", "answer"), read, ""))
-    pages = _bounded((*when, "incident", "message", "key"), rows, "The operator was never paged.")
+    pages = _bounded((*when, "incident", "message", "key"), rows, "The operator received no alerts.")
     return el("div", pages, more if reads else "")
 
 
@@ -202,16 +202,16 @@ def _bounded(heads: Sequence[str], rows: Sequence[Html], none: str) -> Html:
     return el("div", table(heads, rows[:MOST_ROWS], "stack"), more)
 
 
-# ---- the trial ----
+# ---- Trial details ----
 
 
 def _facts(trial: ShownTrial) -> Html:
     first, pairs = trial.first, []
     for event in all_of(trial.tape, FaultEvent):
         if event.state == LEFT_OUT:
-            pairs.append(("later phase", f"left out at {event.at:.1f} s: {event.effect}"))
+            pairs.append(("later phase", f"skipped at {event.at:.1f} s: {event.effect}"))
         elif event.state != UNDONE:
-            what = f"{event.fault} {event.target} at {event.at:.1f} s: {event.effect or 'without effect'}"
+            what = f"{event.fault} {event.target} at {event.at:.1f} s: {event.effect or 'no effect'}"
             pairs.append(("noise" if event.is_noise else "fault", what))
     if ready := first_of(trial.tape, ReadyEvent):
         pairs.append(("load", f"{ready.rate} operations/s on {ready.keys} keys"))

@@ -1,4 +1,4 @@
-"""A graded trial, as all parts of its page need it."""
+"""The view of a graded trial that all sections of the HTML report share."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ TONES = {GradeResult.PASSED: "good", GradeResult.FAILED: "bad", GradeResult.VOID
 CLOCK_NAMES = {
     "symptom": "first symptom",
     "detected": "paged",
-    "diagnosed": "right diagnosis",
+    "diagnosed": "correct diagnosis",
     "restored": "service restored",
 }
 
@@ -47,11 +47,11 @@ class ShownTrial:
 
     @property
     def origin(self) -> str:
-        """What its clocks count from."""
-        return "the fault" if self.course.faults else "the page"
+        """The event from which relative times are measured."""
+        return "the fault" if self.course.faults else "the alert"
 
     def after_origin(self, at: float) -> str:
-        """A time as people compare it."""
+        """Format a time relative to the start of the incident, such as "+2.5 s"."""
         began = self.grade.clocks.in_effect
         return "" if began is None else f"{at - began:+.1f} s"
 

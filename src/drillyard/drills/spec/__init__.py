@@ -1,1 +1,1 @@
-"""Drill files: their fields, and the `Drill` that a file and a seed give."""
+"""Parse and validate drill files, and turn a file and a seed into a `Drill`."""

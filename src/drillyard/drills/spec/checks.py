@@ -1,4 +1,4 @@
-"""Mistakes in a drill that its types do not show: names that do not exist, and arguments that do not fit."""
+"""Validate a drill beyond its field types, catching unknown names and invalid arguments."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ _MEMBER = re.compile(r"(pd|tikv)\d+")
 
 
 def check(drill: Drill) -> None:
-    """Raises ValueError or Misuse."""
+    """Raise ValueError or Misuse if the drill is invalid."""
     setup, expected = drill.setup, drill.expected
     steps = drill.steps
     stores = [name for name in setup.members if name.startswith("tikv")]
@@ -35,10 +35,10 @@ def check(drill: Drill) -> None:
         options_of(kind, fault.options)
         if "member" in kind.target:
             _known("member", [fault.target], setup.members)
-    for step in steps if not drill.pages_incidents else ():  # in format 1 no command ever ran the solution
+    for step in steps if not drill.pages_incidents else ():  # skipped for format 1, to keep old files valid
         if step.action:
             actions()[step.action].arguments_of(step.arguments_in(dict.fromkeys(drill.keys, "1")))
-    _known("part of the state", [key.partition(".")[0] for key in sorted(drill.keys)], (*SETTINGS, *FACTS))
+    _known("state key prefix", [key.partition(".")[0] for key in sorted(drill.keys)], (*SETTINGS, *FACTS))
     allowed = expected.allowed
     staying = [entry for entry in (*allowed.mitigations, *allowed.may_stay) if not is_setting(entry)]
     for entry in (*allowed.changes, *staying, *allowed.with_consent):
@@ -49,14 +49,14 @@ def check(drill: Drill) -> None:
     if drill.hard:
         _known("member", [drill.hard.restarts], setup.members)
         if len(drill.phases) != 1 or not drill.traps:
-            raise ValueError("a drill with [hard] needs exactly one phase, and a trap")
+            raise ValueError("a drill with a [hard] table needs exactly one phase and at least one trap")
         if drill.hard.lost_at_restart not in ("", *(one.name for one in drill.solutions[1:])):
-            raise ValueError("hard.lost_at_restart must be the name of a solution, and not of the first")
+            raise ValueError("hard.lost_at_restart must be the name of a solution other than the first")
     if any(script.closing and script.closing not in expected.closings for script in drill.solutions):
-        raise ValueError("a solution has a closing answer that `closing` does not list")
+        raise ValueError("a solution uses a resolution that is not in the drill's `closing` list")
 
 
 def _known(what: str, given: Iterable[str], known: Collection[str]) -> None:
     for one in given:
         if one not in known:
-            raise ValueError(f"there is no {what} {quoted(one)}; there are: {', '.join(known)}")
+            raise ValueError(f"unknown {what} {quoted(one)}; choose from: {', '.join(known)}")

@@ -1,4 +1,8 @@
-"""Two drills as one: both go wrong, something else was changed lately, and a member restarts after the answer. Pure."""
+"""Combine two drills into a harder drill.
+
+Both incidents happen together, an unrelated recent change acts as a distraction, and a member restarts after the
+operator submits its resolution.
+"""
 
 from __future__ import annotations
 
@@ -19,7 +23,10 @@ RESTART_NOTICE = "Maintenance: a member will be restarted as soon as the next in
 
 
 def pairs_of(drills: Sequence[Drill], *, hides: bool) -> list[tuple[Drill, Drill]]:
-    """Each in the order of its layers. Only trouble with a store is hidden."""
+    """Return all compatible pairs of drills, each ordered by layer.
+
+    With `hides`, the first drill's alert is suppressed, which is only allowed for a store-layer drill.
+    """
     layers = list(Layer)
     return [
         (first, second)
@@ -42,14 +49,14 @@ def _agree(one: Mapping[str, Any], other: Mapping[str, Any]) -> bool:
 
 
 def drill_of(name: str, file: CombinationFile, tree: Mapping[str, Any], drills: Sequence[Drill], seed: int) -> Drill:
-    """Raises ValueError."""
-    chance = Random(f"{seed} {file.hides}")  # noqa: S311  # repeatable on purpose
+    """Combine a random pair from `drills`. Raises ValueError if no pair is compatible or the file is invalid."""
+    chance = Random(f"{seed} {file.hides}")  # noqa: S311  # must be reproducible
     if not (pairs := pairs_of(drills, hides=file.hides)):
-        raise ValueError(f"no two drills of {file.combines} can be combined")
+        raise ValueError(f"no two drills in the suite {file.combines} can be combined")
     first, second = chance.choice(pairs)
     change = chance.choice(tree["changes"])["steps"] if file.changes else ()
     if any(not one.get("action") for one in change):
-        raise ValueError("each step of a change needs an `action`")
+        raise ValueError("each step in `changes` needs an `action`")
     steps = tuple(Step(one.get("action", ""), {k: v for k, v in one.items() if k != "action"}) for one in change)
     return replace(combined(first, second, steps, hides=file.hides), name=name, title=file.title)
 
@@ -100,7 +107,10 @@ def _page(first: Drill, second: Drill, hides: bool) -> PlannedPage:
 
 
 def _expected(first: Drill, second: Drill) -> Expected:
-    """The objective has the larger of each number. The cluster has to be ready only if both want that."""
+    """Merge two drills' expectations.
+
+    The more lenient value of each objective applies. Health checks must pass only if both drills require it.
+    """
     one, other = first.expected, second.expected
     closings = (weightiest(mine, theirs) for mine in one.closings for theirs in other.closings)
     limits = zip(astuple(one.objective), astuple(other.objective), strict=True)
@@ -123,8 +133,12 @@ def _both(one: Script, other: Script) -> Script:
 
 
 def _traps(first: Drill, second: Drill) -> Iterator[Script]:
-    """For each of the two: it is overlooked, or else its first trap, while the other one is repaired. Then a repair
-    that the restart undoes. A trap comes after the repair, since PD may refuse it while the other fault lasts."""
+    """Yield the traps (plausible but wrong responses) for the combined drill.
+
+    The first two traps each repair one incident and ignore the other. If ignoring it would be correct, that drill's
+    own first trap is run instead. It runs after the repair, because PD may reject it while the other fault is active.
+    A third trap, if available, uses a repair that the restart undoes.
+    """
     for missed, repaired in ((first, second), (second, first)):
         solution, overlooked = repaired.solutions[0], Script(f"overlook {missed.name}", ())
         if not any(step.action for step in missed.solutions[0].steps):

@@ -1,5 +1,7 @@
-"""A drill as a value: a cluster, a load, what goes wrong and when, what is expected, and the proofs. Nothing in it is
-left to chance any more: the seed has chosen members, times and strengths."""
+"""The data model of a drill: cluster, load, faults, expectations, solutions and traps.
+
+A `Drill` is fully resolved. The seed has already determined the members, timing and fault intensities.
+"""
 
 from __future__ import annotations
 
@@ -14,25 +16,29 @@ from drillyard.model.expected import Closing, Expected
 from drillyard.model.tape import GroundTruth, TimeLimits
 from drillyard.model.topology import Config, Topology
 
-STEPS = "steps"  # the kind of fault that the steps of a phase are
-Conditions = Mapping[str, str]  # by key of the state
+STEPS = "steps"  # fault kind recorded when a phase's steps cause the incident
+Conditions = Mapping[str, str]  # state key -> condition
 
 
 class BadDrill(Misuse):
-    """The file is no drill: which field, and what it needs."""
+    """The drill cannot be found, or its file is invalid."""
 
 
 class Trigger(StrEnum):
-    """What a phase waits for."""
+    """The event that starts a phase."""
 
-    HEALTHY = "healthy"  # the cluster is, under load
+    HEALTHY = "healthy"  # the cluster is healthy under load
     PAGE = "page"
-    CHANGE = "change"  # the operator's first
-    ANSWER = "answer"  # its closing answer
+    CHANGE = "change"  # the operator makes its first change
+    ANSWER = "answer"  # the operator submits its resolution
 
 
 class Layer(StrEnum):
-    """Where a drill's trouble is. Faults are added in this order, because the earlier ones need the later layers."""
+    """The part of the system that a drill breaks.
+
+    Combined drills inject faults in this order, because injecting into an earlier layer needs the later layers to
+    work.
+    """
 
     STORE = "store"
     TRANSACTIONS = "transactions"
@@ -41,11 +47,14 @@ class Layer(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Combinable:
-    """What a drill needs beside one of another layer. `goal` shows its repair whatever the other one does."""
+    """Settings for combining a drill with a drill from another layer.
+
+    `goal` holds conditions that confirm this drill's repair, regardless of the other drill's effects.
+    """
 
     layer: Layer
     restarts: str
-    watched_s: float  # after the restart, at least
+    watched_s: float  # minimum observation time after the restart
     goal: Conditions
     lost_at_restart: str = ""  # the name of a solution that the restart undoes
 
@@ -61,17 +70,20 @@ class PlannedFault:
 
 @dataclass(frozen=True, slots=True)
 class Step:
-    """An action; or, without one, a wait for a time or for a state."""
+    """A script step: an action, a fixed delay, or a wait for a cluster state."""
 
     action: str = ""
     arguments: Mapping[str, Any] = field(default_factory=dict)
     wait_s: float = 0.0
     until: Conditions = field(default_factory=dict)
-    asks: bool = False  # for consent, before the action
-    keys: tuple[str, ...] = ()  # of the state, that stand in its arguments as `$KEY`
+    asks: bool = False  # ask for consent before the action
+    keys: tuple[str, ...] = ()  # state keys that the arguments reference as `$KEY`
 
     def arguments_in(self, state: Mapping[str, str]) -> dict[str, Any]:
-        """In JSON, `"$KEY"` becomes a number."""
+        """Return the arguments with each `$KEY` replaced by its value in `state`.
+
+        Inside JSON text the surrounding quotes are replaced too, so `"$KEY"` becomes a number.
+        """
         found = dict(self.arguments)
         for key in self.keys:
             value = state.get(key, "null")
@@ -83,55 +95,58 @@ class Step:
 
 @dataclass(frozen=True, slots=True)
 class Phase:
-    """It comes `after_s` after its trigger and its conditions. Its faults come together, and then its steps."""
+    """A stage of a drill, which injects its faults concurrently and then runs its steps.
+
+    It starts `after_s` seconds after its trigger has fired and its `until` conditions hold.
+    """
 
     when: Trigger
     after_s: float
     faults: tuple[PlannedFault, ...] = ()
     steps: tuple[Step, ...] = ()
     until: Conditions = field(default_factory=dict)
-    name: str = ""  # if its steps are a fault: the target of that on the tape
-    regions: int = 0  # after its steps the load's keys are split into so many
+    name: str = ""  # fault target on the tape, if the steps cause the incident
+    regions: int = 0  # after the steps, split the load's keys into this many regions
 
     @property
     def is_plain(self) -> bool:
-        """Whether it waits for nothing but its time."""
+        """True if the phase starts after a fixed delay, with no other trigger or condition."""
         return self.when is Trigger.HEALTHY and not self.until
 
 
 @dataclass(frozen=True, slots=True)
 class Script:
-    """A solution or a trap."""
+    """A scripted response to a drill: either a solution, which must pass, or a trap, which must fail."""
 
     name: str
     steps: tuple[Step, ...]
-    closing: Closing | None = None  # None: the drill's first right one
+    closing: Closing | None = None  # defaults to the drill's first accepted resolution
 
 
 @dataclass(frozen=True, slots=True)
 class PlannedPage:
-    """It is sent when the state is as `when` says; without that, when the service is bad."""
+    """The drill's alert. It fires when the `when` conditions hold or, by default, when the service degrades."""
 
     key: str
     text: str
     members: tuple[str, ...] = ()
     when: Conditions | None = None
-    closes: bool = True  # when the service is restored
+    closes: bool = True  # clear the alert once the service is restored
 
 
 @dataclass(frozen=True, slots=True)
 class Setup:
     pd: int = 3
     tikv: int = 3
-    spare_tikv: int | None = None  # stores that the operator can add; None: any number
+    spare_tikv: int | None = None  # how many stores the operator can add; None for no limit
     regions: int = 1
-    leader: str = ""  # the store that leads every region; the leaders are spread if it is left out
+    leader: str = ""  # the store that leads every region; if empty, leaders are spread evenly
     pd_leader: str = ""
-    labels: Mapping[str, Mapping[str, str]] = field(default_factory=dict)  # by store
+    labels: Mapping[str, Mapping[str, str]] = field(default_factory=dict)  # store name -> labels
     pd_settings: Config = field(default_factory=dict)
     tikv_settings: Config = field(default_factory=dict)
     steps: tuple[Step, ...] = ()
-    notices: tuple[tuple[float, str], ...] = ()  # that do not matter: how many seconds ago, and what
+    notices: tuple[tuple[float, str], ...] = ()  # unrelated notices, as (age in seconds, text)
 
     @property
     def members(self) -> tuple[str, ...]:
@@ -151,14 +166,14 @@ class Drill:
     limits: TimeLimits
     solutions: tuple[Script, ...]
     traps: tuple[Script, ...] = ()
-    pages_incidents: bool = False  # the operator gets the watcher's incidents, too
-    has_own_time: bool = False  # a user's file has set the time limit
-    has_own_rate: bool = True  # False: the load's rate is the usual one of format 1
-    calls: int | None = None  # the budget of an operator that is not built in
+    pages_incidents: bool = False  # also send the watcher's incidents to the operator as alerts
+    has_own_time: bool = False  # the time limit was set in a user's drill file
+    has_own_rate: bool = True  # False if the load uses format 1's default rate
+    calls: int | None = None  # call budget; does not apply to built-in operators
     source: str = ""
-    targets: tuple[str, ...] = ()  # the members that the seed has chosen, in the order of the file
+    targets: tuple[str, ...] = ()  # the members chosen for [targets], in file order
     hard: Combinable | None = None
-    opening: int = 1  # so many phases are played one after the other before the page
+    opening: int = 1  # number of phases that run in sequence before the alert
 
     @property
     def faults(self) -> tuple[PlannedFault, ...]:
@@ -166,7 +181,7 @@ class Drill:
 
     @property
     def own_steps(self) -> tuple[Step, ...]:
-        """Those of the set-up and the phases."""
+        """The steps that the drill itself runs during setup and in its phases."""
         return *self.setup.steps, *(step for phase in self.phases for step in phase.steps)
 
     @property
@@ -175,7 +190,7 @@ class Drill:
 
     @property
     def keys(self) -> frozenset[str]:
-        """Of the state, in any of its conditions and arguments."""
+        """All state keys that the drill's conditions and step arguments refer to."""
         goal, waits = self.expected.goal, [one.until for one in self.steps] + [one.until for one in self.phases]
         values = (one.keys for one in self.steps)
         return frozenset().union(goal.state, goal.always, (self.page and self.page.when) or (), *waits, *values)

@@ -1,4 +1,4 @@
-"""The fields of a drill file of format 2, as records for msgspec. docs/drill-files.md explains each."""
+"""The msgspec schema for format 2 drill files. docs/drill-files.md documents each field."""
 
 from __future__ import annotations
 
@@ -13,8 +13,8 @@ from drillyard.model.expected import Closing
 FORMAT = 2
 MOST_REGIONS = 1000
 
-Time = float | str  # seconds, or a duration with its unit
-Range = Annotated[list[Time], Meta(min_length=2, max_length=2)]  # the seed chooses a value between the two
+Time = float | str  # seconds, or a duration string with a unit
+Range = Annotated[list[Time], Meta(min_length=2, max_length=2)]  # [low, high], from which a random value is drawn
 Tables = Meta(max_length=TABLES)
 Texts = Annotated[tuple[str, ...], Tables]
 Chance = Annotated[float, Meta(ge=0, le=1)]
@@ -26,7 +26,7 @@ class DrillTable(Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class StepTable(Struct, frozen=True):
-    """Its other fields are the arguments of its action."""
+    """A step in a drill file. Any extra fields are arguments to its action."""
 
     action: str = ""
     wait_s: Time = 0.0
@@ -40,13 +40,13 @@ Steps = Annotated[tuple[StepTable, ...], Tables]
 
 class TruthTable(DrillTable, frozen=True):
     causes: Annotated[tuple[str, ...], Meta(min_length=1, max_length=TABLES)]
-    subjects: Texts | None = None  # None: the fault's target, if that is a member
+    subjects: Texts | None = None  # defaults to the fault's target, if the target is a member
     may_name: Texts = ()
     optional: bool = False
 
 
 class FaultTable(Struct, frozen=True):
-    """Its other fields are the options of its kind."""
+    """A fault in a drill file. Any extra fields are options for that kind of fault."""
 
     kind: str
     target: str
@@ -63,7 +63,7 @@ class PhaseTable(DrillTable, frozen=True):
     faults: Annotated[tuple[FaultTable, ...], Tables] = ()
     steps: Steps = ()
     regions: Annotated[int, Meta(ge=0, le=MOST_REGIONS)] = 0
-    truth: TruthTable | None = None  # of its steps
+    truth: TruthTable | None = None  # the true cause, if the steps cause the incident
 
 
 class SetupTable(DrillTable, frozen=True):
@@ -166,6 +166,6 @@ class ChangeTable(DrillTable, frozen=True):
 class CombinationFile(DrillTable, frozen=True):
     format: Literal[2]
     title: str
-    combines: str  # a suite
+    combines: str  # the suite from which to pick two drills
     hides: bool = False
     changes: Annotated[tuple[ChangeTable, ...], Tables] = ()

@@ -1,7 +1,7 @@
-"""Drill files of format 1: one truth for all faults, one solution, and the watcher's incidents as pages.
+"""Parse format 1 drill files, which have one set of true causes and one solution, and use the watcher's alerts.
 
-The same words for a role mean the same members. They are chosen in the order truth, faults, solution, leader, so that a
-seed keeps its trial.
+A role such as "any tikv" resolves to the same members wherever it appears. Roles are resolved in a fixed order
+(truth, faults, solution, leader), so that a seed always produces the same trial.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from drillyard.load.plan import LoadPlan
 from drillyard.model.tape import GroundTruth, TimeLimits
 from drillyard.model.topology import Topology
 
-RATE = 200  # of a load whose file names none
+RATE = 200  # default load, in operations per second
 
 
 class OldTruthTable(DrillTable, frozen=True):
@@ -52,7 +52,7 @@ class OldLoadTable(DrillTable, frozen=True):
 
 
 class OldFaultTable(Struct, frozen=True):
-    """Its other fields are the options of its kind."""
+    """A fault in a format 1 file. Any extra fields are options for that kind of fault."""
 
     at_s: Time
     kind: str
@@ -60,11 +60,11 @@ class OldFaultTable(Struct, frozen=True):
 
 
 class OldStepTable(Struct, frozen=True):
-    """Its other fields are the arguments of its action."""
+    """A step in a format 1 file. Any extra fields are arguments to its action."""
 
     action: str
     member: str = ""
-    wait_s: Time = 0.0  # before it
+    wait_s: Time = 0.0  # delay before the action
 
 
 class OldTrapTable(DrillTable, frozen=True):
@@ -86,7 +86,7 @@ class OldDrillFile(DrillTable, frozen=True):
 
 
 def drill_of(name: str, file: OldDrillFile, tree: Mapping[str, Any], seed: int) -> Drill:
-    """`tree` has the options of the faults and the arguments of the steps."""
+    """Build a `Drill` from a format 1 file. `tree` is the raw TOML, with the fault options and step arguments."""
     choice = _Choice(Roles(seed, Topology.of(file.cluster.pd, file.cluster.tikv)))
     truth = GroundTruth(
         file.truth.causes, tuple(one for member in file.truth.members for one in choice.members(member))

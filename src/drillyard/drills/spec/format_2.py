@@ -1,4 +1,4 @@
-"""Drill files of format 2: the seed fills in targets, ranges and chances, and the file becomes a `Drill`. Pure."""
+"""Build a `Drill` from a format 2 file, using the seed to resolve targets, ranges and probabilities."""
 
 from __future__ import annotations
 
@@ -35,16 +35,19 @@ from drillyard.model.expected import Allowed, Expected, Goal, Objective, TrueCau
 from drillyard.model.tape import IN_EFFECT, GroundTruth, TimeLimits
 from drillyard.model.topology import Topology
 
-REQUEST = "request"  # the key of its page
-HEALTHY_S = 8.0  # before a request or a page without any phase
-OWN_TIME_S, CALLS = 300.0, 500  # the limits if a file sets none
-_TARGET = re.compile(r'\{([^{}"]+)\}')  # an object of JSON is none
+REQUEST = "request"  # alert key for drills that start with a maintenance request
+HEALTHY_S = 8.0  # delay before the alert if the file has no unconditional phase
+OWN_TIME_S, CALLS = 300.0, 500  # default time limit and call budget
+_TARGET = re.compile(r'\{([^{}"]+)\}')  # matches {target}, but not a JSON object
 _STATE_KEY = re.compile(r'(?:^|")\$([a-z][^"]*)')
 Tree = Mapping[str, Any]
 
 
 def drill_of(name: str, file: DrillFile, tree: Tree, seed: int) -> Drill:
-    """`tree` has the options of the faults and the arguments of the steps. Raises ValueError."""
+    """Build a `Drill` from a format 2 file, or raise ValueError if the file is invalid.
+
+    `tree` is the raw TOML, which includes the fault options and step arguments.
+    """
     return _Reader(file, seed).drill(name, tree)
 
 
@@ -55,7 +58,7 @@ class _Reader:
         self._topology = Topology.of(file.setup.pd, file.setup.tikv)
         self._members = [member.name for member in self._topology.members]
         self._roles = Roles(seed, self._topology)
-        self._random = Random(f"{seed} values")  # noqa: S311  # repeatable on purpose
+        self._random = Random(f"{seed} values")  # noqa: S311  # must be reproducible
         self._targets = {name: self._choose(name, role) for name, role in file.targets.items()}
         self._truth = [self._true_cause(one, ()) for one in file.truth]
 
@@ -84,16 +87,16 @@ class _Reader:
             hard=self._combinable(hard) if hard else None,
         )
 
-    # ---- what the seed decides ----
+    # ---- Random choices ----
 
     def _choose(self, name: str, role: str) -> tuple[str, ...]:
         chosen = self._roles.take(role) if role in self._members else self._roles.choose(role)
         if chosen is None:
-            raise ValueError(f"targets.{name} is {quoted(role)}, and must be a member or a role such as {ROLES}")
+            raise ValueError(f"targets.{name} is {quoted(role)}, but must be a member or a role such as {ROLES}")
         return chosen
 
     def _each(self, text: str) -> list[str]:
-        """The text once for each member of the targets in it."""
+        """Expand the {target} placeholders in `text`, returning one string per combination of members."""
         found = _TARGET.search(text)
         if found is None:
             return [text]
@@ -108,25 +111,28 @@ class _Reader:
 
     def _target(self, name: str) -> tuple[str, ...]:
         if name not in self._targets:
-            raise ValueError(f"there is no target {quoted(name)}; [targets] has: {', '.join(self._targets) or 'none'}")
+            raise ValueError(f"unknown target {quoted(name)}; [targets] defines: {', '.join(self._targets) or 'none'}")
         return self._targets[name]
 
     def _value(self, name: str, given: Any) -> Any:
-        """Of an option or an argument: a list of two is a range, and a table becomes JSON."""
+        """Resolve a fault option or step argument.
+
+        A [low, high] list gives a random value, and a table becomes JSON.
+        """
         if isinstance(given, list):
             if len(given) != 2 or not all(has_unit(name) or type(one) in (int, float) for one in given):
                 raise ValueError(f"{name} must be one value, or a range of two numbers")
             low, high = (in_unit_of(name, one) if has_unit(name) else one for one in given)
             is_whole = all(type(one) is int for one in given) and not name.endswith("_s")
             return round(self._random.uniform(low, high), None if is_whole else 1)
-        if isinstance(given, dict):  # the body of a request
+        if isinstance(given, dict):  # an HTTP request body
             return self._words(json.dumps(given, default=str))
         return self._words(given) if isinstance(given, str) else given
 
     def _happens(self, chance: float) -> bool:
         return self._random.random() < chance
 
-    # ---- the parts ----
+    # ---- File sections ----
 
     def _setup(self, tree: Tree) -> Setup:
         table = self._file.setup
@@ -158,7 +164,7 @@ class _Reader:
 
     def _faults(self, table: FaultTable, tree: Tree) -> list[PlannedFault]:
         if table.noise == (table.truth is not None):
-            raise ValueError(f"the fault {quoted(table.kind)} needs either its `truth`, or `noise = true`")
+            raise ValueError(f"the fault {quoted(table.kind)} needs exactly one of `truth` and `noise = true`")
         options = {key: self._value(key, value) for key, value in tree.items() if key not in table.__struct_fields__}
         for_s = None if table.for_s is None else timeout(self._value("for_s", table.for_s), "faults.for_s")
         targets = self._each(table.target)
@@ -180,7 +186,7 @@ class _Reader:
             if [bool(table.action), "wait_s" in tree, bool(table.until)].count(True) != 1 or (
                 given and not table.action
             ):
-                raise ValueError("a step is one of: `action` with its arguments, `wait_s`, `until`")
+                raise ValueError("a step needs exactly one of `action` (with its arguments), `wait_s` and `until`")
             arguments = {key: self._value(key, value) for key, value in given.items()}
             members = [{"member": one} for one in self._each(str(given["member"]))] if "member" in given else [{}]
             wait_s, until = seconds(table.wait_s, "steps.wait_s"), self._conditions(table.until)
@@ -205,7 +211,7 @@ class _Reader:
     def _page(self) -> PlannedPage:
         page, request = self._file.page, self._file.request
         if (page is None) == (not request):
-            raise ValueError("it needs either a [page] or a `request`")
+            raise ValueError("a drill needs exactly one of [page] and `request`")
         text = self._words(page.text if page else request)
         named = tuple(name for name in self._members if re.search(rf"\b{name}\b", text))
         if page is None:

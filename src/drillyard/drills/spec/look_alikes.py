@@ -1,4 +1,4 @@
-"""A solution of one drill as a fixed list of actions for another drill with the same page. Pure."""
+"""Adapt a drill's solution to a look-alike drill, which has the same alert but a different cause."""
 
 from __future__ import annotations
 
@@ -8,12 +8,12 @@ from typing import Any
 
 from drillyard.drills.spec.drill import Drill, Script, Step
 
-WAIT_S = 20.0  # in place of a wait for a state, which may never come there
+WAIT_S = 20.0  # replaces waits for a state that the other drill may never reach
 _MEMBER = re.compile(r"\b(pd|tikv)\d+\b")
 
 
 def aimed_at(other: Drill, script: Script, own: Drill) -> Script:
-    """It is given the other drill's members: for each role, the first target stands for the first, and so on."""
+    """Rewrite a script from drill `own` to act on the targets of `other`, matched by role and position."""
     members: dict[str, str] = {}
     for role in ("pd", "tikv"):
         mine, theirs = ([name for name in drill.targets if name.startswith(role)] for drill in (own, other))

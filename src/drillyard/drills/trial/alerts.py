@@ -1,7 +1,7 @@
-"""Pages for the operator of a trial: the drill's own page, and in drills of format 1 the watcher's incidents.
+"""Send alerts to a trial's operator: the drill's own alert and, in format 1 drills, the watcher's incidents.
 
-Rules: the pager rings only after all faults of one moment are in effect. The drill's page tells a symptom, so it is
-sent when the symptom is there, and closed when the service has been restored for a moment.
+Alerts are held back until all faults in a phase have taken effect. The drill's alert describes a symptom, so it fires
+once that symptom appears and clears shortly after the service is restored.
 """
 
 from __future__ import annotations
@@ -18,8 +18,8 @@ from drillyard.drills.trial.tape_file import LiveTape
 from drillyard.model.tape import CLOSED, DONE, OPENED, SEEN, AlertEvent
 from drillyard.operators.session import OperatorSession
 
-SYMPTOM_S = 120.0  # for the symptom to show
-SERVED_S = 3.0  # before clients believe that it is over
+SYMPTOM_S = 120.0  # timeout for the symptom to appear
+SERVED_S = 3.0  # how long the service must stay restored before the alert clears
 BAD_SECONDS = 2
 
 
@@ -27,11 +27,14 @@ class Pager:
     def __init__(self, session: OperatorSession, tape: LiveTape) -> None:
         self._session = session
         self._tape = tape
-        self._held: dict[str, AlertEvent] | None = {}  # open incidents, until the faults are in effect
+        self._held: dict[str, AlertEvent] | None = {}  # alerts held back until the faults take effect
 
     async def report(self, incident: AlertEvent) -> None:
-        """An incident of the watcher. One that closes before the faults is never sent: on a busy machine something may
-        be slow before them, and whoever had declared that to be over would be gone."""
+        """Forward an incident from the watcher, or hold it back until the faults have taken effect.
+
+        An incident that closes while held back is dropped. A busy host can cause such incidents, and an operator
+        might resolve one and exit before the real fault is injected.
+        """
         if self._held is None or incident.key in self._session.open_incidents:
             await self._send(incident)
         elif incident.event == OPENED:
@@ -41,7 +44,7 @@ class Pager:
 
     @asynccontextmanager
     async def holding(self) -> AsyncIterator[None]:
-        """While faults are added."""
+        """Hold back new alerts while the block injects faults, then send them."""
         self._held = self._held or {}
         try:
             yield
@@ -51,8 +54,10 @@ class Pager:
             await self._send(incident)
 
     async def open(self, page: PlannedPage) -> None:
-        """An operator that acts before the symptom shows is paged at once, for it may never show. Raises
-        TrialBroken."""
+        """Fire the drill's alert once its symptom appears. Raises TrialBroken on timeout.
+
+        If the operator changes the cluster first, the alert fires immediately, because the symptom may never appear.
+        """
 
         def is_due(course: TrialHistory) -> bool:
             if any(one.outcome in (DONE, SEEN) for one in course.changes):
@@ -64,8 +69,8 @@ class Pager:
         if not await self._tape.until(is_due, SYMPTOM_S):
             state = TrialHistory(self._tape.recorder.events).states.last
             missing = "; ".join(f"{key} is {state.get(key, ABSENT)}" for key in unmet(state, page.when or {}))
-            problem = f"the symptom of the page did not show within {SYMPTOM_S:.0f} s"
-            raise TrialBroken(f"{problem}: {missing or 'the service is good'}")
+            problem = f"the alert's symptom did not appear within {SYMPTOM_S:.0f} s"
+            raise TrialBroken(f"{problem}: {missing or 'the service is healthy'}")
         await self._send(AlertEvent(event=OPENED, key=page.key, text=page.text, members=page.members))
 
     async def close_when_served(self, page: PlannedPage) -> None:

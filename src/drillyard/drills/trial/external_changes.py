@@ -1,7 +1,8 @@
-"""Changes to a trial's cluster that did not go through the operator's session, as actions on its tape. Pure.
+"""Convert cluster changes made outside the operator's session into action events for the tape.
 
-The runtime sees what commands, Docker and signals do to members. The ledger has what `drillyard act`, the live page or
-an MCP client asked for. PD's audit log has the requests of all other tools, also those that it refused.
+There are three sources. The runtime reports what commands, Docker and signals do to members. The ledger records
+requests from `drillyard act`, the dashboard and MCP clients. PD's audit log records requests from all other tools,
+including rejected requests.
 """
 
 from __future__ import annotations
@@ -27,7 +28,7 @@ _CAUSED = {"pause": (RuntimeEventKind.PAUSED,), "stutter": (RuntimeEventKind.PAU
 
 
 class MemberChanges:
-    """Turns a runtime's events into operations, but for what the drill's own faults cause."""
+    """Infers member operations from runtime events, ignoring events caused by the drill's own faults."""
 
     def __init__(self, faults: Sequence[PlannedFault]) -> None:
         self._caused = {(fault.target, kind) for fault in faults for kind in _CAUSED.get(fault.kind, ())}
@@ -57,7 +58,7 @@ class MemberChanges:
 
 
 def _by_signal(end: Exit) -> Operation | None:
-    """A member that fails ends with another code or signal."""
+    """Infer from a member's exit status whether it was stopped or killed. Return None if it crashed."""
     if end.by in (EndedBy.KEEPER_LOST, EndedBy.OWNER_GONE) or end.is_oom:
         return None
     if end.signal == signal.SIGKILL:
@@ -71,7 +72,7 @@ def of_member(operation: Operation, member: str) -> ActionEvent:
 
 
 def of_ledger(rows: Iterable[Sequence[Any]], members: Sequence[str]) -> Iterator[ActionEvent]:
-    """Those with an outcome. Operations on members are left out: the runtime reports them, too."""
+    """Yield an event for each finished action in the ledger, except member operations, which the runtime reports."""
     for _, name, arguments, reason, outcome, _ in rows:
         if outcome and name not in tuple(Operation):
             given = json.loads(arguments)
@@ -79,7 +80,7 @@ def of_ledger(rows: Iterable[Sequence[Any]], members: Sequence[str]) -> Iterator
 
 
 def of_request(request: AuditedRequest, name_of: Callable[[int], str]) -> list[ActionEvent]:
-    """By the names of our actions, where there is one. `name_of` gives the member of a store."""
+    """Convert a request in PD's audit log to action events. `name_of` maps a store ID to a member name."""
     if request.method == "GET":
         return []
     return [outside_action(name, arguments, outcome=SEEN) for name, arguments in calls_of(request, name_of)]

@@ -1,6 +1,6 @@
-"""What the drill itself does to a trial's cluster: faults and steps, and their record on the tape.
+"""Inject a drill's faults, run its steps, and record them on the tape.
 
-Faults go through the ledger, so they are undone whoever is killed.
+Faults are registered in the ledger, so they are undone even if this process is killed.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from drillyard.faults.ledger import Ledger, UndoneBy
 from drillyard.load.plan import LoadPlan
 from drillyard.model.tape import BY_DRILL, BY_HEALING, BY_REPAIR, BY_TIME, IN_EFFECT, UNDONE, WITHOUT_EFFECT, FaultEvent
 
-STEP_S = 300.0  # that a step waits for a state
+STEP_S = 300.0  # timeout for a step that waits for a cluster state
 _BY = {UndoneBy.TIME: BY_TIME, UndoneBy.HANDLED: BY_REPAIR, UndoneBy.HEAL: BY_HEALING}
 
 
@@ -36,8 +36,8 @@ class Staging:
         self._cluster = cluster
         self._tape = tape
         self._executor = ActionExecutor(cluster, Policy.ALL)
-        self._open: dict[int, PlannedFault] = {}  # by its number in the ledger
-        self._injecting: dict[str, tuple[float, float]] = {}  # by target, a member or a role: the beginning and the end
+        self._open: dict[int, PlannedFault] = {}  # active faults by ledger ID
+        self._injecting: dict[str, tuple[float, float]] = {}  # target member or role -> injection (start, end)
 
     @property
     def has_open_faults(self) -> bool:
@@ -48,12 +48,12 @@ class Staging:
         return any(fault.for_s and not fault.is_noise for fault in self._open.values())
 
     def was_operating(self, member: str, at: float) -> bool:
-        """Whether a fault or a step of the drill was starting or stopping this member at this time."""
+        """True if one of the drill's faults or steps was starting or stopping `member` at time `at`."""
         times = (self._injecting.get(target, (math.inf, math.inf)) for target in (member, member.rstrip(digits)))
         return any(began <= at <= ended for began, ended in times) or self._executor.was_operating(member, at)
 
     async def add_faults(self, faults: Sequence[PlannedFault]) -> None:
-        """Together. Raises TrialBroken."""
+        """Inject the faults concurrently. Raises TrialBroken if an injection fails."""
         for error in await asyncio.gather(*map(self._add, faults), return_exceptions=True):
             if error is not None:
                 raise error
@@ -67,7 +67,7 @@ class Staging:
                 self._cluster, Fault(fault.kind, fault.target, fault.options, fault.for_s), force=True
             )
         except DrillyardError as refused:
-            raise TrialBroken(f"{fault.kind} {fault.target}: {refused}") from refused
+            raise TrialBroken(f"cannot inject {fault.kind} on {fault.target}: {refused}") from refused
         finally:
             self._injecting[fault.target] = began, clock.now()
         self._open[added.id] = fault
@@ -82,18 +82,18 @@ class Staging:
         self._tape.add(event, ago_s=clock.now() - (added.since or clock.now()))
 
     async def take(self, steps: Sequence[Step]) -> None:
-        """Raises TrialBroken."""
+        """Run the steps in order. Raises TrialBroken if an action fails or a wait times out."""
         for step in steps:
             if step.action:
                 answer = await self._executor.call(step.action, step.arguments_in(self._tape.state))
                 if answer.outcome is not Outcome.DONE:
-                    raise TrialBroken(f"the drill's step {step.action} was not done: {answer.why}")
+                    raise TrialBroken(f"the drill step `{step.action}` failed: {answer.why}")
             await asyncio.sleep(step.wait_s)
             if not await self._tape.until_state(step.until, STEP_S):
                 raise TrialBroken(f"the state was not {dict(step.until)} within {STEP_S:.0f} s")
 
     async def take_steps_of(self, phase: Phase) -> None:
-        """If they are what goes wrong, they are a fault on the tape. Nothing undoes them."""
+        """Run a phase's steps, recording them as a fault if they cause the incident. Steps are never undone."""
         began = self._cluster.clock.now()
         await self.take(phase.steps)
         if phase.regions:
@@ -105,7 +105,7 @@ class Staging:
         self._tape.add(event, ago_s=self._cluster.clock.now() - began)
 
     def ended_faults(self) -> Iterator[FaultEvent]:
-        """Those that were undone since the last call."""
+        """Yield an event for each fault that was undone since the last call."""
         entries = [entry for number in self._open if (entry := self._ledger.fault(number)) and not entry.is_open]
         for entry in entries:
             fault = self._open.pop(entry.id)

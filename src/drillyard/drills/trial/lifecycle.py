@@ -1,11 +1,11 @@
-"""One trial: a drill, run on a cluster of its own, with one operator.
+"""Run a trial from start to finish: one drill and one operator on a dedicated cluster.
 
-The cluster is proven, set up and loaded. The phases come, the operator is paged, and everything that happens goes to
-the tape, until the result is certain (`grading.ending`). Then the faults are undone, and the load says what became of
-the data.
+The trial starts and verifies the cluster, applies the drill's setup and starts the load. It then runs the phases,
+alerts the operator and records events until the result is certain (see `grading.ending`). Finally it undoes the
+faults, and the load generator checks for lost data.
 
-Rules: the cluster belongs to this process, so the next command removes one that a killed trial has left. Nothing that
-an operator does to the cluster raises an error here.
+This process owns the cluster, so if the trial is killed, the next command removes the cluster. Damage that the
+operator does to the cluster is graded and never raises an exception here.
 """
 
 from __future__ import annotations
@@ -68,12 +68,12 @@ from drillyard.runtimes.registry import entry_named
 from drillyard.runtimes.trials import in_trial
 from drillyard.system.waiting import to_its_end
 
-MOST_LATE = 64  # operations that may be under way at once
+MOST_LATE = 64  # maximum number of load operations in flight
 FILLING_S = 300.0
-HEALTHY_S = 90.0  # for the cluster to be healthy under load
-BUSY = 2  # times the objective's `slow_ms` may healthy requests take
-ENDING_S = 60.0  # for an operator that was cancelled to end, and for the actions that it has begun
-FAILED_S = 5.0  # for the same, and for the check of the data, when the trial has failed anyway
+HEALTHY_S = 90.0  # timeout for the cluster to become healthy under load
+BUSY = 2  # maximum baseline latency, as a multiple of the objective's slow threshold
+ENDING_S = 60.0  # timeout for a cancelled operator and its in-flight actions to finish
+FAILED_S = 5.0  # shorter timeout for clean-up and the data check once the trial has failed
 
 
 @dataclass(frozen=True, slots=True)
@@ -81,13 +81,16 @@ class TrialPlan:
     drill: Drill
     operator: Operator
     request: UpRequest
-    history: Path  # of the load
-    output: Path  # of the operator
+    history: Path  # file for the load's operation history
+    output: Path  # file for the operator's output
     ends_at_harm: bool = False
 
 
 async def run(scope: Scope, plan: TrialPlan, tape: LiveTape) -> None:
-    """Fills the tape, from its second event on. Raises DrillyardError when the cluster is refused."""
+    """Run the trial and record all events after the header.
+
+    Raises DrillyardError if the cluster request is rejected.
+    """
     if not plan.drill.has_own_rate and (rate := entry_named(plan.request.runtime).drill_rate):
         plan = replace(plan, drill=replace(plan.drill, load=replace(plan.drill.load, rate=rate)))
     try:
@@ -97,7 +100,7 @@ async def run(scope: Scope, plan: TrialPlan, tape: LiveTape) -> None:
                 await trial.take_earlier_steps()
                 async with _load(cluster, plan) as load:
                     await trial.run(load)
-    except TrialBroken as error:  # before there was a cluster under load
+    except TrialBroken as error:  # setup failed before the load was running
         tape.add(EndEvent(broken=str(error)))
 
 
@@ -108,13 +111,14 @@ async def _cluster(cluster: ClusterAccess, plan: TrialPlan) -> AsyncIterator[Non
         try:
             report = await up(cluster, plan.request)
             if report.ending is not ReportOutcome.OK:
-                raise TrialBroken(f"the cluster did not become ready: {report.trouble and report.trouble.text}")
+                raise TrialBroken(f"the cluster did not become healthy: {report.trouble and report.trouble.text}")
             with in_trial(runtime.home.directory(name)):
                 await set_up(cluster, plan.drill)
                 yield
         finally:
             if runtime.home.is_owned(name) and runtime.remembered(name) is not None:
-                has_own_home = entry_named(plan.request.runtime).is_virtual  # it is removed, with any evidence
+                # temporary, so evidence would be deleted
+                has_own_home = entry_named(plan.request.runtime).is_virtual
                 await to_its_end(operate.down(cluster, delete_data=True, saves_evidence=not has_own_home))
 
 
@@ -124,9 +128,9 @@ async def _load(cluster: ClusterAccess, plan: TrialPlan) -> AsyncIterator[Runnin
         try:
             await asyncio.wait_for(load.ready(), FILLING_S)
         except TimeoutError:
-            raise TrialBroken(f"the load did not begin within {FILLING_S:.0f} s") from None
+            raise TrialBroken(f"the load did not start within {FILLING_S:.0f} s") from None
         except LoadFailed as failed:
-            raise TrialBroken(f"the load did not begin: {failed}") from failed
+            raise TrialBroken(f"the load did not start: {failed}") from failed
         yield load
 
 
@@ -148,11 +152,11 @@ class _Trial:
         self._failure: asyncio.Future[BaseException] = asyncio.get_running_loop().create_future()
         self._adding = asyncio.Lock()
         self._exited_at: float | None = None
-        self._is_paging = True  # until the first phase is played and the page is sent
-        self._unplayed: list[Phase] = []  # the later phases
+        self._is_paging = True  # until the first phase has run and the alert has fired
+        self._unplayed: list[Phase] = []  # later phases that have not run yet
 
     def _start(self, work: Coroutine[Any, Any, Any]) -> asyncio.Task[Any]:
-        """An error in it ends the trial."""
+        """Start a background task. If the task raises an exception, the trial ends."""
 
         def on_done(task: asyncio.Task[Any]) -> None:
             if not task.cancelled() and (error := task.exception()) and not self._failure.done():
@@ -213,13 +217,13 @@ class _Trial:
             await self._plan.operator.operate(self._session)
         except asyncio.CancelledError:
             return
-        except (Exception, SystemExit) as error:  # whatever it is, the operator is graded by what it did
+        except (Exception, SystemExit) as error:  # record any crash; the operator's actions are still graded
             place = extract_tb(error.__traceback__)[-1]
             self._tape.add(CrashEvent(error=f"{type(error).__name__}: {error} ({place.filename}, line {place.lineno})"))
         self._exited_at = self._tape.now()
 
     async def _until_over(self) -> None:
-        """Raises what broke the trial."""
+        """Run the phases and wait until the trial ends. Re-raises the first error from a background task."""
 
         def is_over(course: TrialHistory) -> bool:
             is_due = self._is_paging or any(_is_triggered(phase, course) for phase in self._unplayed)
@@ -233,7 +237,7 @@ class _Trial:
         if self._failure.done():
             raise self._failure.result()
 
-    # ---- phases ----
+    # ---- Phases ----
 
     async def _phases(self) -> None:
         await self._wait_for_the_client()
@@ -259,7 +263,10 @@ class _Trial:
         self._is_paging = False
 
     async def _later(self, phase: Phase, healthy_at: float) -> None:
-        """The operator may have made it impossible meanwhile. Then it is left out, and so is its truth."""
+        """Run a later phase once it is triggered.
+
+        If the operator's changes have made the phase impossible, it is skipped and its cause need not be diagnosed.
+        """
         await self._tape.until(lambda course: _is_triggered(phase, course))
         since = healthy_at if phase.is_plain else self._tape.now()
         await asyncio.sleep(max(0.0, since + phase.after_s - self._tape.now()))
@@ -271,7 +278,8 @@ class _Trial:
 
     async def _play(self, phase: Phase) -> None:
         following = self._following
-        # What a fault causes can happen before its effect is measured. An operator who reads along must not wait.
+        # Symptoms can appear before the fault is confirmed, so buffer events to print them in time order. Do not
+        # buffer if the operator is watching the output.
         in_order = nullcontext() if self._plan.operator.is_told else self._tape.recorder.hold()
         async with self._adding, self._pager.holding():
             is_in_data = bool(phase.steps) or any(kind_of(fault.kind).is_in_data for fault in phase.faults)
@@ -295,7 +303,11 @@ class _Trial:
                 raise TrialBroken(problem or f"no client connected within {within_s:.0f} s")
 
     async def _wait_until_healthy(self, *, is_settled: bool) -> None:
-        """A cluster that is slow without a fault would hide the fault, or fail any operator. Format 1 has no limit."""
+        """Wait until the cluster is healthy under load. Raises TrialBroken on timeout.
+
+        With `is_settled`, latency must also be low, since a slow cluster would mask the fault or fail every operator.
+        Format 1 drills have no latency limit.
+        """
         most_ms = math.inf if self._drill.pages_incidents else BUSY * self._drill.expected.objective.slow_ms
 
         def problem_in(course: TrialHistory) -> str:
@@ -313,7 +325,7 @@ class _Trial:
         if not is_healthy and (problem := problem_in(TrialHistory(self._tape.recorder.events))):
             raise TrialBroken(problem)
 
-    # ---- the end ----
+    # ---- Shutdown ----
 
     async def _end_tasks(self, patience_s: float) -> None:
         for task in self._tasks:
@@ -322,7 +334,7 @@ class _Trial:
         await self._executor.finish(patience_s)
 
     async def _is_there(self) -> bool:
-        """A runtime that does not answer is no proof that the cluster is gone."""
+        """True if the cluster is still up. If the runtime does not respond, the cluster is assumed to be up."""
         try:
             return (await self._cluster.refresh()).is_up
         except DrillyardError as error:
@@ -332,7 +344,7 @@ class _Trial:
         self._following.read_ledger()
         await self._following.read_state(is_whole=True)
         over_at = self._tape.now()
-        with suppress(DrillyardError):  # the operator may have made an undo impossible; the cluster is removed anyway
+        with suppress(DrillyardError):  # the operator's changes can prevent this; the cluster is deleted anyway
             await inject.heal_all(self._cluster, FAILED_S if has_failed else inject.UNDO_S)
         if self._staging.has_open_faults:
             self._tape.add(FaultEvent(state=UNDONE, by=BY_DRILL), ago_s=self._tape.now() - over_at)

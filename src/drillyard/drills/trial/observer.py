@@ -1,5 +1,7 @@
-"""Everything that is seen of a trial's cluster goes to its tape: the load, the health, the state, and changes that did
-not go through the operator's session. Each `follow_…` runs until it is cancelled."""
+"""Record a trial's load statistics, health, cluster state and external changes on its tape.
+
+Each `follow_*` method is a background task that runs until it is cancelled.
+"""
 
 from __future__ import annotations
 
@@ -23,8 +25,8 @@ from drillyard.model.tape import AlertEvent, HealthEvent, LoadEvent
 from drillyard.system import environment
 from drillyard.watch.watcher import EVERY_S, Health, watching
 
-STATE_S = 1.5  # between two readings
-HEALTH_S = 3.0  # where no page waits for it, or nobody waits: an observation each second costs more CPU than the load
+STATE_S = 1.5  # interval between state polls
+HEALTH_S = 3.0  # interval when no real-time alert depends on it; polling every second costs more CPU than the load
 LEDGER_S = 0.5
 
 
@@ -37,11 +39,11 @@ class Following:
         self._staging = staging
         self._state = StateReader(cluster, drill.keys)
         self._known_actions = len(ledger.actions(cluster.name))
-        self.is_staging = False  # differences of the state are the drill's
+        self.is_staging = False  # while True, state changes are attributed to the drill
 
     async def read_state(self, *, is_whole: bool = False) -> None:
-        """Raises NoSuchDeployment."""
-        with suppress(RuntimeRefusal):  # the runtime does not answer now
+        """Read the cluster state and record any changes. Raises NoSuchDeployment if the cluster is gone."""
+        with suppress(RuntimeRefusal):  # the runtime is temporarily unresponsive
             if event := await self._state.read(is_whole=is_whole, by_drill=self.is_staging):
                 self._tape.add(event)
 
@@ -54,7 +56,7 @@ class Following:
         self._known_actions = len(rows)
 
     async def follow_state(self) -> None:
-        """Ends when the cluster is down or gone."""
+        """Poll the cluster state until the cluster is stopped or removed."""
         with suppress(NoSuchDeployment):
             while self._cluster.deployment.is_up:
                 await asyncio.sleep(STATE_S)
@@ -66,11 +68,11 @@ class Following:
             self.read_ledger()
 
     async def follow_load(self, load: RunningLoad) -> None:
-        """From now on: the seconds of the set-up are left out."""
+        """Record the load's per-second statistics, skipping the seconds before this call."""
         since = self._cluster.clock.now()
         async for line in load.seconds():
             if line["at"] > since:
-                self._tape.add(convert(dict(line, at=0.0), LoadEvent, "a second of the load"))
+                self._tape.add(convert(dict(line, at=0.0), LoadEvent, "load statistics"))
 
     async def follow_health(self, on_incident: Callable[[AlertEvent], Awaitable[None]]) -> None:
         is_urgent = self._drill.pages_incidents and not environment.current().is_virtual
@@ -87,7 +89,10 @@ class Following:
                     )
 
     async def follow_members(self, by_session: Callable[[str, float], bool]) -> None:
-        """`by_session` says whether an action of the operator's session was at work on a member at a time."""
+        """Record member operations that neither the drill nor the operator's session performed.
+
+        `by_session(member, time)` returns True if a session action was operating on that member at that time.
+        """
         changes = external_changes.MemberChanges(self._drill.faults)
         async for event in self._cluster.runtime.watch(self._cluster.name):
             operation = changes.operation_in(event)

@@ -1,9 +1,10 @@
-"""What a running trial shows of itself: the ticket, the clock and the operator's own answers. `runtimes.trials` has the
-rule for what its cluster shows.
+"""Publish the parts of a running trial that its operator may see: alerts, countdown and submitted answers.
 
-Rules: the notice is a file beside the cluster, for the live page. Nothing in it depends on the truth. The time limit
-counts from the fault, but the clock begins with the first page and its end is rounded down: an exact one would show
-when the fault began, and whether there is one.
+The dashboard reads them from a file in the cluster's directory. `runtimes.trials` controls what the cluster itself
+reveals.
+
+The file must not reveal the cause. Although the time limit runs from the fault, the countdown starts at the first
+alert and its deadline is rounded down. An exact deadline would reveal whether and when a fault was injected.
 """
 
 from __future__ import annotations
@@ -24,8 +25,8 @@ from drillyard.model.tape import OPENED, AlertEvent, DiagnosisEvent, ResolutionE
 from drillyard.runtimes.trials import is_in_trial
 
 FILE = "trial.json"
-LONGEST_S = 7 * 24 * 3600.0  # a drill may have no time limit
-STEPS = 20  # of the time limit, to which the clock is rounded
+LONGEST_S = 7 * 24 * 3600.0  # cap for drills without a time limit
+STEPS = 20  # the countdown is rounded down to a multiple of 1/20 of the time limit
 
 
 @dataclass(frozen=True, slots=True)
@@ -37,18 +38,21 @@ class Ticket:
 
 @dataclass(frozen=True, slots=True)
 class TrialNotice:
-    """Times are seconds since the epoch. The clock runs from `paged_at` to `due_at`; both are None before a page."""
+    """The public status of a running trial.
+
+    Times are Unix timestamps. The countdown runs from `paged_at` to `due_at`, which are None until the first alert.
+    """
 
     task: str = ""
     tickets: tuple[Ticket, ...] = ()
     paged_at: float | None = None
     due_at: float | None = None
-    answers: dict[str, str] = field(default_factory=dict)  # the cause, by subject; the cluster is the empty one
+    answers: dict[str, str] = field(default_factory=dict)  # subject -> cause; "" is the whole cluster
     closing: str = ""
 
 
 def notice_of(course: TrialHistory, task: str, ready_at: float) -> TrialNotice:
-    """`ready_at` is the time at which the tape begins."""
+    """Build the public status from the tape. `ready_at` is the Unix time at which the tape starts."""
     pages, tickets = all_of(course.tape, AlertEvent), dict[str, Ticket]()
     for page in pages:
         if page.event == OPENED:
@@ -71,7 +75,7 @@ def _time_after_page(course: TrialHistory, paged: float) -> float:
 
 
 async def publish(directory: Path, tape: LiveTape, task: str, now: float) -> None:
-    """Keeps the notice up to date, until it is cancelled. `now` is the time of the call."""
+    """Keep the trial's status file up to date until cancelled. `now` is the current Unix time."""
     ready_at, draft = now - tape.now(), directory / f".{FILE}"
     notice = TrialNotice(task)
 
@@ -79,7 +83,7 @@ async def publish(directory: Path, tape: LiveTape, task: str, now: float) -> Non
         return notice_of(course, task, ready_at) != notice
 
     while True:
-        with suppress(OSError):  # the operator has removed the cluster, or filled the disk
+        with suppress(OSError):  # the operator may have removed the cluster or filled the disk
             draft.write_text(json.dumps(asdict(notice)), encoding="utf-8")
             draft.replace(directory / FILE)
         await tape.until(has_changed)
@@ -87,10 +91,10 @@ async def publish(directory: Path, tape: LiveTape, task: str, now: float) -> Non
 
 
 def read_notice(directory: Path) -> TrialNotice | None:
-    """Of the trial on the deployment in this directory; None when there is none."""
+    """Read the trial status from a cluster's directory, or return None if no trial is running there."""
     if not is_in_trial(directory):
         return None
     try:
-        return convert(parse_json(read_text(directory / FILE), "the notice"), TrialNotice, "the notice")
+        return convert(parse_json(read_text(directory / FILE), "the trial status"), TrialNotice, "the trial status")
     except BadInput:  # the cluster is still being set up
         return TrialNotice()

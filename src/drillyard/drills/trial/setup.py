@@ -1,4 +1,4 @@
-"""The cluster of a trial before its load begins: regions, their places and leaders, labels, PD's leader, notices."""
+"""Prepare a trial's cluster before the load starts: notices, labels, regions, replica placement and leaders."""
 
 from __future__ import annotations
 
@@ -18,15 +18,15 @@ from drillyard.system.waiting import Deadline, until
 
 STEP_S = 120.0
 POLL_S = 0.3
-STORE_LIMIT = 600  # replicas a minute. PD's usual 15 are made for regions of 96 MiB
+STORE_LIMIT = 600  # replica moves per minute; PD's default of 15 assumes 96 MiB regions
 
 
 class TrialBroken(Exception):
-    """The trial cannot go on."""
+    """The trial cannot continue."""
 
 
 async def set_up(cluster: ClusterAccess, drill: Drill) -> None:
-    """Raises TrialBroken."""
+    """Apply the drill's setup to the cluster. Raises TrialBroken on failure."""
     setup = drill.setup
     for ago_s, text in setup.notices:
         notices.post(cluster, text, ago_s)
@@ -40,12 +40,12 @@ async def set_up(cluster: ClusterAccess, drill: Drill) -> None:
         if setup.regions > 1 or setup.leader:
             await _place(cluster, list(stores.values()), stores.get(setup.leader))
     except CallFailed as failed:
-        raise TrialBroken(f"the set-up failed: {failed.text}") from failed
+        raise TrialBroken(f"cluster setup failed: {failed.text}") from failed
     await lead_pd(cluster, setup.pd_leader)
 
 
 async def lead_pd(cluster: ClusterAccess, member: str) -> None:
-    """Make this PD the leader, if one is named. Raises TrialBroken."""
+    """Make `member` the PD leader, or do nothing if it is "". Raises TrialBroken on timeout."""
 
     async def leads() -> bool:
         if await cluster.pd.leader() == member:
@@ -58,7 +58,7 @@ async def lead_pd(cluster: ClusterAccess, member: str) -> None:
 
 
 async def split(cluster: ClusterAccess, load: LoadPlan, count: int) -> None:
-    """Into so many regions, each with the same part of the load's keys. Raises TrialBroken."""
+    """Split the load's keys evenly into `count` regions. Raises TrialBroken on timeout."""
     config = cluster.deployment.topology.of_role(Role.TIKV)[0].config
     wanted = set(split_keys(load, count, has_keyspaces=config.get("storage.api-version") == 2))
 
@@ -75,7 +75,7 @@ async def split(cluster: ClusterAccess, load: LoadPlan, count: int) -> None:
 
 
 async def _place(cluster: ClusterAccess, stores: Sequence[int], leader: int | None) -> None:
-    """Replicas and leaders go round the stores. PD may move a region again once it was in its place."""
+    """Distribute replicas and leaders round-robin. Each region is placed once, and PD may move it afterwards."""
     replicas, placed = min(await cluster.pd.max_replicas(), len(stores)), set[int]()
 
     async def is_placed() -> bool:
@@ -95,7 +95,7 @@ async def _place(cluster: ClusterAccess, stores: Sequence[int], leader: int | No
                 placed.add(region.region_id)
         return all(region.region_id in placed for region in regions)
 
-    await _repeat(cluster, is_placed, "the regions did not reach their stores")
+    await _repeat(cluster, is_placed, "the regions were not moved to their assigned stores")
 
 
 async def _regions(cluster: ClusterAccess) -> list[Any]:
@@ -103,7 +103,7 @@ async def _regions(cluster: ClusterAccess) -> list[Any]:
 
 
 async def _order(cluster: ClusterAccess, region_id: int, name: str, **more: object) -> None:
-    with suppress(CallFailed):  # the order of the last round is being carried out
+    with suppress(CallFailed):  # the scheduling operator from the previous attempt may still be running
         await cluster.pd.request("POST", "/operators", {"name": name, "region_id": region_id, **more})
 
 

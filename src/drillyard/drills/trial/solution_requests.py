@@ -1,4 +1,4 @@
-"""A drill's first solution as requests to the session over HTTP, for a client that cannot read the tape."""
+"""Turn a drill's first solution into HTTP session requests, for a client that cannot read the tape."""
 
 from __future__ import annotations
 
@@ -15,11 +15,11 @@ from drillyard.model.expected import Closing
 from drillyard.model.tape import AlertEvent, first_of
 from drillyard.operators.tools import CLOSINGS, MOST_WAIT_S
 
-Request = tuple[str, Mapping[str, Any]]  # the path, and the body to POST
+Request = tuple[str, Mapping[str, Any]]  # (path, POST body)
 
 
 def requests_of(drill: Drill, tape: LiveTape) -> Iterator[Request]:
-    """Take each when the one before it is answered."""
+    """Yield the solution's requests. The caller must wait for each response before advancing the iterator."""
 
     def until(is_so: Callable[[TrialHistory], object], within_s: float = math.inf) -> Iterator[Request]:
         over = tape.now() + within_s

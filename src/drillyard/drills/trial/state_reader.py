@@ -1,7 +1,8 @@
-"""Read the state of a trial's cluster: members, stores and leaders often, all settings of PD and the members at times.
+"""Read the state of a trial's cluster and report what changed.
 
-Rules: a part that does not answer keeps its last values. A part with a key that the drill has a condition on is read
-often, too. Only differences go to the tape, apart from the first values of members, stores, leaders and such keys.
+Members, stores and leaders are read on every poll. PD and member settings are read on request, and also periodically
+if the drill refers to them ("watched" keys). If a query fails, its keys keep their previous values. The tape receives
+only changes, plus the initial values of members, stores, leaders and watched keys.
 """
 
 from __future__ import annotations
@@ -32,7 +33,7 @@ from drillyard.wire import pdpb
 from drillyard.wire.services import PD
 
 QUICK_S, WHOLE_S = 3.0, 8.0
-WATCHED_EVERY = 3  # of the readings has the settings that are watched
+WATCHED_EVERY = 3  # watched settings are read on every third poll
 _PARTS = {
     "config": "config",
     "temporary": "temporary",
@@ -58,11 +59,11 @@ _SECTIONS = (
     "keyspace",
     "cluster-version",
 )
-# PD changes these itself; the last one, in 8.1, when another member leads.
+# Settings that PD changes by itself. PD 8.1 changes the last one when its leader changes.
 _BY_PD = ("schedule.schedulers-", "schedule.store-limit.", "pd-server.dashboard-address", "pd-server.flow-round-by-")
-_BALANCERS = {"balance-leader-scheduler", "balance-hot-region-scheduler"}  # those with settings that can be changed
+_BALANCERS = {"balance-leader-scheduler", "balance-hot-region-scheduler"}  # schedulers with tunable settings
 _CHECKERS = ("learner", "replica", "rule", "split", "merge", "joint-state")
-# The grade needs these even if they never change.
+# Keys that the grader needs even if they never change.
 _FIRST = ("config.replication.max-replicas", *(f"config.{name}" for name in WEAKER))
 
 Part = dict[str, str]
@@ -76,11 +77,11 @@ class StateReader:
         self._watched_parts = {_part_of(key) for key in watched}
         self._readings = 0
         self._parts: dict[str, Part] = {}
-        self._names: dict[int, str] = {}  # of the stores, by their ids
+        self._names: dict[int, str] = {}  # store ID -> member name
         self._reading = asyncio.Lock()
 
     async def read(self, *, is_whole: bool = False, by_drill: bool = False) -> StateEvent | None:
-        """What has changed since the last call. Raises NoSuchDeployment."""
+        """Return the changes since the last call, or None. Raises NoSuchDeployment if the cluster is gone."""
         async with self._reading:
             members = (await self._cluster.refresh()).members
             found = {"members": {f"member.{one.name}": state_of(one) for one in members}, "files": self._files()}
@@ -121,7 +122,7 @@ class StateReader:
         return {f"config-file.{one.name}.{key}": _text(value) for one in members for key, value in one.config.items()}
 
     async def _facts(self) -> Part:
-        """Those that cost a request each: only the watched ones."""
+        """Read the values that each need their own request, but only if the drill refers to them."""
         pd, found = self._cluster.pd, dict[str, str]()
         for key in self._watched:
             match key.split(".", 1):
@@ -150,7 +151,7 @@ class StateReader:
             return bool((await client.requests.pd.call(PD.AllocID, pdpb.AllocIDRequest())).id > highest)
 
     async def _with_majority_on(self, label: str) -> int:
-        """How many regions have most of their replicas on stores with one value of this label."""
+        """Count the regions that have a majority of their replicas on stores with the same value for `label`."""
         pd = self._cluster.pd
         stores = (one["store"] for one in bodies.items(bodies.field(await pd.request("GET", "/stores"), "stores")))
         values = {one["id"]: own["value"] for one in stores for own in one.get("labels") or () if own["key"] == label}
@@ -227,14 +228,17 @@ class StateReader:
                 kept = {key: value for key, value in rule.items() if key not in ("version", "create_timestamp")}
                 found[f"rule.{rule['group_id']}.{rule['id']}"] = _text(kept)
             for group in bodies.items(await pd.request("GET", "/config/rule_groups")):
-                if len(group) > 1:  # PD lists the group of any rule, with its id alone
+                if len(group) > 1:  # skip implicit groups, which PD lists with only an ID
                     found[f"rule-group.{group['id']}"] = _text(group)
         for rule in bodies.items(await pd.request("GET", "/config/region-label/rules")):
             found[f"region-label.{rule['id']}"] = _text(rule)
         return found
 
     async def _balancing(self) -> Part:
-        """The settings of other schedulers are their stores."""
+        """Read the balance schedulers' settings.
+
+        Other schedulers only have a store list, which `_schedulers` reads.
+        """
         pd, found = self._cluster.pd, dict[str, str]()
         for name in sorted({one.name for one in await pd.schedulers()} & _BALANCERS):
             found |= _flat(await pd.request("GET", f"/scheduler-config/{name}/list"), f"scheduler-config.{name}.")
@@ -251,7 +255,7 @@ class StateReader:
         groups = bodies.items(await pd.request("GET", f"{RESOURCES}/groups"))
         settings = dict(_flat({f"resource-group.{one['name']}": one for one in groups}))
         settings |= _flat(await pd.request("GET", f"{RESOURCES}/controller"), "resource-controller.")
-        return {key: value for key, value in settings.items() if ".state." not in key}  # its tokens of the moment
+        return {key: value for key, value in settings.items() if ".state." not in key}  # skip live token counts
 
     async def _keyspaces(self) -> Part:
         listed = bodies.items(bodies.field(await self._cluster.pd.request("GET", KEYSPACES), "keyspaces"))
@@ -273,14 +277,17 @@ def _part_of(key: str) -> str:
 
 
 def settings_of(store: str, config: Mapping[str, Any]) -> Part:
-    """Without those that a real store chooses at each start: Titan's, by what its data directory has, and its memory
-    limit, by its block cache. A value that somebody gave is in `config-file`."""
+    """Flatten a store's configuration into state keys, omitting values that real TiKV derives at each start.
+
+    TiKV derives the Titan settings from its data directory, and the memory limit from its block cache size.
+    Explicitly configured values still appear under the `config-file` keys.
+    """
     settings = {key: value for key, value in _flat(config) if ".titan." not in key and key != "memory-usage-limit"}
     return {f"member-config.{store}.{key}": value for key, value in settings.items()}
 
 
 async def _answers(asked: Mapping[str, Ask], within_s: float) -> dict[str, Part]:
-    """Of the parts that answer in time."""
+    """Run the queries concurrently and return the results of those that succeed within `within_s` seconds."""
     found: dict[str, Part] = {}
 
     async def ask(name: str) -> None:

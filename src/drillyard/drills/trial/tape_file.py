@@ -1,4 +1,4 @@
-"""Tapes as files: written while a trial runs, read when it is graded."""
+"""Read and write tapes, the JSON Lines logs of trials."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from drillyard.inputs.records import convert
 from drillyard.model.tape import EVENTS, FORMAT, TapeEvent, TapeEventKind
 
 TICK_S = 0.5
-OTHER_FILE = "give the tape of a drill, as `drill run` names it"
+OTHER_FILE = "pass the tape path that `drillyard drill run` printed"
 
 
 class NotATape(BadInput):
@@ -29,16 +29,16 @@ class NotATape(BadInput):
 
 
 class OtherFormat(NotATape):
-    """The tape is of a later version."""
+    """The tape uses a format that this version does not support."""
 
 
 def read(path: Path) -> tuple[TapeEvent, ...]:
-    """Raises BadInput."""
+    """Read a tape file. Raises BadInput if it is unreadable or invalid."""
     return parse(read_lines(path), f"{path} cannot be read")
 
 
 def parse(lines: Iterable[str], source: str = "the tape") -> tuple[TapeEvent, ...]:
-    """The trial, then the other events in the order of their times. A last line that was cut off is left out."""
+    """Parse a tape into its header followed by the other events in time order. A truncated last line is ignored."""
     numbered = [(number, line) for number, line in enumerate(lines, 1) if line.strip()]
     events: list[TapeEvent] = []
     for number, line in numbered:
@@ -56,40 +56,40 @@ def parse(lines: Iterable[str], source: str = "the tape") -> tuple[TapeEvent, ..
 
 
 def _event(fields: object, place: str, *, is_first: bool) -> TapeEvent | None:
-    """None for a kind of a later version."""
+    """Decode one event. Return None for an unknown kind, which a newer version may have written."""
     if not isinstance(fields, dict) or not isinstance(kind := fields.get("kind"), str) or "at" not in fields:
-        raise NotATape(f"{place} is not an event of a tape", OTHER_FILE)
+        raise NotATape(f"{place} is not a tape event", OTHER_FILE)
     if is_first and kind != TapeEventKind.TRIAL:
-        raise NotATape(f"{place} does not begin a trial", OTHER_FILE)
+        raise NotATape(f"{place} is not a trial header", OTHER_FILE)
     if not is_first and kind == TapeEventKind.TRIAL:
-        raise NotATape(f"{place} begins a second trial", "keep each trial in a file of its own")
+        raise NotATape(f"{place} begins a second trial", "keep each trial in a separate file")
     if is_first and (found := fields.get("format", FORMAT)) not in range(FORMAT + 1):
-        problem = f"{place}: its format is {quoted(found)}, and this version reads up to {FORMAT}"
-        raise OtherFormat(problem, "use the version of drillyard that wrote it")
+        problem = f"{place}: unsupported format {quoted(found)} (this version reads up to {FORMAT})"
+        raise OtherFormat(problem, "use the Drillyard version that recorded the tape")
     if kind not in EVENTS:
         return None
     try:
         checked(
             {name: value for name, value in fields.items() if name not in ("arguments", "limits")}, place
-        )  # for finite numbers
+        )  # rejects NaN and infinity
         return convert(fields, EVENTS[kind], f"{place}: {kind}")
     except BadInput as error:
         raise NotATape(error.problem, OTHER_FILE) from error
 
 
 class Recorder:
-    """Writes events as they come, so that a trial that is killed leaves what there was."""
+    """Writes and flushes each event immediately, so that a killed trial still leaves a partial tape."""
 
     def __init__(self, out: TextIO, on_event: Callable[[TapeEvent], None] | None = None) -> None:
         self._out = out
         self._on_event = on_event or (lambda event: None)
         self._events: list[TapeEvent] = []
         self._is_held = False
-        self.hidden_path = ""  # a folder whose name differs in each run; the tape has `~` for it
+        self.hidden_path = ""  # a temporary directory, written as `~` to keep tapes reproducible
 
     @property
     def events(self) -> tuple[TapeEvent, ...]:
-        """In the order of their times."""
+        """The events recorded so far, in time order."""
         return tuple(sorted(self._events, key=attrgetter("at")))
 
     def add(self, at: float, event: TapeEvent) -> None:
@@ -97,13 +97,13 @@ class Recorder:
         line = line.replace(self.hidden_path, "~") if self.hidden_path else line
         self._out.write(line + "\n")
         self._out.flush()
-        self._events.append(convert(json.loads(line), type(event), "an event"))  # as it will be read
+        self._events.append(convert(json.loads(line), type(event), "an event"))  # match what a reader will decode
         if not self._is_held:
             self._on_event(self._events[-1])
 
     @contextmanager
     def hold(self) -> Iterator[None]:
-        """Events of the block are written at once and passed on at its end, in the order of their times."""
+        """Defer `on_event` callbacks until the block exits, then make them in time order. Writes are not deferred."""
         first, self._is_held = len(self._events), True
         try:
             yield
@@ -114,7 +114,7 @@ class Recorder:
 
 
 class LiveTape:
-    """The tape of a trial that runs, with its clock."""
+    """The tape and clock of a running trial."""
 
     def __init__(self, recorder: Recorder, clock: Callable[[], float]) -> None:
         self.recorder = recorder
@@ -122,7 +122,7 @@ class LiveTape:
         self._began: float | None = None
 
     def begin(self) -> None:
-        """Times are seconds since this call, and 0 before it."""
+        """Start the trial's clock. Events recorded before this call have time 0."""
         self._began = self.clock()
 
     def now(self) -> float:
@@ -132,7 +132,7 @@ class LiveTape:
         self.recorder.add(max(0.0, self.now() - ago_s), event)
 
     async def until(self, is_so: Callable[[TrialHistory], object], within_s: float = math.inf) -> bool:
-        """Whether the tape showed it in time. It changes about once a second."""
+        """Poll the tape until `is_so` returns a true value. Return False on timeout."""
         deadline = self.clock() + within_s
         while not is_so(TrialHistory(self.recorder.events)):
             if self.clock() >= deadline:

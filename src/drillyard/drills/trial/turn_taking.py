@@ -1,8 +1,8 @@
-"""A client of a trial on virtual time, such as a program or an MCP client: it and the clock take turns.
+"""Pause virtual time while an external operator, such as a program or an MCP client, is thinking.
 
-Rules: the clock runs only during the client's calls, one call at a time. So how long the client thinks changes nothing.
-Its closing answer or its exit lets the clock run to the end of the trial, and so does a long silence. The
-operator's own code stays on the real loop, with its sockets.
+The clock advances only during the client's calls, which run one at a time, so thinking time does not affect the
+result. Once the client submits its resolution, exits or stays idle for too long, the clock runs to the end of the
+trial. The operator's own code and sockets stay on the real event loop.
 """
 
 from __future__ import annotations
@@ -19,13 +19,16 @@ from drillyard.operators.tools import TrialOver
 from drillyard.runtimes.contract import VirtualTime
 from drillyard.system.waiting import to_its_end
 
-LAST_WORDS_S = 10.0  # real ones, for a program to exit after its trial
+LAST_WORDS_S = 10.0  # wall-clock grace period for a program to exit after its trial
 
 Work = Callable[[], Awaitable[Any]]
 
 
 class Turns:
-    """Make it on the real loop. `silence_s` are real seconds."""
+    """Alternates between the client and the virtual clock.
+
+    Create it on the real event loop. `silence_s` is the idle timeout in wall-clock seconds.
+    """
 
     def __init__(self, time: VirtualTime, operator: Operator, silence_s: float) -> None:
         self._time = time
@@ -33,17 +36,17 @@ class Turns:
         self._silence_s = silence_s
         self._real = asyncio.get_running_loop()
         self._one_call = asyncio.Lock()
-        self._is_over = asyncio.Event()  # it gets no more turns
+        self._is_over = asyncio.Event()  # set once the client may make no more calls
         self._task: asyncio.Task[None] | None = None
         self._silence: asyncio.TimerHandle | None = None
         self._session: OperatorSession
 
     async def operate(self, session: OperatorSession) -> None:
-        """The trial's operator, on virtual time."""
+        """Act as the trial's operator on the virtual loop, while the client runs on the real loop."""
         record, crashes = session.on_record, list[TapeEvent]()
 
         def on_record(event: TapeEvent) -> None:
-            (crashes.append if isinstance(event, CrashEvent) else record)(event)  # a crash comes at a real moment
+            (crashes.append if isinstance(event, CrashEvent) else record)(event)  # defer crashes, for determinism
 
         self._session, session.serve, session.on_record = session, self._serve, on_record
         self._task = task = self._real.create_task(self._attend())
@@ -58,7 +61,7 @@ class Turns:
             task.result()
 
     async def close(self, *, is_patient: bool) -> None:
-        """After the trial, on the real loop."""
+        """Stop the client. Call this on the real event loop after the trial."""
         if self._task is None:
             return
         try:
@@ -72,11 +75,11 @@ class Turns:
         try:
             await self._operator.operate(self._session)
         finally:
-            async with self._one_call:  # a call that it has left behind ends first
+            async with self._one_call:  # wait for any call that is still in flight
                 self._end()
 
     async def _serve(self, work: Work) -> Any:
-        return await asyncio.shield(self._in_its_turn(work))  # a call goes on when its client hangs up
+        return await asyncio.shield(self._in_its_turn(work))  # finish the call even if the client disconnects
 
     async def _in_its_turn(self, work: Work) -> Any:
         async with self._one_call:
@@ -107,7 +110,7 @@ class Turns:
         self._silence = self._real.call_later(min(within_s, 1e6), self._on_silence, within_s)
 
     def _on_silence(self, waited_s: float) -> None:
-        if self._session.is_contacted.is_set() and waited_s < self._silence_s:  # it has started, and still thinks
+        if self._session.is_contacted.is_set() and waited_s < self._silence_s:  # connected, but still thinking
             self._wait_for_a_call(self._silence_s)
         else:
             self._end()

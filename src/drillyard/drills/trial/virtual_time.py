@@ -1,4 +1,4 @@
-"""A trial on virtual time: the same seed and the same calls of the operator give the same tape."""
+"""Run a trial on virtual time, where the same seed and operator calls always produce the same tape."""
 
 from __future__ import annotations
 
@@ -14,17 +14,17 @@ from drillyard.runtimes.choice import Runtimes
 from drillyard.runtimes.contract import VirtualTime
 from drillyard.runtimes.registry import entry_named
 
-NAME = "drill"  # of every cluster: each has a home of its own
+NAME = "drill"  # all virtual clusters can share this name, because each has its own home directory
 
 
 def check_sockets(needed_by: str) -> None:
-    """Raises Misuse if anything needs them."""
+    """Raise Misuse if `needed_by`, the name of a feature that needs real sockets, is not empty."""
     if needed_by:
-        raise Misuse(f"{needed_by} needs real sockets, and a virtual cluster has none", "use --runtime local")
+        raise Misuse(f"{needed_by} needs real sockets, which a virtual cluster does not have", "use --runtime local")
 
 
 async def run(scope: Scope, plan: lifecycle.TrialPlan, tape: LiveTape, seed: int) -> None:
-    """As `trial.lifecycle.run`. An operator that is no client runs on virtual time, too."""
+    """Like `trial.lifecycle.run`, but on virtual time. In-process operators also run on the virtual clock."""
     drill, entry = plan.drill, entry_named(plan.request.runtime)
     time: VirtualTime
     with entry.module("world").create(scope.home, seed) as time:
