@@ -64,7 +64,7 @@ def live(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Live]:
         with yard.begin("web") as serving, browser() as chromium:
             try:
                 assert serving.stdout is not None
-                address = serving.stdout.readline().removeprefix("live page: ").strip()
+                address = serving.stdout.readline().removeprefix("dashboard: ").strip()
                 yield Live(chromium, yard, address)
                 serving.send_signal(signal.SIGINT)  # while the page is open
                 _, errors = serving.communicate(timeout=PATIENCE_S)
@@ -82,13 +82,13 @@ def test_a_store_dies_and_is_brought_back_through_the_page(live: Live) -> None:
     live.wait("document.querySelector('h1').innerText.startsWith('tikv1 was ended by an outside signal (SIGKILL)')")
     live.wait("document.querySelector('#summary').innerText.includes('Clients could ')")  # not "cannot" any more
     told = live.text("#summary")
-    for words in ("impact", "fix", "drillyard start tikv1", "A region works as long as most"):
+    for words in ("impact", "fix", "drillyard start tikv1", "A region stays available as long as"):
         assert words in told
     assert "exited" in live.text("article[aria-label=tikv1]")
     assert "tikv1 was ended by an outside signal" in live.text("#events")
 
     live.click("Start tikv1…")
-    live.wait("document.querySelector('#act-cost').innerText.includes('takes nothing away')")
+    live.wait("document.querySelector('#act-cost').innerText.includes('No impact on clients')")
     assert "exited" in live.yard("status").out, "nothing is done before it is confirmed"
     live.click("Run")
     live.wait("document.querySelector('#act-answer').innerText.startsWith('Done.')")

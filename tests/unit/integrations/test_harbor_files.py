@@ -47,8 +47,8 @@ def test_the_agent_is_told_neither_the_drill_nor_the_path_of_the_solution(name):
 @pytest.mark.parametrize(
     ("words", "problem"),
     [
-        (["store-lost", "no-such"], "there is no drill 'no-such'"),
-        (["--suite", "no-such"], "there is no suite"),
+        (["store-lost", "no-such"], "unknown drill 'no-such'"),
+        (["--suite", "no-such"], "unknown suite"),
         (["./my.toml"], "is a file"),
         (["store-lost", "--image", 'a"b'], "is not a valid image name"),
         (["store-lost", "--agent-image", "$NAME"], "is not a valid image name"),

@@ -32,4 +32,4 @@ def test_data_never_becomes_html() -> None:
 def test_a_missing_extra_is_named_with_its_command() -> None:
     with pytest.raises(Misuse) as refused, extra("web"):
         importlib.import_module("a_package_that_is_not_there")
-    assert refused.value.fix == "install it with `pip install 'drillyard[web]'`"
+    assert refused.value.fix == "run `pip install '.[web]'` in your Drillyard checkout"

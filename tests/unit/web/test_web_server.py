@@ -94,7 +94,7 @@ def test_an_action_is_predicted_before_it_is_done() -> None:
     site = Site()
     order = {"name": "start", "arguments": {"member": "tikv1"}, "reason": "it is away"}
     found = site.ask("POST", "/secret/predict", order).json()
-    assert found == {"refusal": "", "needs_consent": False, "cost": "It takes nothing away from clients."}
+    assert found == {"refusal": "", "needs_consent": False, "cost": "No impact on clients is expected."}
     assert site.cluster.asked == []
     done = site.ask("POST", "/secret/act", order).json()
     assert (done["outcome"], done["answer"]) == ("done", {"state": "running"})

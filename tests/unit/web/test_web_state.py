@@ -37,7 +37,7 @@ def test_a_killed_store_is_named_with_its_cost_and_its_fix() -> None:
     assert head["title"] == "tikv1 was ended by an outside signal (SIGKILL)"
     assert head["cost"] == "Clients could not write to some keys for 1.3 s."
     assert (head["tone"], head["members"], head["fix"]) == ("warn", ["tikv1"], "`drillyard start tikv1`")
-    assert head["meaning"] == ["A region works as long as most of its replicas do."]
+    assert head["meaning"] == ["A region stays available as long as a majority of its replicas are up."]
     assert head["since"] == NOW - 3
 
 
