@@ -1,7 +1,8 @@
-"""The one way to a cluster, for faults, actions, load, watch and flows: its runtime, the clock, PD, keys, observations.
+"""`ClusterAccess`: the entry point to a cluster's runtime, PD API, key-value clients and observations.
 
-Rules: nothing is asked or started before it is needed, so an access is cheap and also works for a deployment that is
-damaged or does not exist yet. Clients are imported late: the RPC library costs a quarter of a second.
+Faults, actions, load generation, the watcher and operations all go through it. It connects lazily, so it is cheap to
+create and also works for a cluster that is damaged or does not exist yet. Clients are imported lazily too, because
+importing the RPC library takes a quarter of a second.
 """
 
 from __future__ import annotations
@@ -34,15 +35,15 @@ if TYPE_CHECKING:
     from drillyard.clients.tikv import RawClient
     from drillyard.clients.txn import TxnClient
 
-ANSWER_S = 2.0  # for one answer of a member
+ANSWER_S = 2.0  # default timeout for one request to a member
 QUICK_S = 1.0
 ETCD_S = 5.0
-MOST_STORES_ASKED = 3  # for the API version, which is the same on all stores
+MOST_STORES_ASKED = 3  # stores to try when reading the API version, which is the same on all of them
 
 
 @dataclass(frozen=True, slots=True)
 class Scope:
-    """The runtimes of one home, a clock, and the listener for progress."""
+    """Shared context for operations: the runtimes of one Drillyard home directory, a clock and a progress listener."""
 
     runtime: Runtimes
     clock: Clock
@@ -57,22 +58,24 @@ class Scope:
         return self.runtime.home.root
 
     def access(self, name: str) -> ClusterAccess:
-        """Use it as an async context."""
+        """Return a `ClusterAccess` for the named cluster. Use it as an async context manager."""
         return ClusterAccess(self, name)
 
 
 @dataclass(slots=True)
 class _Connection:
-    """What an access shares with its quiet copies."""
+    """Connection state shared between a `ClusterAccess` and the copies returned by its `quiet` method."""
 
     deployment: Deployment | None = None
     reach: Reach | None = None
-    addresses: frozenset[str] = frozenset()  # those for which the reach was opened
+    addresses: frozenset[str] = frozenset()  # the member addresses that `reach` covers
     opening: asyncio.Lock = field(default_factory=asyncio.Lock)
     opened: AsyncExitStack = field(default_factory=AsyncExitStack)
 
 
 class ClusterAccess:
+    """A lazily connected handle to one cluster. Use it as an async context manager."""
+
     def __init__(self, scope: Scope, name: str, connection: _Connection | None = None) -> None:
         self.scope = scope
         self.name = name
@@ -87,7 +90,7 @@ class ClusterAccess:
         await self.disconnect()
 
     def quiet(self) -> ClusterAccess:
-        """The same without a listener."""
+        """Return a copy that shares this connection but reports no progress."""
         return ClusterAccess(replace(self.scope, listener=Silence()), self.name, self._connection)
 
     def notify(self, text: str, member: str = "") -> TimelineEntry:
@@ -96,46 +99,49 @@ class ClusterAccess:
         self.listener.hear(entry)
         return entry
 
-    # ---- the deployment, as its runtime reports it ----
+    # ---- Cluster state, as reported by the runtime ----
 
     async def refresh(self) -> Deployment:
-        """The deployment as it is now. Raises NoSuchDeployment."""
+        """Fetch and cache the cluster's current state. Raises NoSuchDeployment if the cluster does not exist."""
         self.update(await self.runtime.deployment(self.name))
         return self.deployment
 
     def update(self, deployment: Deployment) -> None:
-        """Take what the runtime has just reported, instead of a `refresh`."""
+        """Cache a state that the caller has just received from the runtime, which saves a `refresh`."""
         self._connection.deployment = deployment
         if self._connection.reach is not None:
             self._connection.reach.renew(deployment)
 
     async def running(self) -> Deployment:
-        """`refresh`, which raises WrongState for a deployment that is down."""
+        """Like `refresh`, but raises WrongState if the cluster is down."""
         if not (await self.refresh()).is_up:
-            raise WrongState(f"deployment {self.name!r} is down", f"`drillyard up{name_option(self.name)}`")
+            raise WrongState(f"cluster {self.name!r} is down", f"start it with `drillyard up{name_option(self.name)}`")
         return self.deployment
 
     @property
     def deployment(self) -> Deployment:
-        """As the last `refresh` found it."""
-        assert self._connection.deployment is not None, "refresh comes first"
+        """The cluster's state as of the last `refresh`."""
+        assert self._connection.deployment is not None, "call refresh() first"
         return self._connection.deployment
 
     def member(self, name: str) -> DeployedMember:
-        """As the last `refresh` found it. Raises NoSuchMember."""
+        """Return the member's state as of the last `refresh`. Raises NoSuchMember for an unknown name."""
         return self.deployment.member(name)
 
     def check_writes(self) -> None:
-        """Before a transaction writes, by the last `refresh`. Raises NotAllowed."""
-        self._check(self.deployment.may_write, "no key is written", "--allow-writes")
+        """Raise NotAllowed unless transactional writes are permitted, as of the last `refresh`."""
+        self._check(self.deployment.may_write, "writes are not allowed", "--allow-writes")
 
     def check_actions(self) -> None:
-        """Before anything else is changed, by the last `refresh`. Raises NotAllowed."""
-        self._check(self.deployment.may_act, "no action is taken", "--allow-actions")
+        """Raise NotAllowed unless administrative changes are permitted, as of the last `refresh`."""
+        self._check(self.deployment.may_act, "changes are not allowed", "--allow-actions")
 
     async def check_raw_writes(self) -> None:
-        """Before a RawKV key is written, by the last `refresh`. Raises NotAllowed, or NotServed if TiDB cannot be ruled
-        out. TiDB is checked first, so that the error never suggests a permission that would not help."""
+        """Raise NotAllowed unless RawKV writes are permitted, as of the last `refresh`.
+
+        Raises NotServed if it is unknown whether the cluster belongs to TiDB. TiDB is checked before the write
+        permission, so that the error never suggests a permission that would not help.
+        """
         is_tidb = self.deployment.tidb is TidbPresence.PRESENT and not self.deployment.is_foreign
         if is_tidb and (version := await self._api_version()) != 2:  # version 2 has a separate keyspace for raw keys
             unless = "" if version else " (they are safe with API version 2, but no store reported its version)"
@@ -145,11 +151,13 @@ class ClusterAccess:
                 "write through TiDB, or use a separate cluster for raw keys",
             )
         self.check_writes()
-        self._check_tidb_known("no key is written")
+        self._check_tidb_known("writes are not allowed")
 
     def check_gc(self) -> None:
-        """Before the GC safe point is advanced, by the last `refresh`. Raises NotAllowed, or NotServed if TiDB cannot
-        be ruled out."""
+        """Raise NotAllowed unless the GC safe point may be advanced, as of the last `refresh`.
+
+        Raises NotServed if it is unknown whether the cluster belongs to TiDB.
+        """
         if self.deployment.tidb is TidbPresence.PRESENT:
             raise NotAllowed(
                 f"garbage collection on {self.name!r} is refused: {BELONGS_TO_TIDB}, and moving its GC safe point "
@@ -157,15 +165,15 @@ class ClusterAccess:
                 "leave it to TiDB; to keep fewer old versions, lower its variable tidb_gc_life_time",
             )
         self.check_actions()
-        self._check_tidb_known("the GC safe point is not moved")
+        self._check_tidb_known("garbage collection is not allowed")
 
     def _check_tidb_known(self, refusal: str) -> None:
         if self.deployment.tidb is TidbPresence.UNKNOWN:
-            fix = f"run `drillyard verify{name_option(self.name)}`, and try again when PD answers POST /v3/kv/range"
+            fix = f"run `drillyard verify{name_option(self.name)}`, and try again once PD responds to POST /v3/kv/range"
             raise NotServed(f"{refusal}: {TIDB_UNKNOWN}", fix)
 
     async def _api_version(self) -> object:
-        """The stores' `storage.api-version`, or None if none of those asked reports it."""
+        """Return the stores' `storage.api-version`, or None if no queried store reports it."""
         from drillyard.clients import bodies
 
         for store in [one for one in self.deployment.of_role(Role.TIKV) if one.running][:MOST_STORES_ASKED]:
@@ -175,10 +183,10 @@ class ClusterAccess:
 
     def _check(self, is_allowed: bool, refusal: str, option: str) -> None:
         if self.deployment.is_foreign:
-            fix = f"see `drillyard verify{name_option(self.name)}`"
-            raise NotAllowed(f"{refusal}: another cluster answers at an address of {self.name!r}", fix)
+            fix = f"run `drillyard verify{name_option(self.name)}` for details"
+            raise NotAllowed(f"{refusal}: an address recorded for {self.name!r} now belongs to another cluster", fix)
         if not is_allowed:
-            fix = f"to allow it: `drillyard attach {self.name} {option}`"
+            fix = f"to allow them, run `drillyard attach {self.name} {option}`"
             raise NotAllowed(f"{refusal} on the attached cluster {self.name!r}", fix)
 
     @property
@@ -199,13 +207,13 @@ class ClusterAccess:
 
     @property
     def cluster_id(self) -> int:
-        """As the first proof recorded it; 0 before that."""
+        """The cluster ID recorded when the cluster was first verified, or 0 before then."""
         return recorded_cluster_id(self.deployment) or 0
 
-    # ---- the way to the members ----
+    # ---- Connections to members ----
 
     async def connect(self) -> Reach:
-        """Make `dial` work for the members of the last `refresh`. That may start a relay."""
+        """Set up routes to the members known at the last `refresh`, so that `dial` works. This may start a relay."""
         connection = self._connection
         async with connection.opening:
             deployment = connection.deployment or await self.refresh()
@@ -216,7 +224,7 @@ class ClusterAccess:
             return connection.reach
 
     async def cheap_reach(self) -> Reach | None:
-        """The way to the members, unless it needs a relay to be started."""
+        """Return the routes to the members, or None if reaching them would require starting a relay."""
         network = self.deployment.network
         return await (
             self.connect() if network and network.is_forwarded else self.runtime.direct_reach(self.deployment)
@@ -227,7 +235,10 @@ class ClusterAccess:
         await self._connection.opened.aclose()
 
     def dial(self, address: str) -> str:
-        """Where to connect for a member's address, after `connect`. Raises OSError when there is no way to it."""
+        """Translate a member's address to one that is reachable from this machine.
+
+        Call `connect` first. Raises OSError if there is no route to the member.
+        """
         if self._connection.reach is None:
             raise ConnectionRefusedError(f"not connected to {self.name}")
         return self._connection.reach.dial(address)
@@ -235,7 +246,7 @@ class ClusterAccess:
     async def ask(
         self, member: DeployedMember, method: str, path: str, body: object = None, timeout_s: float = ANSWER_S
     ) -> HttpAnswer:
-        """One request to a member's own HTTP interface. Raises CallFailed."""
+        """Send one request to a member's HTTP API. Raises CallFailed if there is no response."""
         from drillyard.clients.http import HttpClient
 
         await self.connect()
@@ -246,7 +257,7 @@ class ClusterAccess:
 
     @cached_property
     def pd(self) -> PdApi:
-        """PD's HTTP API, through whichever members run."""
+        """A client for PD's HTTP API that uses whichever PD members are running."""
         from drillyard.clients.pd_api import PdApi
         from drillyard.clients.pd_requests import RunningPds, ToLeader
 
@@ -261,38 +272,41 @@ class ClusterAccess:
         return PdApi(ToLeader(running, self.clock, check_change=self.check_actions), self.clock)
 
     async def etcd(self, method: str, body: object, member: str | None = None) -> dict[str, Any]:
-        """A request to the etcd in this PD, or in the first that runs. It needs no leader of PD. Raises CallFailed."""
+        """Send a request to the etcd embedded in `member`, by default the first running PD member.
+
+        This works even if PD has no leader. Raises CallFailed if the request fails.
+        """
         from drillyard.clients.etcd import result_of
 
         serving = (pd.name for pd in (await self.refresh()).of_role(Role.PD) if pd.running and not pd.paused)
         if (member := member or next(serving, None)) is None:
-            raise CallFailed(calls.REFUSED, "no PD runs")
+            raise CallFailed(calls.REFUSED, "no PD member is running")
         return result_of(await self.ask(self.member(member), "POST", f"/v3/{method}", body, ETCD_S), member)
 
     async def temporary_settings(self) -> dict[str, str]:
-        """Those that PD was given with `ttlSecond`. Only its etcd shows them. Raises CallFailed."""
+        """Return the PD settings that were set with `ttlSecond`, which only etcd exposes. May raise CallFailed."""
         from drillyard.clients.etcd import TEMPORARY, texts_in, under
 
         return texts_in(await self.etcd("kv/range", under(TEMPORARY)), TEMPORARY)
 
     async def store_of(self, member: str) -> StoreSeen:
-        """PD's entry of a TiKV member. Raises CallFailed."""
+        """Return PD's store record for a TiKV member. Raises CallFailed if PD is unreachable or has no record."""
         store = store_at(await self.pd.stores(), self.member(member).address)
         if store is None:
-            raise CallFailed(calls.STATUS, f"PD knows no store of {member}")
+            raise CallFailed(calls.STATUS, f"{member} is not registered as a store in PD")
         return store
 
     async def store_names(self) -> dict[int, str]:
-        """The TiKV members by the ids of their stores. Raises CallFailed."""
+        """Return a mapping from store ID to member name. Raises CallFailed if PD is unreachable."""
         stores = await self.pd.stores()
         found = ((store_at(stores, one.address), one.name) for one in self.deployment.of_role(Role.TIKV))
         return {store.store_id: name for store, name in found if store is not None}
 
-    # ---- keys ----
+    # ---- Key-value clients ----
 
     @asynccontextmanager
     async def raw(self, timeout_s: float) -> AsyncIterator[RawClient]:
-        """RawKV on this cluster alone. `timeout_s` is for each call."""
+        """Yield a RawKV client pinned to this cluster's ID. `timeout_s` applies to each call."""
         from drillyard.clients.tikv import RawClient
 
         await self.connect()
@@ -302,7 +316,7 @@ class ClusterAccess:
 
     @asynccontextmanager
     async def transactions(self, timeout_s: float = 5.0) -> AsyncIterator[TxnClient]:
-        """Transactions on this cluster alone. `timeout_s` is for each call."""
+        """Yield a transactional client pinned to this cluster's ID. `timeout_s` applies to each call."""
         from drillyard.clients.txn import TxnClient
 
         await self.connect()
@@ -310,24 +324,29 @@ class ClusterAccess:
         with closing(TxnClient(endpoints, timeout_s=timeout_s, dial=self.dial, cluster_id=self.cluster_id)) as client:
             yield client
 
-    # ---- observations ----
+    # ---- Observations ----
 
     async def observe(
         self, timeout_s: float = QUICK_S, *, paused: Collection[str] = (), is_thorough: bool = True
     ) -> Observation:
-        """What survivability needs, with `timeout_s` for each answer. Nothing is written. Members in `paused` count as
-        paused. Without `is_thorough` only PD is asked."""
+        """Run the read-only probes needed to compute the cluster's failure tolerance.
+
+        `timeout_s` applies to each request. Members in `paused` are treated as paused. If `is_thorough` is False,
+        only PD is queried.
+        """
         await self.refresh()
         await self.connect()
         return await self._observe(self.dial, timeout_s, paused, is_thorough)
 
     async def observe_directly(self) -> Observation:
-        """`observe` for the last `refresh`, without starting a relay: members that need one are not asked."""
+        """Like `observe`, but uses the cached state and skips members that can be reached only through a relay."""
         reach = await self.cheap_reach()
         if reach is not None:
             return await self._observe(reach.dial, QUICK_S, (), True)
         seen = self._processes(())
-        failure = Failure("unreachable", "not reached from here without a relay, which `drillyard verify` starts")
+        failure = Failure(
+            "unreachable", "reachable from this machine only through a relay, which `drillyard verify` starts"
+        )
         pds = self.deployment.of_role(Role.PD)
         return seen.with_readings([Reading(pd.name, Probe.PD_SELF, seen.at, seen.at, failure=failure) for pd in pds])
 

@@ -1,14 +1,18 @@
-"""Errors that reach a user: each says what is wrong, and what to do about it.
+"""User-facing errors. Each one states the problem and how to fix it.
 
-Rules: misuse by a caller is a `Misuse`; what the machine or a runtime does not allow is another `RuntimeRefusal`. What
-happens to a cluster is no error but a report.
+A caller's mistake raises `Misuse`. A request that the machine or the runtime cannot carry out raises another
+`RuntimeRefusal`. Failures inside a cluster are described in a report instead of being raised.
 """
 
 from __future__ import annotations
 
 
 class DrillyardError(Exception):
-    """`problem` says what is wrong, `fix` what to do about it. `cause` is a stable name, where it has one."""
+    """Base class for Drillyard's errors.
+
+    `problem` describes what is wrong, and `fix` describes what to do about it. Some errors also set `cause`, a stable
+    identifier that programs can match.
+    """
 
     cause = ""
 
@@ -18,105 +22,107 @@ class DrillyardError(Exception):
         self.fix = fix
 
     def __reduce__(self) -> tuple[object, ...]:
-        """So that it comes back from a worker process, whatever a subclass is made of."""
+        """Support pickling from worker processes, regardless of a subclass's constructor signature."""
         return type(self).__new__, (type(self), *self.args), self.__dict__
 
     @property
     def wrong(self) -> str:
-        """`problem`, by its name in 0.1.0."""
+        """Alias of `problem`, kept for compatibility with 0.1.0."""
         return self.problem
 
     @property
     def mend(self) -> str:
-        """`fix`, by its name in 0.1.0."""
+        """Alias of `fix`, kept for compatibility with 0.1.0."""
         return self.fix
 
 
 class RuntimeRefusal(DrillyardError):
-    """The request was not carried out."""
+    """Drillyard could not or would not carry out the request."""
 
 
 class Misuse(RuntimeRefusal):
-    """Bad input: the caller requested something impossible."""
+    """The caller passed invalid input or requested something impossible."""
 
 
 class NoSuchDeployment(Misuse):
-    """There is no deployment of this name."""
+    """No cluster has the given name."""
 
     def __init__(self, name: str, known: tuple[str, ...]) -> None:
-        there = f"there are: {', '.join(known)}" if known else "there is none yet: `drillyard up` makes one"
-        super().__init__(f"there is no deployment {name!r}", there)
+        there = f"existing clusters: {', '.join(known)}" if known else "create one with `drillyard up`"
+        super().__init__(f"there is no cluster {name!r}", there)
 
 
 class NoSuchMember(Misuse):
-    """The deployment has no member of this name."""
+    """The cluster has no member with the given name."""
 
     def __init__(self, deployment: str, name: str, known: tuple[str, ...]) -> None:
-        super().__init__(f"deployment {deployment!r} has no member {name!r}", f"it has: {', '.join(known)}")
+        super().__init__(f"cluster {deployment!r} has no member {name!r}", f"use one of: {', '.join(known)}")
 
 
 class WrongState(Misuse):
-    """The member or deployment is not in a state in which this can be done (start of a running member, …)."""
+    """The member or cluster is in the wrong state for the request, such as starting a member that is running."""
 
 
 class OtherRelease(Misuse):
-    """Processes of another release of drillyard still run, and this one cannot work with them."""
+    """Processes started by an incompatible Drillyard release are still running."""
 
 
 class NotSupported(Misuse):
-    """The deployment's runtime cannot do this."""
+    """The cluster's runtime does not support the request."""
 
 
 class NotAllowed(Misuse):
-    """The cluster was attached without the permission for this, or it belongs to TiDB and this would harm it."""
+    """The cluster was attached without the required permission, or it belongs to TiDB and the request is unsafe."""
 
 
 class PlanUnreadable(Misuse):
-    """The remembered plan of a deployment is damaged or from another version."""
+    """The cluster's saved plan is corrupt or was written by an incompatible version."""
 
 
 class PlanDiffers(Misuse):
-    """A deployment of this name exists with other members."""
+    """A cluster with this name already exists, but has different members."""
 
 
 class StartRefused(RuntimeRefusal):
-    """The machine does not allow the start."""
+    """A problem on this machine prevents the cluster or a supporting process from starting."""
 
 
 class PortTaken(StartRefused):
-    """Another process uses a port that a member needs."""
+    """Another process is using a port that a member needs."""
 
-    def __init__(self, port: int, member: str, owner: str, fix: str = "stop that, or use another port") -> None:
-        super().__init__(f"port {port}, wanted by {member}, is taken by {owner}", fix)
+    def __init__(self, port: int, member: str, owner: str, fix: str = "stop that process, or use another port") -> None:
+        super().__init__(f"{member} needs port {port}, which is in use by {owner}", fix)
         self.port = port
         self.member = member
         self.owner = owner
 
 
 class ExecutableUnusable(StartRefused):
-    """The named server cannot be run."""
+    """The given server binary cannot be executed."""
 
 
 class Busy(StartRefused):
-    """Another command is starting or stopping this deployment."""
+    """Another command is starting or stopping this cluster."""
 
 
 class MissingPermission(RuntimeRefusal):
-    """The user may not do this on a Kubernetes."""
+    """The Kubernetes user lacks a required permission."""
 
     cause = "missing-permission"
 
     def __init__(self, problem: str) -> None:
-        super().__init__(problem, "ask for the permissions that docs/kubernetes.md lists, or use another context")
+        super().__init__(
+            problem, "ask your Kubernetes administrator for the missing permissions, or use another context"
+        )
 
 
 class KeeperFailed(RuntimeRefusal):
-    """The deployment's keeper could not be started, or does not answer."""
+    """The keeper (the supervisor process of a local cluster) failed to start or is not responding."""
 
 
 class NotServed(RuntimeRefusal):
-    """The cluster runs and does not answer a request."""
+    """The cluster is running but failed to serve a request."""
 
 
 class EvidenceLost(DrillyardError):
-    """A bundle could not be written (no space, no right). Nothing may be removed then."""
+    """An evidence bundle could not be written (disk full, permission denied), so the cluster's files must be kept."""

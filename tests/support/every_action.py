@@ -1,4 +1,4 @@
-"""Every action and every undo, on a cluster with many regions that end at raw and at transactional keys."""
+"""Runs every action and every undo on a cluster with many regions, split at both raw and transactional keys."""
 
 from contextlib import aclosing, closing, suppress
 from functools import partial
@@ -14,11 +14,11 @@ from drillyard.inputs.topology_file import parse_topology
 from drillyard.wire import keys, kvrpcpb
 from tests.support.waiting import until_async
 
-PARTS = 12  # regions with raw keys, and as many with transactional ones
+PARTS = 12  # number of regions for each kind of key (raw and transactional)
 WAIT_S = 120.0
 LIMIT, SHUFFLE = "schedule.leader-schedule-limit", "shuffle-leader-scheduler"
 EVICTION = "evict-leader-scheduler"
-RECOVERIES = {"force-new-cluster", "pd-recover", "remove-failed-stores"}  # solutions of drills take them
+RECOVERIES = {"force-new-cluster", "pd-recover", "remove-failed-stores"}  # covered by the drills' solutions instead
 
 
 class Tour:
@@ -42,7 +42,7 @@ class Tour:
         self.undone.add(answer.request.name)
 
     async def state(self):
-        """All that an undo may not change but for its own part."""
+        """Return the settings, schedulers and member states, to check that an undo restores them exactly."""
         config, members = await self.read("config"), await self.read("members")
         settings = {name: value for name, value in config["schedule"].items() if isinstance(value, str | int | float)}
         schedulers = {one["name"]: one["members"] for one in await self.read("schedulers")}
@@ -75,7 +75,8 @@ class Tour:
                 start, end = bytes.fromhex(region["start_key"]), bytes.fromhex(region["end_key"])
                 if inside := [key.hex() for key in missing if start < key and (not end or key < end)]:
                     body = {"name": "split-region", "region_id": region["id"], "policy": "usekey", "keys": inside}
-                    with suppress(DrillyardError):  # the operator of the last round is still there
+                    # the previous attempt's scheduling operator may still be pending
+                    with suppress(DrillyardError):
                         await self.pd.request("POST", "/operators", body)
             return not missing
 
@@ -86,7 +87,7 @@ class Tour:
         return tuple((key, key) for key in raw)
 
     async def lock(self, client, key, start):
-        """As a client of this API version does."""
+        """Prewrite `key` using the cluster's API version. Return False on a region error."""
         with closing(CommandStreams(self.executor.cluster.dial)) as streams:
             route = await client.requests.find(key)
             request = kvrpcpb.PrewriteRequest(
@@ -122,7 +123,7 @@ class Tour:
         await self.do_and_undo("add-scheduler", scheduler=SHUFFLE)
         await self.do_and_undo("remove-scheduler", scheduler="balance-region-scheduler")
         await self.do_and_undo("evict-leaders", member="tikv0")
-        first = await self.do("evict-leaders", member="tikv0")  # it stays through the undo of others
+        first = await self.do("evict-leaders", member="tikv0")  # must survive the undos below
         await self.do_and_undo("evict-leaders", member="tikv1")
         await self.do_and_undo("add-scheduler", scheduler=EVICTION, member="tikv1")
         await self.do_and_undo("remove-scheduler", scheduler=EVICTION)
@@ -141,7 +142,7 @@ class Tour:
         async def read():
             return next(one["store_id"] for one in (await self.read("members"))["members"] if one["name"] == member)
 
-        return await until_async(read, f"PD names the store of {member}", timeout_s=WAIT_S, interval_s=0.1)
+        return await until_async(read, f"PD reports {member}'s store ID", timeout_s=WAIT_S, interval_s=0.1)
 
     async def leaders(self):
         off = await self.do("set", setting=LIMIT, value=0)
@@ -160,11 +161,11 @@ class Tour:
         async def leads():
             return (await self.pd.request("GET", "/leader")).get("name") == other
 
-        await until_async(leads, f"{other} leads", timeout_s=WAIT_S, interval_s=0.1)
+        await until_async(leads, f"{other} is the PD leader", timeout_s=WAIT_S, interval_s=0.1)
 
     async def disks(self):
         refused = await self.executor.call("grow-disk", {"member": "tikv0"})
-        assert refused.why == "the disk of tikv0 cannot grow"
+        assert refused.why == "tikv0's disk cannot be enlarged"
         async with self.cluster.fault("low-space", "tikv0"):
             await self.do("grow-disk", member="tikv0")
 
@@ -245,7 +246,7 @@ class Tour:
             await self.do("stop-job", job="export")
 
     async def data_paths(self):
-        """Of a member that was replaced."""
+        """Run and undo `set-data-dir`, using the old data directory left behind when tikv1 was replaced."""
         stopped = await self.do("stop", member="tikv1")
         (old,) = self.executor.cluster.deployment.directory.glob("data/tikv1.*")
         await self.undo(await self.do("set-data-dir", member="tikv1", path=str(old)))
@@ -264,7 +265,7 @@ class Tour:
         async def has_leader():
             return (await self.read("pd-members"))["leads_for_s"] is not None
 
-        await until_async(reaches_all, "tikv0 reaches all", timeout_s=WAIT_S, interval_s=0.1)
+        await until_async(reaches_all, "tikv0 can reach every member", timeout_s=WAIT_S, interval_s=0.1)
         await until_async(has_leader, "PD's leader is known", timeout_s=WAIT_S, interval_s=0.1)
         assert await self.read("metrics", member="tikv0", match="_seconds", window_s=0.1)
         assert await self.read("logs", member="tikv0")
@@ -274,7 +275,7 @@ class Tour:
             answer = await self.do(name, member="tikv1")
             await self.undo(answer)
             assert (await self.state())[2]["tikv1"] == "running"
-        self.done |= {"start", "resume"}  # as undos
+        self.done |= {"start", "resume"}  # the undos above ran these two
         await self.ready()
         await self.do("restart", member="tikv1")
         await self.ready()

@@ -1,1 +1,1 @@
-"""The one table of actions on a cluster, and the executor that checks, allows and records them."""
+"""The actions that operators can take on a cluster, and the executor that validates, authorises and records them."""

@@ -1,4 +1,4 @@
-"""The record of what operators change, in the home's ledger: before it is done, and again with its outcome."""
+"""Audit log: records each change in the ledger before it runs, and again with its outcome."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What an action takes away, and the view of the cluster from which that is predicted."""
+"""Predicts an action's cost, meaning its impact on availability, redundancy and data."""
 
 from __future__ import annotations
 
@@ -13,20 +13,20 @@ if TYPE_CHECKING:
     from drillyard.model.observation import Observation
     from drillyard.model.topology import Role
 
-ANSWER_S = (1.0, 2.5)  # for each answer: in a first observation, and in a second if the first left something unknown
+ANSWER_S = (1.0, 2.5)  # request timeouts for the first observation, and for a retry if the first was inconclusive
 
 
 @dataclass(frozen=True, slots=True)
 class ActionCost:
-    """The loss that the action causes while it lasts, or for good."""
+    """The predicted impact of an action, both temporary and permanent."""
 
-    members: tuple[str, ...] = ()  # that serve nobody meanwhile
+    members: tuple[str, ...] = ()  # members that will be unavailable
     breaks_quorum: bool = False
-    is_final: bool = False  # it cannot be undone
-    lowers_redundancy: bool = False  # for good
-    is_unknown: bool = False  # the cluster does not answer what is needed to predict it
-    is_in_turn: bool = False  # the members are away one at a time
-    may_stop_writes: bool = False  # until it is undone
+    is_final: bool = False  # the action cannot be undone
+    lowers_redundancy: bool = False  # the action permanently reduces redundancy
+    is_unknown: bool = False  # the impact cannot be predicted, because part of the cluster is not responding
+    is_in_turn: bool = False  # the members are unavailable one at a time
+    may_stop_writes: bool = False  # writes may fail until the action is undone
 
     @property
     def needs_consent(self) -> bool:
@@ -34,25 +34,28 @@ class ActionCost:
 
     @property
     def warnings(self) -> tuple[str, ...]:
-        """Why it needs consent."""
+        """The reasons why the action needs consent, one sentence each."""
         sentences = (
-            (self.breaks_quorum, "It costs a quorum: clients will lose service."),
-            (self.is_unknown, "Its cost is not known: a part of the cluster does not answer."),
-            (self.lowers_redundancy, "It lowers redundancy for good."),
-            (self.may_stop_writes, "A wrong value can stop writes at once."),
-            (self.is_final, "It cannot be undone."),
+            (self.breaks_quorum, "The cluster will lose quorum, causing an outage for clients."),
+            (self.is_unknown, "The impact is unknown, because part of the cluster is not responding."),
+            (self.lowers_redundancy, "This permanently reduces redundancy."),
+            (self.may_stop_writes, "A wrong value can stop writes immediately."),
+            (self.is_final, "This cannot be undone."),
         )
         return tuple(sentence for holds, sentence in sentences if holds)
 
     @property
     def text(self) -> str:
-        when = "one after the other" if self.is_in_turn else "meanwhile"
-        away = (f"{', '.join(self.members)} will not serve {when}.",) if self.members else ()
-        return " ".join((*away, *self.warnings)) or "It takes nothing away from clients."
+        when = ", one at a time" if self.is_in_turn else ""
+        away = (f"{', '.join(self.members)} will be unavailable{when}.",) if self.members else ()
+        return " ".join((*away, *self.warnings)) or "No impact on clients is expected."
 
 
 async def observe(cluster: ClusterAccess, *roles: Role) -> tuple[Observation, Survivability]:
-    """With more patience if it is not known at first which members of these roles may fail."""
+    """Observe the cluster and compute its failure tolerance.
+
+    If the tolerance is unknown for any of `roles`, retry once with a longer timeout.
+    """
     from drillyard.health.survivability import survivability_of
 
     for timeout_s in ANSWER_S:
@@ -64,7 +67,7 @@ async def observe(cluster: ClusterAccess, *roles: Role) -> tuple[Observation, Su
 
 
 async def loss_of(cluster: ClusterAccess, member: str) -> ActionCost:
-    """The cost of being without a member for a while."""
+    """Predict the cost of taking a member out of service temporarily."""
     one = cluster.member(member)
     if not one.running or one.paused:
         return ActionCost()

@@ -1,4 +1,4 @@
-"""Actions that change the disks of members."""
+"""Actions that change a member's disk."""
 
 from __future__ import annotations
 
@@ -14,19 +14,20 @@ if TYPE_CHECKING:
 
 @action()
 async def grow_disk(cluster: ClusterAccess, member: StoreName) -> str:
-    """Enlarge the volume of a store that is short of space.
+    """Enlarge the disk of a store that is low on space.
 
-    The store needs no restart. PD sees the new space with the store's next heartbeat."""
+    No restart is needed. PD sees the new capacity with the store's next heartbeat.
+    """
     from drillyard.faults import inject, space
     from drillyard.faults.ledger import UndoneBy
 
-    try:  # the errors of faults name them, which an operator must not learn from here
+    try:  # errors from the fault layer name the injected fault, so they must not reach the operator
         faults = await inject.active(cluster.scope, cluster.name)
         limits = [one.id for one in faults if (one.fault.kind, one.fault.target) == (space.LOW_SPACE, member)]
         for number in limits:
             await inject.heal(cluster, number, by=UndoneBy.HANDLED)
     except RuntimeRefusal as error:
-        raise RuntimeRefusal(f"the disk of {member} has not grown yet", "try again") from error
+        raise RuntimeRefusal(f"{member}'s disk has not been enlarged yet", "try again") from error
     if not limits:
-        raise WrongState(f"the disk of {member} cannot grow")
+        raise WrongState(f"{member}'s disk cannot be enlarged")
     return f"The disk of {member} has grown."

@@ -1,4 +1,4 @@
-"""Actions on the etcd in PD, as `etcdctl` has them."""
+"""Maintenance actions for PD's embedded etcd, modelled on `etcdctl` commands."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ MOST_KEYS, MOST_READ = 30, 10_000
 
 @action(changes=False, states=("running",))
 async def etcd_status(cluster: ClusterAccess, member: PdName) -> dict[str, Any]:
-    """Show the size of a PD's etcd, the alarms, and the keys that were written most often."""
+    """Show a PD member's etcd database size, active alarms and most frequently written keys."""
     from drillyard.clients import etcd
 
     status = await cluster.etcd("maintenance/status", {}, member)
@@ -37,7 +37,7 @@ async def _cost_of_compacting(cluster: ClusterAccess) -> ActionCost:
 
 @action(cost=_cost_of_compacting)
 async def etcd_compact(cluster: ClusterAccess) -> dict[str, int]:
-    """Drop the old revisions of PD's etcd. That lowers its size in use."""
+    """Discard old revisions in PD's etcd, which reduces the database space in use."""
 
     revision = (await cluster.etcd("maintenance/status", {}))["header"]["revision"]
     await cluster.etcd("kv/compaction", {"revision": revision, "physical": True})
@@ -46,7 +46,7 @@ async def etcd_compact(cluster: ClusterAccess) -> dict[str, int]:
 
 @action(states=("running",))
 async def etcd_defragment(cluster: ClusterAccess, member: PdName) -> str:
-    """Shrink the etcd of one PD to its size in use."""
+    """Defragment one PD member's etcd database, shrinking the file to the space in use."""
 
     await cluster.etcd("maintenance/defragment", {}, member)
     return f"{member} is defragmented."
@@ -54,7 +54,7 @@ async def etcd_defragment(cluster: ClusterAccess, member: PdName) -> str:
 
 @action()
 async def etcd_disarm(cluster: ClusterAccess) -> list[str]:
-    """Clear the alarm NOSPACE of PD's etcd. It comes back while its reason lasts."""
+    """Clear the NOSPACE alarm in PD's etcd. The alarm is raised again if its cause persists."""
 
     listed = (await cluster.etcd("maintenance/alarm", {})).get("alarms", ())
     alarms = [alarm for alarm in listed if alarm["alarm"] == "NOSPACE"]
@@ -69,9 +69,9 @@ async def _cost_of_deleting(cluster: ClusterAccess, key: str) -> ActionCost:
 
 @action(cost=_cost_of_deleting)
 async def etcd_delete(
-    cluster: ClusterAccess, key: Annotated[str, "<cluster-id> stands for the id of the cluster"]
+    cluster: ClusterAccess, key: Annotated[str, "key to delete; <cluster-id> is replaced with the cluster ID"]
 ) -> dict[str, int]:
-    """Delete one key of PD's etcd."""
+    """Delete one key from PD's etcd."""
     from drillyard.clients import etcd
 
     body = {"key": etcd.coded(key.replace("<cluster-id>", str(cluster.cluster_id)))}

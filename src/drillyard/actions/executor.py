@@ -1,8 +1,8 @@
-"""The executor of one operator's actions, for the command `act`, HTTP, MCP, the live page and Python.
+"""Executes an operator's actions on behalf of `drillyard act`, HTTP, MCP, the dashboard and the Python API.
 
-Every request goes the same way: its arguments are checked, then its member's state, then its cost against the policy,
-and only then is it carried out. A change is recorded before it is carried out and again with its outcome. Once it has
-begun, it is finished and recorded even if its caller leaves.
+Before running a request, the executor validates its arguments, checks the target member's state, and checks the
+predicted cost against the policy. A change is recorded before it runs and again with its outcome. Once started, a
+change is completed and recorded even if the caller is cancelled.
 """
 
 from __future__ import annotations
@@ -27,19 +27,21 @@ from drillyard.operations.hosts import check_host
 
 NO_CHANGES = "the policy allows no changes"
 
-Approve = Callable[[Request], Awaitable[bool]]  # asks a person
-Record = Callable[[Request, ActionResult | None], None]  # without an answer: before it is carried out
+Approve = Callable[[Request], Awaitable[bool]]  # asks a person for consent
+Record = Callable[[Request, ActionResult | None], None]  # called with None before a change, then with its result
 OnAnswer = Callable[[ActionResult], None]
 
 
 @action()
-async def undo(cluster: ClusterAccess, number: Annotated[int, "of the action"]) -> None:
-    """Undo an action of yours, by the number that its answer had."""
-    raise AssertionError("the executor replaces it by the actions that undo")
+async def undo(
+    cluster: ClusterAccess, number: Annotated[int, "action number, from the result of the action to undo"]
+) -> None:
+    """Undo one of your earlier actions, identified by the number in its result."""
+    raise AssertionError("undo is handled by the executor and is never called directly")
 
 
 def offered() -> tuple[Action, ...]:
-    """What an executor takes."""
+    """Return every action that an executor accepts, including `undo`."""
     return *actions().values(), undo
 
 
@@ -50,13 +52,13 @@ async def nobody(request: Request) -> bool:
 @dataclass(slots=True)
 class _Undoable:
     read_state: Callable[[], Awaitable[object]]
-    state: object  # as the action left it
+    state: object  # the state immediately after the action
     calls: list[Call]
 
 
 @released.with_old_attributes
 class ActionExecutor:
-    """Carries out the actions of one operator, as the policy allows. Only who did an action can undo it."""
+    """Runs one operator's actions, subject to a policy. An executor can undo only its own actions."""
 
     def __init__(
         self,
@@ -72,8 +74,10 @@ class ActionExecutor:
         self._number = 0
         self._undoable: dict[int, _Undoable] = {}
         self._running: set[asyncio.Task[ActionResult]] = set()
-        self._operated: dict[int, tuple[str, float, float]] = {}  # by request: the member or none, beginning, end
-        self._costly = asyncio.Lock()  # a cost is only right while no other action takes something away
+        # Maps a request number to (member, start time, end time). An empty member name stands for all members.
+        self._operated: dict[int, tuple[str, float, float]] = {}
+        # Serialises disruptive actions, because running two at once would invalidate their cost predictions.
+        self._costly = asyncio.Lock()
 
     async def call(
         self,
@@ -84,8 +88,12 @@ class ActionExecutor:
         approve: Approve | None = None,
         on_answer: OnAnswer = lambda answer: None,
     ) -> ActionResult:
-        """Carries an action out, or says why not. It raises nothing that an operator could cause. `approve` is asked
-        for this call instead of the usual one. `on_answer` is called with the answer, also if the caller has left."""
+        """Run an action and return its result.
+
+        Operator mistakes never raise an exception: the result explains why the action was refused or failed.
+        `approve` overrides the executor's consent callback for this call. `on_answer` receives the result even if the
+        caller has been cancelled.
+        """
         self._number += 1
         request = Request(self._number, storable(name), dict(arguments or {}), storable(str(reason)), _changes(name))
         if name == undo.name:
@@ -106,13 +114,13 @@ class ActionExecutor:
         return await self._finished(change)
 
     async def _finished(self, work: Coroutine[Any, Any, ActionResult]) -> ActionResult:
-        """The work goes on if the caller leaves."""
+        """Run `work` in a task that continues even if the caller is cancelled."""
         self._running.add(task := asyncio.create_task(work))
         task.add_done_callback(self._running.discard)
         return await asyncio.shield(task)
 
     async def predict(self, name: str, arguments: Mapping[str, Any] | None = None) -> Prediction:
-        """The effect that `call` would have now. Nothing is done or recorded."""
+        """Predict what `call` would do now, without running or recording anything."""
         request = Request(0, name, dict(arguments or {}), "", _changes(name))
         if name != undo.name:
             return await self._examine(request)
@@ -120,10 +128,14 @@ class ActionExecutor:
             calls = (await self._still_undoable(request)).calls
         except DrillyardError as refused:
             return Prediction(request, str(refused))
-        return await self.predict(*calls[0]) if calls else Prediction(request, "it changed nothing")
+        return (
+            await self.predict(*calls[0])
+            if calls
+            else Prediction(request, "the action changed nothing, so there is nothing to undo")
+        )
 
     async def finish(self, timeout_s: float | None = None) -> None:
-        """Wait for the changes that have begun. Those that take longer than `timeout_s` are interrupted."""
+        """Wait for the changes in progress, and cancel any that are still running after `timeout_s`."""
         if self._running:
             _, late = await asyncio.wait(self._running, timeout=timeout_s)
             for task in late:
@@ -132,17 +144,17 @@ class ActionExecutor:
 
     @property
     def is_changing(self) -> bool:
-        """Whether a change has begun and is not finished."""
+        """True while a change is in progress."""
         return bool(self._running)
 
     def was_operating(self, member: str, at: float) -> bool:
-        """Whether one of its actions was starting or stopping this member at this time."""
+        """True if this executor was starting or stopping `member` at time `at`."""
         return any(one in ("", member) and began <= at <= ended for one, began, ended in self._operated.values())
 
-    # ---- before ----
+    # ---- Validation ----
 
     async def _examine(self, request: Request) -> Prediction:
-        """The request with its checked arguments and its cost, and why it cannot be done now."""
+        """Validate a request, predict its cost, and decide whether it is refused or needs consent."""
         try:
             action = action_named(request.name)
             request = replace(request, arguments=action.arguments_of(request.arguments))
@@ -155,7 +167,7 @@ class ActionExecutor:
         return Prediction(request, needs_consent=request.changes and not is_free)
 
     async def _cost_of(self, action: Action, arguments: Mapping[str, Any]) -> ActionCost:
-        """Raises DrillyardError when it cannot be done now."""
+        """Check the action's preconditions and return its cost. Raises DrillyardError if it cannot run now."""
         deployment = await self.cluster.refresh()
         if action.changes:
             self.cluster.check_actions()
@@ -171,13 +183,13 @@ class ActionExecutor:
         except CallFailed:
             return ActionCost(is_unknown=True)
 
-    # ---- carrying out ----
+    # ---- Execution ----
 
     async def _change(self, request: Request, held: AsyncExitStack, on_answer: OnAnswer) -> ActionResult:
         member, began = request.arguments.get("member", ""), self.cluster.clock.now()
         if actions()[request.name].operates:
             self._operated[request.number] = member, began, math.inf
-        answer = ActionResult(request, Outcome.FAILED, why="it was interrupted")
+        answer = ActionResult(request, Outcome.FAILED, why="the action was interrupted")
         try:
             async with held:
                 answer = await self._perform(request)
@@ -195,7 +207,8 @@ class ActionExecutor:
             return await undoing.state(self.cluster, **arguments) if undoing else None
 
         try:
-            if request.changes and self.cluster.deployment.is_attached:  # consent may have taken long
+            # Check again, because the permission may have been revoked while waiting for consent.
+            if request.changes and self.cluster.deployment.is_attached:
                 await self.cluster.refresh()
                 self.cluster.check_actions()
             before = await read_state()
@@ -203,7 +216,7 @@ class ActionExecutor:
         except DrillyardError as failed:
             return ActionResult(request, Outcome.FAILED, why=str(failed))
         if undoing is not None:
-            with suppress(DrillyardError):  # then it is done, and cannot be undone by its number
+            with suppress(DrillyardError):  # on error the action still succeeded, but `undo` is unavailable
                 after = await read_state()
                 calls = undoing.calls(before, after, **arguments) if after != before else ()
                 self._undoable[request.number] = _Undoable(read_state, after, list(calls))
@@ -215,10 +228,10 @@ class ActionExecutor:
         on_answer(answer)
         return answer
 
-    # ---- undoing ----
+    # ---- Undo ----
 
     async def _undo(self, request: Request, approve: Approve | None, on_answer: OnAnswer) -> ActionResult:
-        """Each of its calls is a request of its own. One that is not done can be tried again."""
+        """Undo an action by running each inverse call as a separate request. A failed undo can be retried."""
         try:
             undoable = await self._still_undoable(request)
         except DrillyardError as refused:
@@ -236,15 +249,18 @@ class ActionExecutor:
         return answer or self._closed(ActionResult(request, Outcome.DONE, "It had changed nothing."), on_answer)
 
     async def _still_undoable(self, request: Request) -> _Undoable:
-        """Raises DrillyardError."""
+        """Return the undo record for a request. Raises DrillyardError if there is none or the state has changed."""
         number = undo.arguments_of(request.arguments)["number"]
         if number not in self._undoable:
             raise Misuse(
-                "no such action of yours to undo", f"there are: {', '.join(map(str, self._undoable)) or 'none'}"
+                f"you have no action {number} to undo",
+                f"actions you can undo: {', '.join(map(str, self._undoable)) or 'none'}",
             )
         undoable = self._undoable[number]
         if undoable.calls and await undoable.read_state() != undoable.state:
-            raise WrongState(f"what action {number} changed was changed again since", "undo the later change first")
+            raise WrongState(
+                f"the state that action {number} modified has since changed again", "undo the later change first"
+            )
         return undoable
 
 
@@ -253,12 +269,16 @@ def _changes(name: str) -> bool:
 
 
 def _why_held(cost: ActionCost) -> str:
-    why = "it would cost a quorum, so it needs consent" if cost.breaks_quorum else "it needs the consent of a person"
-    return " ".join((f"{why}, and nobody gave it.", *cost.warnings[cost.breaks_quorum :])).removesuffix(".")
+    why = (
+        "the action would cause a loss of quorum, so it needs consent"
+        if cost.breaks_quorum
+        else "the action needs a person's consent"
+    )
+    return " ".join((f"{why}, which was not given.", *cost.warnings[cost.breaks_quorum :])).removesuffix(".")
 
 
 def _as_json(result: object) -> object:
-    """Raises RuntimeRefusal for a report on a cluster that is not ready."""
+    """Convert an action's return value to JSON data. Raises RuntimeRefusal if it reports an unhealthy cluster."""
     if isinstance(result, MemberRow):
         return {"state": result.state}
     if isinstance(result, Report):

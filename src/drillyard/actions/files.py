@@ -1,4 +1,4 @@
-"""Actions on a member's files: its configuration, its logs and its data."""
+"""Actions on a member's configuration file, log files and data files."""
 
 from __future__ import annotations
 
@@ -23,19 +23,19 @@ if TYPE_CHECKING:
 
 MOST_FILES = 200
 _KEY = re.compile(r"[a-z0-9_-]+(\.[a-z0-9_-]+)*")
-# With these a member would use files or addresses that are not the deployment's.
+# Settings that could point a member at files or addresses outside its own cluster.
 _OF_PLACES = re.compile(
     r"^(security|backup|log[_-]backup|coprocessor[_-]v2|metric|dashboard)\b|metric-storage"
     r"|(^|[._-])(dir|dirname|directory|home|path|file|filename|addr|address|endpoints?|urls|join|cluster)$"
 )
 
 
-# ---- the configuration file ----
+# ---- Configuration file ----
 
 
 @action(changes=False, is_on_host=True)
 async def config_file(cluster: ClusterAccess, member: MemberName) -> dict[str, Any]:
-    """Show the settings in a member's configuration file. It reads them at its start."""
+    """Show the settings in a member's configuration file, which the member reads at startup."""
     topology = (await cluster.refresh()).topology
     return dict(sorted(topology.config_of(topology.member(member)).items()))
 
@@ -50,11 +50,13 @@ def _edit_again(before: object, after: object, member: str, setting: str, value:
 
 
 def check_setting(setting: str) -> None:
-    """Raises Misuse."""
+    """Raise Misuse if the setting's name is malformed, or if the setting holds a path or an address."""
     if not _KEY.fullmatch(setting):
-        raise Misuse(f"{quoted(setting)} is no name of a setting", "write it as in `raftstore.capacity`")
+        raise Misuse(f"{quoted(setting)} is not a valid setting name", "use a dotted name such as `raftstore.capacity`")
     if _OF_PLACES.search(setting):
-        raise Misuse(f"{setting} names a file or an address", "set it in a topology file")
+        raise Misuse(
+            f"{setting} cannot be changed here, because it refers to a file or an address", "set it in a topology file"
+        )
 
 
 async def _cost_of_editing(cluster: ClusterAccess, member: str, setting: str, value: object = None) -> ActionCost:
@@ -63,7 +65,7 @@ async def _cost_of_editing(cluster: ClusterAccess, member: str, setting: str, va
     check_able(cluster, member, Ability.CONFIG_FILE)
     check_setting(setting)
     if not isinstance(await _own_value(cluster, member, setting), str | int | float | None):
-        raise Misuse(f"{setting} is a list or a table", "set it in a topology file")
+        raise Misuse(f"{setting} cannot be changed here, because it is a list or a table", "set it in a topology file")
     return ActionCost()
 
 
@@ -79,10 +81,10 @@ def _as_toml_has_it(value: str | float) -> str | float | bool:
 async def edit_config(
     cluster: ClusterAccess,
     member: MemberName,
-    setting: Annotated[str, "such as raftstore.capacity"],
-    value: Annotated[str | int | float | None, "the new value; left out, the setting is removed"] = None,
+    setting: Annotated[str, "setting name, such as raftstore.capacity"],
+    value: Annotated[str | int | float | None, "new value; omit it to remove the setting"] = None,
 ) -> dict[str, Any]:
-    """Change a setting in a member's configuration file. It is used from the next start on."""
+    """Change a setting in a member's configuration file. The change takes effect when the member next starts."""
     config = dict((await cluster.refresh()).topology.member(member).config)
     before = config.pop(setting, None)
     wanted = config if value is None else config | {setting: _as_toml_has_it(value)}
@@ -90,11 +92,11 @@ async def edit_config(
     return {"before": before}
 
 
-# ---- logs and data ----
+# ---- Log and data files ----
 
 
 def _files_of(cluster: ClusterAccess, member: str) -> tuple[list[Path], list[Path]]:
-    """Its rotated logs, and the files of its data directory. No link is followed."""
+    """Return the member's rotated logs and its data files, without following symlinks."""
     from drillyard.model.member import Ability
     from drillyard.runtimes.placeholder import path_in
     from drillyard.wire.controls import SLOW_START_FILE
@@ -109,7 +111,7 @@ def _files_of(cluster: ClusterAccess, member: str) -> tuple[list[Path], list[Pat
 
 @action(changes=False, is_on_host=True)
 async def files(cluster: ClusterAccess, member: MemberName) -> dict[str, Any]:
-    """Show the files on a member's disk: its old logs with their sizes, and the names of its data files."""
+    """List the files on a member's disk: rotated logs with their sizes, and data files by name."""
     logs, data = _files_of(cluster, member)
     sizes = {}
     for path in logs:
@@ -119,12 +121,17 @@ async def files(cluster: ClusterAccess, member: MemberName) -> dict[str, Any]:
 
 
 def _matching(cluster: ClusterAccess, member: str, pattern: str) -> list[Path]:
-    """Raises Misuse. The first folder is never a pattern, so the words say whether data is deleted."""
+    """Return the member's files that match `pattern`. Raises Misuse if there are none.
+
+    The pattern must start with a literal logs/ or data/, so that the argument alone shows whether data is deleted.
+    """
     if not pattern.startswith(("logs/", "data/")):
-        raise Misuse(f"{quoted(pattern)} does not begin with logs/ or data/", "`files` shows the paths")
+        raise Misuse(
+            f"{quoted(pattern)} does not begin with logs/ or data/", "use the `files` action to list the paths"
+        )
     found = [path for part in _files_of(cluster, member) for path in part if fnmatchcase(shown(cluster, path), pattern)]
     if not found:
-        raise Misuse(f"no file of {member} matches {quoted(pattern)}", "`files` shows the paths")
+        raise Misuse(f"no file on {member} matches {quoted(pattern)}", "use the `files` action to list the paths")
     return found
 
 
@@ -135,9 +142,11 @@ async def _cost_of_deleting(cluster: ClusterAccess, member: str, pattern: str) -
 
 @action(cost=_cost_of_deleting, is_on_host=True)
 async def delete_files(
-    cluster: ClusterAccess, member: MemberName, pattern: Annotated[str, "a path as `files` shows it; * is any text"]
+    cluster: ClusterAccess,
+    member: MemberName,
+    pattern: Annotated[str, "a path as listed by `files`; * matches any characters"],
 ) -> list[str]:
-    """Delete files of a member."""
+    """Delete the files that match a pattern from a member's disk."""
     found = _matching(cluster, member, pattern)
     for path in found:
         path.unlink(missing_ok=True)

@@ -1,4 +1,4 @@
-"""Actions that free the space of old versions: garbage collection, and compaction."""
+"""Actions that reclaim the space used by old MVCC versions: garbage collection (GC) and compaction."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ if TYPE_CHECKING:
     from drillyard.access import ClusterAccess
 
 COMPACT_S = 120.0
-FAMILIES = ("write", "default", "lock")  # compacting the first makes garbage in the second
+FAMILIES = ("write", "default", "lock")  # in this order, because compacting "write" creates garbage in "default"
 
 
 async def _cost_of_collecting(cluster: ClusterAccess, keep_s: float) -> ActionCost:
@@ -23,12 +23,15 @@ async def _cost_of_collecting(cluster: ClusterAccess, keep_s: float) -> ActionCo
 @action(cost=_cost_of_collecting)
 async def run_gc(
     cluster: ClusterAccess,
-    keep_s: Annotated[int | float, "versions of so many seconds stay: older readers fail", Least(0)] = 900,
+    keep_s: Annotated[
+        int | float, "seconds of version history to keep; reads at older timestamps will fail", Least(0)
+    ] = 900,
 ) -> dict[str, Any]:
-    """Move the GC safe point, but not past the safe point of a service.
+    """Run garbage collection by advancing the GC safe point, but never past a service safe point.
 
-    Stores drop the older versions within 20 s. Their space is free after a compaction. It is refused on an attached
-    cluster that belongs to TiDB."""
+    Stores drop the older versions within 20 s, and the space is freed after a compaction. This action is refused on
+    an attached cluster that belongs to TiDB.
+    """
     from drillyard.clients.collecting import COLLECTOR, collect
     from drillyard.clients.timestamps import physical_ms
 
@@ -43,7 +46,7 @@ async def run_gc(
 
 @action(states=("running",))
 async def compact(cluster: ClusterAccess, member: StoreName) -> str:
-    """Compact all data of a store, as `tikv-ctl compact` does."""
+    """Compact all data on a store, like `tikv-ctl compact`."""
     from contextlib import closing
 
     from drillyard.clients.pd import ask, channel_to

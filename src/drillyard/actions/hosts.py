@@ -1,4 +1,4 @@
-"""Actions that an operator would do on a member's host. Paths are relative to the deployment's directory."""
+"""Actions that stand in for shell access to a member's host. Paths are relative to the cluster's directory."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ def _listeners(cluster: ClusterAccess, member: DeployedMember) -> list[dict[str,
 
 @action(changes=False, is_on_host=True)
 async def host(cluster: ClusterAccess, member: MemberName) -> dict[str, Any]:
-    """Show a member's process and files: how it last ended, its flags, its listener, and its data directories."""
+    """Show a member's last exit, command-line flags and data directories, and the process listening on its port."""
     import asyncio
 
     from drillyard.health.report import state_of
@@ -68,7 +68,7 @@ async def host(cluster: ClusterAccess, member: MemberName) -> dict[str, Any]:
 
 @action(changes=False, is_on_host=True)
 async def ping(cluster: ClusterAccess, member: MemberName) -> dict[str, Any]:
-    """Show the round-trip times from a member to each other member and to clients."""
+    """Show the round-trip times from a member to every other member and to clients."""
     from drillyard.operations.ping import ping
 
     return await ping(cluster, member)
@@ -81,28 +81,32 @@ async def _cost_of_ending(cluster: ClusterAccess, member: str, pid: int | None =
     stray = cluster.strays.pid_of(member)
     if stray is None or pid not in (None, stray):
         which = "" if pid is None else f" {pid}"
-        raise Misuse(f"no other program's process{which} listens on {one.address}", "`kill` ends a member")
+        raise Misuse(
+            f"no foreign process{which} is listening on {one.address}", "to kill the member itself, use `kill`"
+        )
     return ActionCost(is_final=True)
 
 
 @action(cost=_cost_of_ending, is_on_host=True)
 async def end_process(
-    cluster: ClusterAccess, member: MemberName, pid: Annotated[int | None, "as `host` shows it; any if left out"] = None
+    cluster: ClusterAccess,
+    member: MemberName,
+    pid: Annotated[int | None, "process ID, as shown by `host`; by default, whichever process holds the port"] = None,
 ) -> str:
-    """Kill the process that listens on a member's port and is not the member."""
+    """Kill another program's process that is listening on a member's port."""
     await cluster.strays.end(member)
     return f"It has ended. Nothing listens on {cluster.member(member).address}."
 
 
 def check_able(cluster: ClusterAccess, member: str, ability: Ability) -> DeployedMember:
-    """Raises NotSupported."""
+    """Return the member, or raise NotSupported if it lacks `ability` on this runtime."""
     if ability not in (one := cluster.member(member)).abilities:
         raise NotSupported(f"{member} cannot {ability} on the {cluster.deployment.runtime} runtime")
     return one
 
 
 def _directory_at(cluster: ClusterAccess, member: str, path: str) -> Path:
-    """Raises Misuse unless it is one of the member's directories."""
+    """Return the full path for `path`. Raises Misuse unless it is one of the member's data directories."""
     from drillyard.model.member import Ability
     from drillyard.runtimes.data_dirs import directories_of
 
@@ -111,7 +115,7 @@ def _directory_at(cluster: ClusterAccess, member: str, path: str) -> Path:
     known = directories_of(deployment, member)
     if deployment.directory / path not in known:
         there = ", ".join(shown(cluster, directory) for directory in known) or "none"
-        raise Misuse(f"{path!r:.200} is no data directory of {member}", f"it has: {there}")
+        raise Misuse(f"{path!r:.200} is not one of {member}'s data directories", f"available directories: {there}")
     return deployment.directory / path
 
 
@@ -130,9 +134,11 @@ def _set_again(before: str, after: str, member: str, path: str) -> list[Call]:
 
 @action(states=DOWN, cost=_cost_of_path, undo=Undo(_data_dir, _set_again), is_on_host=True)
 async def set_data_dir(
-    cluster: ClusterAccess, member: MemberName, path: Annotated[str, "one of its directories, as `host` shows them"]
+    cluster: ClusterAccess,
+    member: MemberName,
+    path: Annotated[str, "one of the member's directories, as listed by `host`"],
 ) -> dict[str, str]:
-    """Change the data path of a member that does not run. It is used from the next start on."""
+    """Change the data directory of a member that is not running. The change takes effect when it next starts."""
     before = await _data_dir(cluster, member)
     await cluster.runtime.resizing(cluster.name).set_data_dir(member, _directory_at(cluster, member, path).name)
     return {"before": before}

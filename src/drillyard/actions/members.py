@@ -39,9 +39,10 @@ def _undone_by(name: str) -> Undo:
 
 @action(states=DOWN, is_repair=True, command=RETURNS)
 async def start(cluster: ClusterAccess, member: MemberName) -> MemberRow:
-    """Start a member that does not run.
+    """Start a member that is not running.
 
-    It is not waited for until it serves."""
+    Does not wait for the member to be ready to serve requests.
+    """
     return await _operate(cluster, "start", member)
 
 
@@ -53,25 +54,25 @@ async def restart(cluster: ClusterAccess, member: MemberName) -> MemberRow:
 
 @action(states=("paused",), is_repair=True, command=RETURNS)
 async def resume(cluster: ClusterAccess, member: MemberName) -> MemberRow:
-    """Let a paused member continue (SIGCONT)."""
+    """Resume a paused member (SIGCONT)."""
     return await _operate(cluster, "resume", member)
 
 
 @action(states=ALIVE, cost=loss_of, undo=_undone_by("start"), command=LEAVES)
 async def stop(cluster: ClusterAccess, member: MemberName) -> MemberRow:
-    """Stop a member (SIGTERM) and wait until it has ended."""
+    """Stop a member (SIGTERM) and wait for it to exit."""
     return await _operate(cluster, "stop", member)
 
 
 @action(states=ALIVE, cost=loss_of, undo=_undone_by("start"), command=LEAVES)
 async def kill(cluster: ClusterAccess, member: MemberName) -> MemberRow:
-    """End a member at once (SIGKILL)."""
+    """Kill a member immediately (SIGKILL)."""
     return await _operate(cluster, "kill", member)
 
 
 @action(states=("running",), cost=loss_of, undo=_undone_by("resume"), command=LEAVES)
 async def pause(cluster: ClusterAccess, member: MemberName) -> MemberRow:
-    """Freeze a member (SIGSTOP). It keeps its connections and answers nothing."""
+    """Freeze a member (SIGSTOP). Its connections stay open, but it stops responding."""
     return await _operate(cluster, "pause", member)
 
 
@@ -85,9 +86,10 @@ async def _cost_of_replacing(cluster: ClusterAccess, member: str) -> ActionCost:
 
 @action(cost=_cost_of_replacing, command=OwnCommand())
 async def replace(cluster: ClusterAccess, member: MemberName) -> Report:
-    """Start a member anew, without its old data.
+    """Replace a member with a new, empty one.
 
-    PD is told that the old member is gone for good, and the new one is filled from the others."""
+    The old member is permanently removed from PD, and the new one receives its data from the other members.
+    """
     from drillyard.operations.replace import replace_member
 
     return await replace_member(cluster, member)
@@ -98,17 +100,22 @@ async def _cost_of_restarting_all(cluster: ClusterAccess) -> ActionCost:
 
     for one in cluster.deployment.members:
         if not one.running or one.paused:
-            raise WrongState(f"{one.name} does not serve, so no other member can be restarted", "bring it back first")
+            raise WrongState(
+                f"cannot do a rolling restart while {one.name} is down or paused", "start or resume it first"
+            )
     _, found = await observe(cluster, *Role)
     if critical := [loss.member for role in Role for loss in found.of(role).critical]:
-        raise WrongState(f"a restart of {critical[0]} would cost a quorum", "restart members by name, if that may be")
+        raise WrongState(
+            f"restarting {critical[0]} would cause a loss of quorum",
+            "if that is acceptable, restart the members by name",
+        )
     names = tuple(member.name for member in cluster.deployment.members)
     return ActionCost(names, is_unknown=not all(map(found.is_known, Role)), is_in_turn=True)
 
 
 @action(cost=_cost_of_restarting_all, command=OwnCommand(option_of="restart"))
 async def rolling_restart(cluster: ClusterAccess) -> Report:
-    """Restart all members, one after the other."""
+    """Restart all members, one at a time."""
     from drillyard.operations.rolling_restart import restart_all
 
     return await restart_all(cluster)
@@ -131,13 +138,14 @@ async def _cost_of_scaling(
 async def scale(
     cluster: ClusterAccess,
     *,
-    pd: Annotated[int | None, "number of PD members wanted"] = None,
-    tikv: Annotated[int | None, "number of TiKV members wanted"] = None,
-    timeout_s: Annotated[float, "how long a step may go on without progress"] = 120.0,
+    pd: Annotated[int | None, "target number of PD members"] = None,
+    tikv: Annotated[int | None, "target number of TiKV members"] = None,
+    timeout_s: Annotated[float, "seconds that a step may run without making progress"] = 120.0,
 ) -> Report:
-    """Add members to a running cluster, or remove them.
+    """Add or remove members of a running cluster.
 
-    The cluster keeps its data and continues to serve."""
+    The cluster keeps its data and stays available.
+    """
     from drillyard.model.resize import Size
     from drillyard.operations.scale import scale
 
@@ -145,10 +153,13 @@ async def scale(
 
 
 @action(operates=True)
-async def add_stores(cluster: ClusterAccess, tikv: Annotated[int, "number of TiKV members wanted"]) -> list[str]:
-    """Start new stores until there are so many, in whatever state the cluster is.
+async def add_stores(
+    cluster: ClusterAccess, tikv: Annotated[int, "target number of TiKV members, including the existing ones"]
+) -> list[str]:
+    """Add stores until the cluster has the given number, even if the cluster is unhealthy.
 
-    They are not waited for. `scale` does that, and needs a cluster that is ready."""
+    Does not wait for the new stores to be ready. `scale` does wait, but requires a healthy cluster.
+    """
     from drillyard.model.resize import Size
     from drillyard.model.topology import Role
     from drillyard.runtimes.releases import check_release
@@ -165,14 +176,18 @@ async def add_stores(cluster: ClusterAccess, tikv: Annotated[int, "number of TiK
 
 async def _cost_of_forgetting(cluster: ClusterAccess, member: str) -> ActionCost:
     if any(store.address == cluster.member(member).address for store in await cluster.pd.stores()):
-        raise WrongState(f"PD still has the store of {member}", "remove it (remove-store), and wait until it is empty")
+        raise WrongState(
+            f"{member} is still registered as a store in PD",
+            "run `remove-store` first, and wait until the store is empty",
+        )
     return ActionCost(is_final=True)
 
 
 @action(cost=_cost_of_forgetting, operates=True)
 async def forget(cluster: ClusterAccess, member: StoreName) -> str:
-    """Drop a store that PD has removed from the list of members, and delete its files."""
-    await _cost_of_forgetting(cluster, member)  # a cost that is unknown does not stop an action
+    """Drop a store from the member list and delete its files, after PD has removed the store."""
+    # check again: the executor carries on if PD did not respond to the first check
+    await _cost_of_forgetting(cluster, member)
     resizing = cluster.runtime.resizing(cluster.name)
     with resizing.alone():
         await resizing.remove(member)

@@ -1,4 +1,4 @@
-"""Actions on the notices of the people who run a cluster: planned work, recent changes, news of hosts."""
+"""Actions that read and post team notices about planned maintenance, recent changes and host status."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ if TYPE_CHECKING:
 
 @action(changes=False)
 async def notices(cluster: ClusterAccess) -> list[dict[str, Any]]:
-    """Show the latest notices of other teams: planned work, recent changes, news of hosts."""
+    """Show the latest notices from other teams about planned maintenance, recent changes and host status."""
     from drillyard.operations.notices import read
 
     await cluster.refresh()
@@ -23,10 +23,10 @@ async def notices(cluster: ClusterAccess) -> list[dict[str, Any]]:
 @action()
 async def post_notice(
     cluster: ClusterAccess,
-    text: Annotated[str, "what others should know"],
-    ago_s: Annotated[int | float, "how long ago it happened", Least(0)] = 0,
+    text: Annotated[str, "text of the notice"],
+    ago_s: Annotated[int | float, "backdate the notice by this many seconds", Least(0)] = 0,
 ) -> str:
-    """Add a notice."""
+    """Post a notice for other teams."""
     from drillyard.operations.notices import post
 
     post(cluster, text, ago_s)

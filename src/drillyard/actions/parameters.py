@@ -1,8 +1,8 @@
-"""The parameters of actions, read from their signatures.
+"""Derives an action's parameters from the annotations in its signature. For example:
 
-    limit: Annotated[int, "the most regions to show", Least(1)] = 20
+    limit: Annotated[int, "maximum number of regions to show", Least(1)] = 20
 
-The text is for help and schemas. A parameter without a default has to be given.
+The description appears in `--help` and in tool schemas. A parameter without a default is required.
 """
 
 from __future__ import annotations
@@ -21,13 +21,13 @@ from drillyard.inputs.quantities import has_unit, in_unit_of
 if TYPE_CHECKING:
     from drillyard.model.deployment import Deployment
 
-LARGEST = 2**63 - 1  # of a number
-MOST_CHARACTERS = 1000  # of a text
+LARGEST = 2**63 - 1  # largest absolute value of a numeric argument
+MOST_CHARACTERS = 1000  # maximum length of a string argument
 
 
 @dataclass(frozen=True, slots=True)
 class OfRole:
-    """The parameter names a member of this role; of any role if it is empty."""
+    """Annotation for a parameter that takes the name of a member with this role. An empty role allows any member."""
 
     role: str = ""
 
@@ -43,7 +43,7 @@ PdName = Annotated[str, "name of the PD member, such as pd1", OfRole("pd")]
 
 
 class ParameterType(StrEnum):
-    """What a form or a program has to ask for."""
+    """The kind of input that a parameter takes, for use by forms and API clients."""
 
     TEXT = "text"
     NUMBER = "number"
@@ -55,11 +55,11 @@ class ParameterType(StrEnum):
 class Parameter:
     name: str
     about: str
-    types: tuple[type, ...]  # of its values, without None
+    types: tuple[type, ...]  # accepted value types, excluding None
     default: Any = None
     is_required: bool = True
     least: float | None = None
-    role: str | None = None  # of the member that it names; empty: any; None: it names no member
+    role: str | None = None  # the role that a member argument must have ("" for any); None for other parameters
 
     @property
     def type(self) -> ParameterType:
@@ -69,19 +69,24 @@ class Parameter:
 
     @property
     def schema(self) -> dict[str, Any]:
-        """As JSON Schema."""
+        """The parameter's JSON Schema."""
         json_type = "string" if str in self.types else "number" if float in self.types else "integer"
         optional = {"minimum": self.least, "default": self.default}
         return {"type": json_type, "description": self.about} | {k: v for k, v in optional.items() if v is not None}
 
     def value_of(self, given: object) -> Any:
-        """The value as the action takes it; a number may be given as a text, also with a unit. Raises Misuse."""
+        """Validate an argument and convert it to the parameter's type. Raises Misuse if it is invalid.
+
+        A number may be passed as a string, optionally with a unit.
+        """
         import msgspec
 
         if has_unit(self.name) and not isinstance(given, int | float):
             number = in_unit_of(self.name, given)
             given = int(number) if number == int(number) else number
-        wanted = {"string": "a text", "number": "a number", "integer": "a whole number"}[self.schema["type"]]
+        wanted = {"string": "a printable string", "number": "a number", "integer": "a whole number"}[
+            self.schema["type"]
+        ]
         wrong = Misuse(f"{self.name} must be {wanted}, not {quoted(given)}")
         if isinstance(given, str) and len(given) > MOST_CHARACTERS:
             raise Misuse(f"{self.name} has more than {MOST_CHARACTERS} characters")
@@ -98,14 +103,16 @@ class Parameter:
         return value
 
     def check_member(self, name: str, deployment: Deployment) -> None:
-        """Raises Misuse."""
+        """Raise Misuse unless the cluster has a member with this name and the required role."""
         known = [member.name for member in deployment.members if self.role in ("", member.role.value)]
         if name not in known:
-            raise Misuse(f"there is no member {name!r}", f"there are: {', '.join(known)}")
+            raise Misuse(
+                f"there is no {self.role + ' ' if self.role else ''}member {name!r}", f"use one of: {', '.join(known)}"
+            )
 
 
 def parameters_of(function: Callable[..., Any]) -> tuple[Parameter, ...]:
-    """All but the first, which is the cluster."""
+    """Return an action function's parameters, excluding the first, which is the cluster."""
     _, *parameters = inspect.signature(function).parameters.values()
     return tuple(_parameter(one, function.__globals__) for one in parameters)
 

@@ -1,4 +1,4 @@
-"""Actions that change PD: leaders, schedulers, settings, stores."""
+"""Actions that use PD to transfer leaders, manage schedulers, change settings and remove stores."""
 
 from __future__ import annotations
 
@@ -18,29 +18,27 @@ from drillyard.model.pd_settings import LONG_DOWN_S, weakened_by
 if TYPE_CHECKING:
     from drillyard.access import ClusterAccess
 
-SECTIONS = ("schedule", "replication")  # with the settings that an operator on call may need
+SECTIONS = ("schedule", "replication")  # the PD config sections that the `set` action may change
 EVICTION = "evict-leader-scheduler"
-_WITH_ARGUMENTS = ("scatter-range", "grant-hot-region")  # schedulers that `add-scheduler` cannot make
+_WITH_ARGUMENTS = ("scatter-range", "grant-hot-region")  # these need arguments that `add-scheduler` cannot pass
 _MERGING = "random-merge-scheduler"
 
 SchedulerName = Annotated[str, "name of the scheduler"]
-Parts = dict[str, dict[str, Any]]  # of schedulers: the name that removes each, and the arguments that add it
+Parts = dict[str, dict[str, Any]]  # maps a scheduler's full name to the `add-scheduler` arguments that recreate it
 
 
-# ---- leaders ----
+# ---- Leaders ----
 
 
 @action(states=("running",))
 async def transfer_pd_leader(cluster: ClusterAccess, member: PdName) -> Any:
-    """Make another PD member the leader."""
+    """Transfer PD leadership to the given member."""
     return await cluster.pd.transfer_leader(member)
 
 
 @action()
-async def move_leader(
-    cluster: ClusterAccess, region: Annotated[int, "id of the region", Least(1)], member: StoreName
-) -> Any:
-    """Move the leader of a region to a store."""
+async def move_leader(cluster: ClusterAccess, region: Annotated[int, "region ID", Least(1)], member: StoreName) -> Any:
+    """Transfer a region's leadership to the given store."""
     store_id = (await cluster.store_of(member)).store_id
     found = await cluster.pd.request("GET", f"/region/id/{region}")
     if isinstance(found, dict) and (found.get("leader") or {}).get("store_id") == store_id:
@@ -48,11 +46,11 @@ async def move_leader(
     return await cluster.pd.move_leader(region, store_id)
 
 
-# ---- schedulers ----
+# ---- Schedulers ----
 
 
 async def _parts(cluster: ClusterAccess, scheduler: str, member: str | None = None) -> Parts:
-    """What PD has of a scheduler; with `member`, only for that store."""
+    """Return PD's entries for a scheduler. If `member` is given, skip the entries for other stores."""
     listed = await cluster.pd.schedulers_named(scheduler)
     names = await cluster.store_names() if any(one.store_id for one in listed) else {}
     return {
@@ -73,7 +71,7 @@ def _restore(before: Parts, after: Parts, **arguments: Any) -> list[Call]:
 
 @action(undo=Undo(_eviction, _restore))
 async def evict_leaders(cluster: ClusterAccess, member: StoreName) -> dict[str, str]:
-    """Move all region leaders away from a store, and keep them away."""
+    """Move all region leaders off a store, and prevent them from returning."""
     store_id = (await cluster.store_of(member)).store_id
     await cluster.pd.evict_leaders(store_id)
     return {"scheduler": f"{EVICTION}-{store_id}"}
@@ -87,9 +85,9 @@ async def _cost_of_adding(cluster: ClusterAccess, scheduler: str, member: str | 
 async def add_scheduler(
     cluster: ClusterAccess,
     scheduler: SchedulerName,
-    member: Annotated[str | None, "the TiKV member, for a scheduler that works on one", OfRole("tikv")] = None,
+    member: Annotated[str | None, "name of the TiKV member, if the scheduler targets a store", OfRole("tikv")] = None,
 ) -> Any:
-    """Add one of PD's schedulers."""
+    """Add a PD scheduler."""
     from drillyard.clients.pd_api import OF_STORES
 
     store_id = (await cluster.store_of(member)).store_id if member and scheduler in OF_STORES else 0
@@ -103,15 +101,15 @@ async def _cost_of_removing(cluster: ClusterAccess, scheduler: str) -> ActionCos
 
 @action(cost=_cost_of_removing, undo=Undo(_parts, _restore))
 async def remove_scheduler(cluster: ClusterAccess, scheduler: SchedulerName) -> Any:
-    """Remove a scheduler of PD, or its part for one store: evict-leader-scheduler-4 for the store with the id 4."""
+    """Remove a PD scheduler. To remove it for one store only, append the store ID: evict-leader-scheduler-4."""
     return await cluster.pd.remove_scheduler(scheduler)
 
 
-# ---- settings ----
+# ---- Settings ----
 
 
 def _as_pd_takes_it(value: object) -> object:
-    """A number is no text to PD. Its switches are."""
+    """Convert a numeric string to a number. PD expects numbers as JSON numbers, but booleans as strings."""
     with suppress(ValueError):
         number = parse_json(value, "the value") if isinstance(value, str) else value
         if isinstance(number, int | float) and not isinstance(number, bool):
@@ -132,7 +130,10 @@ async def _cost_of_setting(cluster: ClusterAccess, setting: str, value: object) 
     section, _, key = setting.partition(".")
     if section not in SECTIONS or not isinstance((await cluster.pd.config())[section].get(key), str | int | float):
         sections = " and ".join(SECTIONS)
-        raise Misuse(f"{setting} is not a setting for operators", f"write SECTION.KEY; `config` shows {sections}")
+        raise Misuse(
+            f"{setting} is not a setting that this action can change",
+            f"use SECTION.KEY, with a key from the {sections} sections shown by `config`",
+        )
     number = _as_pd_takes_it(value)
     if setting == "replication.max-replicas" and isinstance(number, int | float):
         return ActionCost(lowers_redundancy=number < await cluster.pd.max_replicas())
@@ -144,16 +145,16 @@ async def _cost_of_setting(cluster: ClusterAccess, setting: str, value: object) 
 @action(cost=_cost_of_setting, undo=Undo(_setting, _set_again))
 async def set_(
     cluster: ClusterAccess,
-    setting: Annotated[str, "such as schedule.leader-schedule-limit"],
+    setting: Annotated[str, "setting name, such as schedule.leader-schedule-limit"],
     value: Annotated[str | int | float, "the new value"],
 ) -> dict[str, Any]:
-    """Change a setting of PD."""
+    """Change a PD setting."""
     before = await cluster.pd.setting(setting)
     await cluster.pd.change_setting(setting, _as_pd_takes_it(value))
     return {"before": before}
 
 
-# ---- stores ----
+# ---- Stores ----
 
 
 async def _cost_of_removal(cluster: ClusterAccess, member: str) -> ActionCost:
@@ -162,5 +163,5 @@ async def _cost_of_removal(cluster: ClusterAccess, member: str) -> ActionCost:
 
 @action(cost=_cost_of_removal)
 async def remove_store(cluster: ClusterAccess, member: StoreName) -> Any:
-    """Move all data off a store and remove it from the cluster for good."""
+    """Move all data off a store and permanently remove it from the cluster."""
     return await cluster.pd.remove_store((await cluster.store_of(member)).store_id)

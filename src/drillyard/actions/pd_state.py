@@ -1,4 +1,4 @@
-"""Actions on the rest of PD's state: labels, limits and regions, and any request of its HTTP API."""
+"""Actions for store labels, store limits and region splits, and for raw requests to PD's HTTP API."""
 
 from __future__ import annotations
 
@@ -19,28 +19,35 @@ if TYPE_CHECKING:
     from drillyard.access import ClusterAccess
 
 METHODS = ("POST", "PUT", "PATCH", "DELETE")
-MOST_CHARACTERS = 100_000  # of an answer
-MOST_BYTES = 20 * MOST_CHARACTERS  # that are read of it; PD indents
+MOST_CHARACTERS = 100_000  # maximum response length, as unindented JSON
+MOST_BYTES = 20 * MOST_CHARACTERS  # read limit for the raw response, which is larger because PD indents it
 _PATH = re.compile(r"(/(?!\.\.?(/|\?|$))[\w.~%,:<>-]*)+(\?[\w.~%,:<>=&+*-]*)?", re.ASCII)
-# PD would load a file, call another address, or run for long.
+# Blocked paths, which could make PD load a file, connect to another address or start a long-running task.
 _NOT_STATE = re.compile(r"/(plugin|debug|metric|pd/api(?!/v2/keyspaces))\b|/\.\.?(/|$)", re.IGNORECASE)
-_OF_ADDRESSES = ("metric-storage", "dashboard-address")  # settings by which PD would call any address
+# These settings are blocked because they could make PD connect to an arbitrary address.
+_OF_ADDRESSES = ("metric-storage", "dashboard-address")
 
 ApiPath = Annotated[
     str,
-    "under /pd/api/v1, or a whole one under /pd/api/v2/keyspaces or /resource-manager/api/v1/config; <tikv1> stands "
-    "for the id of that store",
+    "path relative to /pd/api/v1, or a full path under /pd/api/v2/keyspaces or "
+    "/resource-manager/api/v1/config; a placeholder such as <tikv1> is replaced with that member's store ID",
 ]
 
 
-# ---- any request ----
+# ---- Raw API requests ----
 
 
 def _checked(path: str) -> str:
     if not _PATH.fullmatch(path):
-        raise Misuse(f"{quoted(path)} is no path", "give one such as /operators, and other characters as in %2F")
+        raise Misuse(
+            f"{quoted(path)} is not a valid path",
+            "use a path such as /operators, and percent-encode special characters",
+        )
     if _NOT_STATE.search(unquote(path.partition("?")[0])):
-        raise Misuse(f"{quoted(path)} is no path of PD's state", "give one such as /operators, without /pd/api/v1")
+        raise Misuse(
+            f"{quoted(path)} is not an allowed PD API path",
+            "use a path such as /operators, without the /pd/api/v1 prefix",
+        )
     return path
 
 
@@ -51,23 +58,28 @@ async def _with_ids(cluster: ClusterAccess, text: str) -> str:
 
 @action(changes=False)
 async def pd_get(cluster: ClusterAccess, path: ApiPath) -> Any:
-    """Read from PD's HTTP API, such as /operators, /regions/check/down-peer (also miss-peer, pending-peer,
-    empty-region), /hotspot/regions/read, /stores?state=2 (tombstones), /stores/limit, /config/rules, /gc/safepoint,
-    /checker/rule, /pd/api/v2/keyspaces, /resource-manager/api/v1/config/groups."""
+    """Send a GET request to a path of PD's HTTP API, such as /operators, /regions/check/down-peer (also miss-peer,
+    pending-peer, empty-region), /hotspot/regions/read, /stores?state=2 (tombstones), /stores/limit, /config/rules,
+    /gc/safepoint, /checker/rule, /pd/api/v2/keyspaces or /resource-manager/api/v1/config/groups.
+    """
     found = await cluster.pd.read_quickly(await _with_ids(cluster, _checked(path)), MOST_BYTES)
     if len(json.dumps(found)) > MOST_CHARACTERS:
-        raise Misuse(f"the answer has more than {MOST_CHARACTERS} characters", "ask for a part of it")
+        raise Misuse(f"the response has more than {MOST_CHARACTERS} characters", "use a more specific path or query")
     return found
 
 
 async def _cost_of_sending(cluster: ClusterAccess, method: str, path: str, body: str | None = None) -> ActionCost:
     _checked(path)
     if method not in METHODS:
-        raise Misuse(f"{quoted(method)} is no method that changes PD", f"use {', '.join(METHODS)}; or pd-get")
+        raise Misuse(
+            f"unsupported method {quoted(method)}", f"use one of {', '.join(METHODS)}, or use `pd-get` to read"
+        )
     if body is not None:
         sent = json.dumps(parse_json(body, "the body")).lower()
         if named := [name for name in _OF_ADDRESSES if name in sent]:
-            raise Misuse(f"{named[0]} names an address", "set it in a topology file")
+            raise Misuse(
+                f"{named[0]} cannot be changed here, because it refers to an address", "set it in a topology file"
+            )
     return ActionCost(is_final=True)
 
 
@@ -76,14 +88,18 @@ async def pd_send(
     cluster: ClusterAccess,
     method: Annotated[str, "POST, PUT, PATCH or DELETE"],
     path: ApiPath,
-    body: Annotated[str | None, 'JSON; "<tikv1>" stands for the id of that store'] = None,
+    body: Annotated[
+        str | None, 'JSON request body; a placeholder such as "<tikv1>" is replaced with the store ID'
+    ] = None,
 ) -> Any:
-    """Change PD through its HTTP API, as pd-ctl does: rules, weights, operators, safe points, and all the rest."""
+    """Send a write request to PD's HTTP API, as pd-ctl does, to change placement rules, store weights, scheduling
+    operators, safe points or any other PD state.
+    """
     sent = None if body is None else parse_json(await _with_ids(cluster, body), "the body")
     return await cluster.pd.request_once(method, await _with_ids(cluster, path), sent)
 
 
-# ---- labels and limits ----
+# ---- Store labels and limits ----
 
 
 async def _label(cluster: ClusterAccess, member: str, key: str, value: str | None = None) -> str | None:
@@ -99,17 +115,17 @@ def _label_again(before: str | None, after: object, member: str, key: str, value
 async def set_label(
     cluster: ClusterAccess,
     member: StoreName,
-    key: Annotated[str, "such as zone"],
-    value: Annotated[str | None, "left out, the label is removed"] = None,
+    key: Annotated[str, "label key, such as zone"],
+    value: Annotated[str | None, "label value; omit it to remove the label"] = None,
 ) -> Any:
-    """Give a store a label in PD."""
+    """Set or remove a store's label in PD."""
     path = await _with_ids(cluster, f"/store/<{member}>/label")
     return await (
         cluster.pd.request("DELETE", path, key) if value is None else cluster.pd.request("POST", path, {key: value})
     )
 
 
-Limits = dict[str, dict[str, float]]  # by member, and by "add-peer" or "remove-peer"
+Limits = dict[str, dict[str, float]]  # member name -> "add-peer" or "remove-peer" -> rate
 
 
 async def _limits(cluster: ClusterAccess, rate: float, member: str | None = None, kind: str | None = None) -> Limits:
@@ -131,13 +147,13 @@ def _limit_again(before: Limits, after: Limits, **arguments: Any) -> list[Call]:
 @action(undo=Undo(_limits, _limit_again))
 async def set_store_limit(
     cluster: ClusterAccess,
-    rate: Annotated[int | float, "replicas a minute", Least(0.001)],
-    member: Annotated[str | None, "the TiKV member; left out, each store", OfRole("tikv")] = None,
-    kind: Annotated[str | None, "add-peer or remove-peer; left out, both"] = None,
+    rate: Annotated[int | float, "replicas per minute", Least(0.001)],
+    member: Annotated[str | None, "name of the TiKV member; all stores by default", OfRole("tikv")] = None,
+    kind: Annotated[str | None, "add-peer or remove-peer; both by default"] = None,
 ) -> dict[str, Any]:
-    """Change how fast PD adds replicas to stores, and removes them."""
+    """Set the maximum rate at which PD adds replicas to a store or removes them."""
     if kind not in (None, "add-peer", "remove-peer"):
-        raise Misuse(f"{quoted(kind)} is no kind of limit", "give add-peer or remove-peer")
+        raise Misuse(f"unknown limit kind {quoted(kind)}", "use add-peer or remove-peer")
     before = await _limits(cluster, rate, member)
     for name in before:
         body = {"rate": rate} | ({"type": kind} if kind else {})
@@ -145,11 +161,11 @@ async def set_store_limit(
     return {"before": before}
 
 
-# ---- regions ----
+# ---- Regions ----
 
 
 @action()
-async def split_region(cluster: ClusterAccess, region: Annotated[int, "id of the region", Least(1)]) -> Any:
-    """Split a region in the middle of its data."""
+async def split_region(cluster: ClusterAccess, region: Annotated[int, "region ID", Least(1)]) -> Any:
+    """Split a region into two halves of about equal size."""
     order = {"name": "split-region", "region_id": region, "policy": "scan"}
     return await cluster.pd.request_once("POST", "/operators", order)

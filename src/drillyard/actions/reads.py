@@ -1,4 +1,4 @@
-"""Actions that change nothing."""
+"""Read-only actions for inspecting a cluster."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ LONGEST_WINDOW_S = 30
 
 @action(changes=False)
 async def members(cluster: ClusterAccess) -> dict[str, Any]:
-    """Show the members, their state, and how many may still fail (null: that is not known now)."""
+    """Show each member's state, and how many more failures the cluster can tolerate (null if currently unknown)."""
     from drillyard.health.report import state_of
     from drillyard.health.survivability import survivability_of
     from drillyard.model.observation import Probe, StoresSeen, store_at
@@ -42,7 +42,7 @@ async def members(cluster: ClusterAccess) -> dict[str, Any]:
 
 @action(changes=False)
 async def clients(cluster: ClusterAccess) -> dict[str, Any]:
-    """Show what the applications see: the state of each job, its operations, errors, and calls by member."""
+    """Show the applications' view of the cluster: each job's state, operations, errors and calls per member."""
     from drillyard.operations.applications import jobs_of
 
     return {"jobs": await jobs_of(cluster)}
@@ -50,7 +50,7 @@ async def clients(cluster: ClusterAccess) -> dict[str, Any]:
 
 @action(changes=False)
 async def pd_members(cluster: ClusterAccess) -> dict[str, Any]:
-    """Show PD's members, their health, and their leader. `pd-get /members` has their priorities."""
+    """Show the PD members, their health and the current leader. For leader priorities, use `pd-get /members`."""
     from drillyard.operations.pd_members import pd_members
 
     return await pd_members(cluster)
@@ -58,7 +58,7 @@ async def pd_members(cluster: ClusterAccess) -> dict[str, Any]:
 
 @action(changes=False)
 async def stores(cluster: ClusterAccess) -> Any:
-    """Show the stores as PD sees them, each with its member."""
+    """Show the stores as PD reports them, each with its member name."""
     from drillyard.clients import bodies
 
     found = await cluster.pd.read_quickly("/stores")
@@ -69,9 +69,9 @@ async def stores(cluster: ClusterAccess) -> Any:
 
 @action(changes=False)
 async def regions(
-    cluster: ClusterAccess, limit: Annotated[int, "the most regions to show", Least(1)] = 20
+    cluster: ClusterAccess, limit: Annotated[int, "maximum number of regions to show", Least(1)] = 20
 ) -> dict[str, Any]:
-    """Show the first regions, with their leaders and peers."""
+    """List regions in key order, with their leaders and peers."""
     from drillyard.clients import bodies
 
     found = bodies.items(bodies.field(await cluster.pd.read_quickly(f"/regions/key?key=&limit={limit}"), "regions"))
@@ -85,7 +85,7 @@ async def regions(
 
 @action(changes=False)
 async def schedulers(cluster: ClusterAccess) -> list[dict[str, Any]]:
-    """Show PD's schedulers, the members that they are about, and which are paused."""
+    """List PD's schedulers, with the members that each one targets and whether it is paused."""
     from drillyard.clients.pd_api import SLOW_EVICTION, ListedScheduler
 
     listed = await cluster.pd.schedulers()
@@ -102,9 +102,11 @@ async def schedulers(cluster: ClusterAccess) -> list[dict[str, Any]]:
 
 @action(changes=False)
 async def config(cluster: ClusterAccess) -> Any:
-    """Show PD's settings. Those under `temporary` count instead, until `pd-send POST /config?ttlSecond=0` ends them."""
+    """Show PD's settings. Any values under `temporary` override the others until they expire or are cleared with
+    `pd-send POST /config?ttlSecond=0`.
+    """
     shown, temporary = await cluster.pd.config(), {}
-    if not cluster.deployment.is_attached:  # etcd is read with POST
+    if not cluster.deployment.is_attached:  # skipped on attached clusters, because reading etcd requires a POST
         with suppress(DrillyardError):
             temporary = await cluster.temporary_settings()
     return shown | {"temporary": temporary} if temporary else shown
@@ -112,9 +114,9 @@ async def config(cluster: ClusterAccess) -> Any:
 
 @action(changes=False, is_on_host=True)
 async def logs(
-    cluster: ClusterAccess, member: MemberName, lines: Annotated[int, "how many", Least(1)] = 50
+    cluster: ClusterAccess, member: MemberName, lines: Annotated[int, "number of lines to show", Least(1)] = 50
 ) -> list[str]:
-    """Show the last log lines of a member."""
+    """Show the last lines of a member's log."""
     from drillyard.operations import status
 
     lines = min(lines, MOST_LINES)
@@ -125,12 +127,12 @@ async def logs(
 async def metrics(
     cluster: ClusterAccess,
     member: MemberName,
-    match: Annotated[str, "part of the metric's name"],
+    match: Annotated[str, "substring of the metric name"],
     window_s: Annotated[
-        int | float | None, "such as 2: watch for so many seconds, and show the mean of each histogram", Least(0.1)
+        int | float | None, "sample for this many seconds (for example 2) and show each histogram's mean", Least(0.1)
     ] = None,
 ) -> list[str]:
-    """Show the metrics of a member whose name contains a word, or the present means of such histograms."""
+    """Show a member's metrics, filtered by name. With window_s, show the current mean of each matching histogram."""
     import asyncio
 
     from drillyard.health.histograms import means
@@ -152,20 +154,21 @@ async def metrics(
 async def metric_history(
     cluster: ClusterAccess,
     member: MemberName,
-    match: Annotated[str, "part of the metric's name"],
-    last_s: Annotated[int | float, "how far back", Least(1)] = 300,
+    match: Annotated[str, "substring of the metric name"],
+    last_s: Annotated[int | float, "seconds of history to show", Least(1)] = 300,
 ) -> dict[str, Any]:
-    """Show how the metrics of a member went, also of one that is down now. A histogram is shown as its mean.
+    """Show the recent history of a member's metrics, even if it is now down. Histograms are shown as means.
 
-    They are recorded every 10 s during a drill, and while `drillyard watch` runs. null: there was no value."""
+    Metrics are recorded every 10 s during a drill and while `drillyard watch` is running. A missing sample is null.
+    """
     from drillyard.health.metric_pages import course_of
     from drillyard.model.deployment import name_option
     from drillyard.watch.metric_history import read
 
     if not (pages := read(cluster, member, last_s, MOST_PAGES)):
         raise Misuse(
-            f"no metrics of {member} were recorded in that time",
-            f"`drillyard watch{name_option(cluster.name)}` records them",
+            f"no metrics were recorded for {member} in that period",
+            f"run `drillyard watch{name_option(cluster.name)}` to record them",
         )
     series = list(course_of(list(pages.values()), match).items())
     return {"ago_s": list(pages), "series": dict(series[:MOST_COURSES])}

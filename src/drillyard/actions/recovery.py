@@ -1,5 +1,8 @@
-"""The last means: PD from one member or from nothing, and regions without their lost stores. They send the requests of
-`pd-recover` and `pd-ctl unsafe`."""
+"""Last-resort recovery actions, equivalent to `pd-recover` and `pd-ctl unsafe`.
+
+They rebuild PD from one surviving member or from scratch, and recover regions that have permanently lost their
+quorum.
+"""
 
 from __future__ import annotations
 
@@ -19,7 +22,7 @@ FORCE = "--force-new-cluster"
 LEADS_S = 60.0
 ID_MARGIN = 100_000_000
 UNSAFE = "/admin/unsafe/remove-failed-stores"
-FAILURE_S = 100.0  # after its time is over, PD takes this long to give a recovery up
+FAILURE_S = 100.0  # extra time that PD needs to abort a recovery after its timeout
 
 
 # ---- PD ----
@@ -31,15 +34,19 @@ async def _cost_of_forcing(cluster: ClusterAccess, member: str) -> ActionCost:
     check_able(cluster, member, Ability.CONFIG_FILE)
     pds = cluster.deployment.of_role(cluster.member(member).role)
     if 2 * sum(pd.running for pd in pds) > len(pds):
-        raise WrongState("a majority of PD runs, and would go on as a second group", "`replace` the others one by one")
+        raise WrongState(
+            "a majority of PD members is still running and would continue as a separate cluster",
+            "use `replace` on the failed members, one at a time",
+        )
     return ActionCost(is_final=True, lowers_redundancy=True)
 
 
 @action(cost=_cost_of_forcing, is_on_host=True, operates=True)
 async def force_new_cluster(cluster: ClusterAccess, member: PdName) -> str:
-    """Start a PD once with --force-new-cluster: it keeps its data, and is the only member of PD then.
+    """Start a PD member once with --force-new-cluster, so that it keeps its data and becomes the only PD member.
 
-    `pd-recover` and a restart come next. `replace` lets the other members join."""
+    Afterwards, run `pd-recover` and restart the member. Use `replace` to make the other members rejoin.
+    """
     from contextlib import suppress
 
     from drillyard.clients.calls import CallFailed
@@ -60,7 +67,7 @@ async def force_new_cluster(cluster: ClusterAccess, member: PdName) -> str:
         finally:
             await resizing.set_membership(member, usual.removeprefix(FORCE))
         if not await until(leads, Deadline.after(cluster.clock, LEADS_S), poll_s=0.5):
-            raise RuntimeRefusal(f"{member} did not become the leader", "see its log")
+            raise RuntimeRefusal(f"{member} did not become the leader", "check its log")
     return f"{member} is the only member of PD."
 
 
@@ -68,11 +75,14 @@ async def _cost_of_recovering(
     cluster: ClusterAccess, member: str, cluster_id: str | None = None, alloc_id: int | None = None
 ) -> ActionCost:
     if (cluster_id is None) != (alloc_id is None):
-        raise Misuse("cluster_id and alloc_id go together", "give both for an empty PD, or neither for one with data")
+        raise Misuse(
+            "cluster_id and alloc_id must be given together",
+            "pass both if PD is empty, or neither if it still has its data",
+        )
     if cluster_id is not None and not (
         cluster_id.isascii() and cluster_id.isdecimal() and 0 < int(cluster_id) <= 2 * LARGEST
     ):
-        raise Misuse(f"{quoted(cluster_id)} is no id of a cluster", "take it from a store's log")
+        raise Misuse(f"{quoted(cluster_id)} is not a valid cluster ID", "look up the ID in a store's log")
     return ActionCost(is_final=True)
 
 
@@ -80,12 +90,16 @@ async def _cost_of_recovering(
 async def pd_recover(
     cluster: ClusterAccess,
     member: PdName,
-    cluster_id: Annotated[str | None, "for an empty PD: the id that the stores have"] = None,
-    alloc_id: Annotated[int | None, "for an empty PD: above all ids that were ever given", Least(1)] = None,
+    cluster_id: Annotated[str | None, "only for an empty PD: the cluster ID that the stores use"] = None,
+    alloc_id: Annotated[
+        int | None, "only for an empty PD: a number higher than any ID ever allocated", Least(1)
+    ] = None,
 ) -> str:
-    """Do what `pd-recover` does. Without ids: its --from-old-member, after `force-new-cluster`.
+    """Recover PD's metadata, like the `pd-recover` tool. Omit both IDs to get the tool's --from-old-member mode,
+    which is for use after `force-new-cluster`.
 
-    Restart all PD afterwards, and then the stores."""
+    Afterwards, restart all PD members and then the stores.
+    """
     from drillyard.clients import etcd
     from drillyard.wire import metapb
 
@@ -99,7 +113,7 @@ async def pd_recover(
     present = await number_at("/pd/cluster_id")
     number = int(cluster_id) if cluster_id else present
     if number != present == cluster.cluster_id:
-        raise WrongState(f"PD has the id that this cluster has always had, {present}", "give no other")
+        raise WrongState(f"PD still has this cluster's original ID, {present}", "do not pass a different cluster_id")
     root = f"/pd/{number}"
     if alloc_id is None:
         stores = {"key": etcd.coded(f"{root}/raft/s"), "range_end": etcd.coded(f"{root}/raft/t")}
@@ -119,13 +133,13 @@ async def pd_recover(
     return "It is recovered. Restart PD."
 
 
-# ---- stores ----
+# ---- Stores ----
 
 
 async def _cost_of_removing(cluster: ClusterAccess, members: str, timeout_s: float) -> ActionCost:
     stores = [one.name for one in cluster.deployment.members if one.role.value == "tikv"]
     if unknown := [name for name in _names(members) if name not in stores]:
-        raise Misuse(f"there is no store {quoted(unknown[0])}", f"there are: {', '.join(stores)}")
+        raise Misuse(f"there is no store {quoted(unknown[0])}", f"use one of: {', '.join(stores)}")
     return ActionCost(is_final=True, lowers_redundancy=True)
 
 
@@ -136,12 +150,13 @@ def _names(members: str) -> list[str]:
 @action(cost=_cost_of_removing)
 async def remove_failed_stores(
     cluster: ClusterAccess,
-    members: Annotated[str, "all stores that are lost for good, with commas"],
-    timeout_s: Annotated[int, "after which PD gives up", Least(1)] = 60,
+    members: Annotated[str, "comma-separated names of all permanently lost stores"],
+    timeout_s: Annotated[int, "seconds before PD aborts the recovery", Least(1)] = 60,
 ) -> list[str]:
-    """Recover regions that have lost their quorum (`pd-ctl unsafe`). Writes can be lost, and the stores never return.
+    """Recover regions that have lost quorum (`pd-ctl unsafe`). Writes may be lost, and the stores can never rejoin.
 
-    PD takes only stores that have been silent for 20 s."""
+    PD accepts only stores that have sent no heartbeat for 20 s.
+    """
     from drillyard.system.waiting import Deadline, until
 
     async def stages() -> list[str] | None:
@@ -152,5 +167,7 @@ async def remove_failed_stores(
     await cluster.pd.request_once("POST", UNSAFE, {"stores": ids, "timeout": timeout_s})
     found = await until(stages, Deadline.after(cluster.clock, timeout_s + FAILURE_S), poll_s=1.0)
     if not found or "finished" not in found[-1].lower():
-        raise RuntimeRefusal(found[-1] if found else "the recovery has not ended", f"see `pd-get {UNSAFE}/show`")
+        raise RuntimeRefusal(
+            found[-1] if found else "the recovery did not finish in time", f"see `pd-get {UNSAFE}/show`"
+        )
     return found

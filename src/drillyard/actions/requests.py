@@ -1,4 +1,4 @@
-"""Requests for actions, their outcomes, and the policies that allow them."""
+"""Action requests, their results, and the policies that decide which requests are allowed."""
 
 from __future__ import annotations
 
@@ -12,24 +12,24 @@ from drillyard.actions.cost import ActionCost
 
 
 class Policy(StrEnum):
-    """The actions that an operator may take without consent."""
+    """Determines which actions an operator may take without consent."""
 
-    LOOK = "look"  # nothing that changes anything
-    ASK = "ask"  # a person decides about each change
-    SAFE = "safe"  # a person decides about each change whose cost needs consent
+    LOOK = "look"  # read-only actions only
+    ASK = "ask"  # every change needs a person's consent
+    SAFE = "safe"  # only risky changes need consent (see `ActionCost.needs_consent`)
     ALL = "all"
 
 
 class Outcome(StrEnum):
     DONE = "done"
-    FAILED = "failed"  # tried, without success
-    REFUSED = "refused"  # not tried: it cannot be done, or nobody may
-    HELD = "held"  # not tried: a person did not allow it
+    FAILED = "failed"  # attempted, but did not succeed
+    REFUSED = "refused"  # not attempted: invalid, currently impossible or forbidden
+    HELD = "held"  # not attempted: consent was needed but not given
 
 
 @dataclass(frozen=True, slots=True)
 class Request:
-    """A requested action, and its predicted cost."""
+    """A request to run an action, with its predicted cost."""
 
     number: int
     name: str
@@ -41,17 +41,17 @@ class Request:
 
 @dataclass(frozen=True, slots=True)
 class ActionResult:
-    """The outcome of a request."""
+    """The outcome of an action request, with the action's return value if it succeeded."""
 
     request: Request
     outcome: Outcome
     value: Any = None
-    why: str = ""  # it was not done
+    why: str = ""  # the reason, if the outcome is not DONE
 
 
 @dataclass(frozen=True, slots=True)
 class Prediction:
-    """The predicted outcome of a request. `refusal` says why it cannot be done now; empty: it can."""
+    """The predicted outcome of a request. `refusal` explains why it cannot run now, and is empty if it can."""
 
     request: Request
     refusal: str = ""

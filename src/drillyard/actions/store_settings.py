@@ -1,4 +1,4 @@
-"""Actions on the settings of a store that runs. `files` has those on its configuration file."""
+"""Actions on a running store's live settings. The actions on its configuration file are in files.py."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ if TYPE_CHECKING:
     from drillyard.access import ClusterAccess
 
 MOST_SETTINGS = 200
-ANSWER_S = 10.0  # a store under load is slow to answer, and no request here is repeated
+ANSWER_S = 10.0  # generous, because a loaded store responds slowly and these requests are not retried
 
 
 async def _settings(cluster: ClusterAccess, member: str) -> dict[str, Any]:
@@ -25,9 +25,9 @@ async def _settings(cluster: ClusterAccess, member: str) -> dict[str, Any]:
 
 @action(changes=False, states=("running",))
 async def store_config(
-    cluster: ClusterAccess, member: StoreName, match: Annotated[str, "part of the setting's name"]
+    cluster: ClusterAccess, member: StoreName, match: Annotated[str, "substring of the setting name"]
 ) -> dict[str, Any]:
-    """Show the settings that a store runs with, whose name contains a word."""
+    """Show the settings currently in effect on a store, filtered by name."""
     return dict([one for one in (await _settings(cluster, member)).items() if match in one[0]][:MOST_SETTINGS])
 
 
@@ -49,12 +49,12 @@ async def _cost_of_setting(cluster: ClusterAccess, member: str, setting: str, va
 async def set_store_config(
     cluster: ClusterAccess,
     member: StoreName,
-    setting: Annotated[str, "such as storage.block-cache.capacity"],
+    setting: Annotated[str, "setting name, such as storage.block-cache.capacity"],
     value: Annotated[str | int | float, "the new value"],
 ) -> dict[str, Any]:
-    """Change a setting of a store that runs, until its next start. `edit-config` makes it last."""
+    """Change a setting on a running store until it restarts. Use `edit-config` to make the change permanent."""
     before = await _value(cluster, member, setting, value)
     answer = await cluster.ask(cluster.member(member), "POST", "/config?persist=false", {setting: value}, ANSWER_S)
     if answer.status != 200:
-        raise RuntimeRefusal(f"{member} refuses it: {answer.body.decode(errors='replace'):.300}")
+        raise RuntimeRefusal(f"{member} rejected the change: {answer.body.decode(errors='replace'):.300}")
     return {"before": before}

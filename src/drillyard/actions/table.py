@@ -1,11 +1,11 @@
-"""The table of actions. An action is one function in a module of `MODULES`:
+"""The action registry. Each action is a decorated function in one of the `MODULES`:
 
-    @action(undo=Undo(_is_evicted, _allow_leaders))
+    @action(undo=Undo(read_eviction, undo_eviction))
     async def evict_leaders(cluster: ClusterAccess, member: StoreName) -> Any:
-        '''Move all region leaders away from a store, and keep them away.'''
+        '''Move all region leaders off a store, and prevent them from returning.'''
 
-Its command, Python method, MCP tool, HTTP route and button come from its name, docstring and signature. These modules
-import what they work with when they run, because the help of the command line reads the table.
+The action's CLI command, Python method, MCP tool, HTTP route and dashboard button are generated from the function's
+name, docstring and signature. Action modules import their dependencies lazily, because `--help` loads all of them.
 """
 
 from __future__ import annotations
@@ -28,14 +28,18 @@ MODULES = (
     *("pd", "pd_state", "etcd", "recovery", "transactions", "notices"),
 )
 
-Run = Callable[..., Awaitable[Any]]  # takes the cluster, and the action's arguments by name
+Run = Callable[..., Awaitable[Any]]  # called with the cluster, and the action's arguments as keywords
 Call = tuple[str, dict[str, Any]]  # an action's name and arguments
 
 
 @dataclass(frozen=True, slots=True)
 class Undo:
-    """`state` reads what the action changes. It is read before and after the action, and again before the undo, which
-    is refused if somebody changed it meanwhile. `calls` gets the state before, the state after, and the arguments."""
+    """Describes how to undo an action.
+
+    `state` reads the state that the action modifies. It is called before and after the action, and again before an
+    undo, which is refused if the state has changed since. `calls` takes the old state, the new state and the action's
+    arguments, and returns the calls that reverse the action.
+    """
 
     state: Run
     calls: Callable[..., Sequence[Call]]
@@ -43,28 +47,34 @@ class Undo:
 
 @dataclass(frozen=True, slots=True)
 class OwnCommand:
-    """The action operates members, and has a command beside `act`, which asks for no consent. `option_of` names the
-    command of which it is a flag."""
+    """Gives an action that starts or stops members its own top-level CLI command.
+
+    Unlike `drillyard act`, that command does not ask for consent. If `option_of` is set, the action becomes a flag of
+    the named command instead.
+    """
 
     option_of: str = ""
-    takes_several: bool = False  # members: it is done to one after the other
-    is_measurable: bool = False  # it takes service away, and `--measure` says for how long
+    takes_several: bool = False  # the command accepts several members and handles them one at a time
+    is_measurable: bool = False  # the command supports `--measure`, which reports the length of the outage
 
 
 @dataclass(frozen=True)
 class Action:
-    """`cost` takes the action's arguments and raises `Misuse` when it cannot be done now. An action without one never
-    needs consent."""
+    """An action's function and metadata.
+
+    `cost` takes the action's arguments and predicts its impact, or raises `Misuse` if the action cannot run now.
+    Under the safe policy, an action without `cost` never needs consent.
+    """
 
     run: Run
     changes: bool = True
-    states: tuple[str, ...] = ()  # of its member, in which it can be done; empty: any
-    is_repair: bool = False  # the live page offers it for a member in trouble
+    states: tuple[str, ...] = ()  # the target member must be in one of these states; empty allows any
+    is_repair: bool = False  # the dashboard suggests this action for an unhealthy member
     cost: Callable[..., Awaitable[ActionCost]] | None = None
     undo: Undo | None = None
     command: OwnCommand | None = None
-    is_on_host: bool = False  # of its member, which has to answer
-    operates: bool = False  # it starts or stops members
+    is_on_host: bool = False  # the target member's host must be reachable
+    operates: bool = False  # the action starts or stops members
 
     @property
     def python_name(self) -> str:
@@ -80,7 +90,7 @@ class Action:
 
     @property
     def about(self) -> str:
-        """The first paragraph of its help."""
+        """The first paragraph of the action's help text."""
         return " ".join(self.help.partition("\n\n")[0].split())
 
     @cached_property
@@ -88,23 +98,25 @@ class Action:
         return parameters_of(self.run)
 
     def arguments_of(self, given: Mapping[str, Any]) -> dict[str, Any]:
-        """Checked, with their defaults; None counts as not given. Raises Misuse."""
+        """Validate the arguments and fill in defaults, treating None as omitted. Raises Misuse if any is invalid."""
         names = [parameter.name for parameter in self.parameters]
         for name in given:
             if name not in names:
-                raise Misuse(f"{self.name} takes no {name!r:.60}", f"it takes: {', '.join(names) or 'nothing'}")
+                raise Misuse(
+                    f"{self.name} has no parameter {name!r:.60}", f"its parameters: {', '.join(names) or 'none'}"
+                )
         values = {}
         for parameter in self.parameters:
             if (value := given.get(parameter.name)) is not None:
                 values[parameter.name] = parameter.value_of(value)
             elif parameter.is_required:
-                raise Misuse(f"{self.name} needs {parameter.name}: {parameter.about}")
+                raise Misuse(f"{self.name} requires the argument '{parameter.name}' ({parameter.about})")
             elif parameter.default is not None:
                 values[parameter.name] = parameter.default
         return values
 
     def is_for(self, role: str, state: str) -> bool:
-        """Whether it needs only a member, and can be done to one of this role in this state."""
+        """True if the action's only required argument is a member, and it accepts one with this role and state."""
         roles = [parameter.role for parameter in self.parameters if parameter.is_required]
         return roles in ([""], [role]) and (not self.states or state in self.states)
 
@@ -127,13 +139,13 @@ def action(
 
 @cache
 def actions() -> Mapping[str, Action]:
-    """Every action by its name, in the order of the modules."""
+    """Return all actions keyed by name, in the order of `MODULES`."""
     found = (one for module in MODULES for one in vars(import_module(f"{__package__}.{module}")).values())
     return {one.name: one for one in found if isinstance(one, Action)}
 
 
 def action_named(name: str) -> Action:
-    """Raises Misuse."""
+    """Return the named action. Raises Misuse if it does not exist."""
     if name not in actions():
-        raise Misuse(f"unknown action {name!r:.60}", f"there are: {', '.join(actions())}")
+        raise Misuse(f"unknown action {name!r:.60}", f"use one of: {', '.join(actions())}")
     return actions()[name]

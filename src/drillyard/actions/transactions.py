@@ -1,4 +1,4 @@
-"""Actions on applications: their jobs, and the locks of transactions that began long ago."""
+"""Actions that stop application jobs, list transaction locks and roll back old transactions."""
 
 from __future__ import annotations
 
@@ -16,20 +16,22 @@ if TYPE_CHECKING:
 
 LEAST_OLD_S = 5
 MOST_REGIONS = 1024
-READ_S = 2.5  # for the locks of one region
+READ_S = 2.5  # timeout for scanning one region's locks
 
-Age = Annotated[int | float, "how long ago they began, in seconds", Least(0)]
+Age = Annotated[int | float, "minimum transaction age, in seconds", Least(0)]
 
 
 async def _check_size(cluster: ClusterAccess) -> None:
-    """Locks are searched in every region. Raises Misuse."""
+    """Raise Misuse if an attached cluster is too large for a lock scan, which visits every region."""
     if (await cluster.running()).is_attached and (count := await cluster.pd.region_count()) > MOST_REGIONS:
-        raise Misuse(f"locks are not searched in {count} regions of an attached cluster", f"at most in {MOST_REGIONS}")
+        raise Misuse(
+            f"the attached cluster has {count} regions, too many to scan for locks", f"the limit is {MOST_REGIONS}"
+        )
 
 
 @action(changes=False)
 async def locks(cluster: ClusterAccess, older_s: Age = 2) -> list[dict[str, Any]]:
-    """Show the transactions that lock keys, with their age, primary key, and time to live from their start."""
+    """List the transactions that hold locks, with each one's age, primary key and TTL (counted from its start)."""
     from drillyard.clients.old_locks import old_locks
     from drillyard.clients.timestamps import physical_ms
 
@@ -37,7 +39,8 @@ async def locks(cluster: ClusterAccess, older_s: Age = 2) -> list[dict[str, Any]
     async with cluster.transactions(READ_S) as client:
         found = await old_locks(client, older_s)
         now_ms = physical_ms(await client.timestamps.get(client.until()))
-    longest = {lock.lock_version: lock for lock in sorted(found, key=lambda lock: lock.lock_ttl)}  # the primary's
+    # Keep each transaction's lock with the longest TTL, which is its primary lock.
+    longest = {lock.lock_version: lock for lock in sorted(found, key=lambda lock: lock.lock_ttl)}
     return [
         row
         | {
@@ -52,7 +55,9 @@ async def locks(cluster: ClusterAccess, older_s: Age = 2) -> list[dict[str, Any]
 
 async def _cost_of_ending(cluster: ClusterAccess, older_s: float, primary: str | None = None) -> ActionCost:
     if older_s < LEAST_OLD_S and primary is None:
-        raise Misuse(f"clients of transactions under {LEAST_OLD_S} s may be alive")
+        raise Misuse(
+            f"older_s must be at least {LEAST_OLD_S}, because the clients of younger transactions may be alive"
+        )
     return ActionCost(is_final=True)
 
 
@@ -60,9 +65,11 @@ async def _cost_of_ending(cluster: ClusterAccess, older_s: float, primary: str |
 async def end_transactions(
     cluster: ClusterAccess,
     older_s: Age = 10,
-    primary: Annotated[str | None, "only that with this primary key, as `locks` shows it, of any age"] = None,
+    primary: Annotated[
+        str | None, "roll back only the transaction with this primary key (see `locks`), regardless of its age"
+    ] = None,
 ) -> list[dict[str, Any]]:
-    """Roll back the transactions that began long ago and still lock keys: their clients are gone."""
+    """Roll back old transactions that still hold locks. Intended for transactions whose clients are gone."""
     from drillyard.clients import old_locks
 
     await _check_size(cluster)
@@ -74,13 +81,18 @@ async def end_transactions(
 
 
 async def _faults_of(cluster: ClusterAccess, job: str) -> list[int]:
-    """Raises Misuse. Nothing may tell an operator that a job is a fault."""
+    """Return the IDs of the injected faults that run this job. Raises Misuse if there are none.
+
+    The error must not reveal to the operator that jobs are injected as faults.
+    """
     from drillyard.faults import inject
     from drillyard.faults.jobs import JOB
 
     faults = await inject.active(cluster.scope, cluster.name)
     if not (found := [one.id for one in faults if (one.fault.kind, one.fault.target) == (JOB, job)]):
-        raise Misuse(f"no job {job!r:.80} can be stopped from here", "`clients` shows the jobs")
+        raise Misuse(
+            f"there is no job {job!r:.80} that this action can stop", "use the `clients` action to list the jobs"
+        )
     return found
 
 
@@ -90,8 +102,8 @@ async def _cost_of_stopping(cluster: ClusterAccess, job: str) -> ActionCost:
 
 
 @action(cost=_cost_of_stopping)
-async def stop_job(cluster: ClusterAccess, job: Annotated[str, "its name, as `clients` shows it"]) -> str:
-    """Stop a job of an application. Its work is not done then."""
+async def stop_job(cluster: ClusterAccess, job: Annotated[str, "job name, as listed by `clients`"]) -> str:
+    """Stop an application job, leaving its work unfinished."""
     from drillyard.faults import inject
     from drillyard.faults.ledger import UndoneBy
 

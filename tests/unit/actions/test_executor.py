@@ -76,18 +76,18 @@ def test_looking(executor: ActionExecutor) -> None:
         ("locks", {"older_s": "nan"}, "older_s: 'nan' is not a duration"),
         ("end-transactions", {"older_s": 4.5}, "may be alive"),
         ("add-scheduler", {"scheduler": "x" * 1001}, "more than 1000 characters"),
-        ("add-scheduler", {"scheduler": chr(0xD800)}, "scheduler must be a text"),
-        ("transfer-pd-leader", {"member": "tikv0"}, "there are: pd0, pd1, pd2"),
+        ("add-scheduler", {"scheduler": chr(0xD800)}, "scheduler must be a printable string"),
+        ("transfer-pd-leader", {"member": "tikv0"}, "use one of: pd0, pd1, pd2"),
         ("transfer-pd-leader", {"member": "pd2"}, "pd2 is paused"),
-        ("start", {}, "start needs member"),
+        ("start", {}, "start requires the argument 'member'"),
         ("start", {"member": "tikv9"}, "there is no member 'tikv9'"),
         ("start", {"member": "tikv0"}, "tikv0 is running"),
-        ("evict-leaders", {"member": "pd0"}, "there is no member 'pd0'; there are: tikv0"),
-        ("start", {"member": "tikv1", "force": 1}, "start takes no 'force'"),
+        ("evict-leaders", {"member": "pd0"}, "there is no tikv member 'pd0'; use one of: tikv0"),
+        ("start", {"member": "tikv1", "force": 1}, "start has no parameter 'force'"),
         ("regions", {"limit": "many"}, "limit must be a whole number"),
         ("regions", {"limit": float("inf")}, "limit must be a whole number"),
-        ("set", {"setting": "pd-server.x", "value": 1}, "not a setting for operators"),
-        ("undo", {"number": 9}, "no such action of yours"),
+        ("set", {"setting": "pd-server.x", "value": 1}, "not a setting that this action can change"),
+        ("undo", {"number": 9}, "you have no action 9 to undo"),
     ],
 )
 def test_requests_that_cannot_be(
@@ -165,17 +165,17 @@ def test_a_prediction_says_what_it_would_cost_and_does_nothing(cluster: FakeClus
         found = asyncio.run(executor.predict(name, arguments))
         return found.refusal, found.needs_consent, found.request.cost.text
 
-    assert predict("start", member="tikv1") == ("", False, "It takes nothing away from clients.")
-    quorum = "tikv0 will not serve meanwhile. It costs a quorum: clients will lose service."
+    assert predict("start", member="tikv1") == ("", False, "No impact on clients is expected.")
+    quorum = "tikv0 will be unavailable. The cluster will lose quorum, causing an outage for clients."
     assert predict("restart", member="tikv0") == ("", True, quorum)
     assert predict("restart", member="tikv1")[0] == "tikv1 is exited"
-    assert predict("undo", number=1)[0] == "no such action of yours to undo; there are: none"
+    assert predict("undo", number=1)[0] == "you have no action 1 to undo; actions you can undo: none"
     assert cluster.asked == []
     evicted = call(executor, "evict-leaders", member="tikv0")
     assert asyncio.run(executor.predict("undo", {"number": evicted.request.number})).request.name == "remove-scheduler"
     executor.policy = Policy.LOOK
     assert predict("start", member="tikv1")[0] == "the policy allows no changes"
-    assert predict("members") == ("", False, "It takes nothing away from clients.")
+    assert predict("members") == ("", False, "No impact on clients is expected.")
 
 
 def cost_of(cluster: FakeCluster, name: str, **arguments: Any) -> tuple[str, ...]:
@@ -257,7 +257,7 @@ def test_an_undo_removes_only_what_its_action_added(cluster: FakeCluster, execut
 
 def test_an_undo_leaves_a_later_change_alone(cluster: FakeCluster, executor: ActionExecutor) -> None:
     first, second = (call(executor, "set", setting="schedule.leader-schedule-limit", value=value) for value in (8, 16))
-    assert "was changed again since" in call(executor, "undo", number=first.request.number).why
+    assert "has since changed again" in call(executor, "undo", number=first.request.number).why
     for answer in (second, first):
         assert call(executor, "undo", number=answer.request.number).outcome is Outcome.DONE
     assert cluster.settings["schedule"]["leader-schedule-limit"] == 4
@@ -288,7 +288,7 @@ def test_the_released_ways_to_the_cluster_still_work(cluster: FakeCluster, execu
 def test_a_rolling_restart_is_refused_at_once_while_a_member_is_away(executor: ActionExecutor) -> None:
     executor.policy = Policy.ALL
     answer = call(executor, "rolling-restart")
-    assert (answer.outcome, "does not serve" in answer.why) == (Outcome.REFUSED, True)
+    assert (answer.outcome, "is down or paused" in answer.why) == (Outcome.REFUSED, True)
 
 
 @pytest.mark.parametrize(("value", "needs_consent"), [("2h30m", False), ("100000h", True)])

@@ -26,14 +26,14 @@ from tests.support.fake_cluster import FakeCluster
 from mcp import Client
 
 import drillyard
-from drillyard.cli import cli
+from drillyard.cli.main import app
 from drillyard.web import state
-from drillyard.operators import endpoint, mcp
+from drillyard.operators.transports import http_api, mcp
 
 
 async def main():
     session = drillyard.OperatorSession(drillyard.ActionExecutor(FakeCluster()), {})
-    async with endpoint.serving(session) as address, httpx.AsyncClient(trust_env=False) as http:
+    async with http_api.serving(session) as address, httpx.AsyncClient(trust_env=False) as http:
         print("http:", (await http.post(f"{address}act/compact-store", json={"member": "tikv1"})).json()["answer"])
     async with Client(mcp.server_for(session)) as client:
         answer = await client.call_tool("compact_store", {"member": "tikv2", "level": 3})
@@ -41,7 +41,7 @@ async def main():
 
 
 asyncio.run(main())
-cli.app(["act"], standalone_mode=False)
+app(["act"], standalone_mode=False)
 print("method:", inspect.signature(drillyard.SyncCluster.compact_store))
 for role in ("pd", "tikv"):
     print("button:", role, "compact-store" in state._can(SimpleNamespace(role=role, state="running")))
