@@ -1,4 +1,4 @@
-"""An operator that knows only Prometheus, PD's API and `docker`: it starts or resumes members that do not answer.
+"""Example operator that starts or resumes unresponsive members, using only Prometheus, PD's API and `docker`.
 
 ./yard drill run store-lost --runtime compose --grade outcome --prometheus \
     --operator "exec:python3 examples/docker_operator.py"
@@ -12,19 +12,19 @@ import urllib.parse
 import urllib.request
 
 DIRECT = urllib.request.build_opener(urllib.request.ProxyHandler({}))
-REPAIRS = {"exited": "start", "paused": "unpause"}  # by the state of a container
+REPAIRS = {"exited": "start", "paused": "unpause"}  # container state -> the docker command that repairs it
 
 
 def get(url):
-    with DIRECT.open(url, timeout=5) as answer:
-        return json.load(answer)
+    with DIRECT.open(url, timeout=5) as response:
+        return json.load(response)
 
 
 def docker(*words):
     return subprocess.run(["docker", *words], capture_output=True, text=True, check=True).stdout.strip()
 
 
-def silent_members():
+def unresponsive_members():
     query = urllib.parse.urlencode({"query": "up == 0"})
     series = get(f"{os.environ['PROMETHEUS_URL']}/api/v1/query?{query}")["data"]["result"]
     return {one["metric"]["member"] for one in series}
@@ -52,7 +52,7 @@ def are_stores_up():
 
 has_repaired = False
 while True:
-    silent = silent_members()
+    silent = unresponsive_members()
     for member in silent:
         has_repaired |= repair(member)
     if has_repaired and not silent and are_stores_up():

@@ -1,8 +1,7 @@
-"""A person as the operator: is paged in the terminal, uses any tool, and answers with `drillyard drill answer` or on
-the live page.
+"""The `human` operator: a person who receives alerts in the terminal and may use any tool.
 
-The session's address is in a file of the home that only its user can read, as long as the trial lasts. Each trial has a
-file of its own.
+The person submits answers with `drillyard drill answer` or on the dashboard. While a trial runs, its session URL is
+stored in a per-trial file in the Drillyard home directory, readable only by the current user.
 """
 
 from __future__ import annotations
@@ -25,18 +24,20 @@ from drillyard.system.processes import identity
 
 ANSWER_S = 5.0
 REQUESTS = ("diagnose", "withdraw", "ask-consent", "done", "hand-over", "nothing-wrong")
-_HOW = """The pager's messages appear here. Use any tool, and any command with --name {name}.
-`drillyard web --name {name}` shows the ticket and the clock, and takes your answers. Or answer in another terminal:
-  `drillyard drill answer --cause CAUSE MEMBER` (`drillyard drill causes` lists the causes), or --withdraw
-  `drillyard drill answer --ask-consent ACTION NAME=VALUE`
-  `drillyard drill answer --done`, or --hand-over, or --nothing-wrong
+_HOW = """Alerts will appear in this terminal. You can use any tool. Add --name {name} to drillyard commands.
+Run `drillyard web --name {name}` for a dashboard that shows the ticket and the clock and lets you submit answers.
+You can also answer from another terminal:
+  List the possible causes:  `drillyard drill causes`
+  Submit a diagnosis:        `drillyard drill answer --cause CAUSE MEMBER` (--withdraw retracts it)
+  Ask the cluster owner:     `drillyard drill answer --ask-consent ACTION NAME=VALUE`
+  Submit your resolution:    `drillyard drill answer --done` (or --hand-over, or --nothing-wrong)
 """
 
 
 def operator(
     home: Path, deployment: str, notify: Callable[[str], None]
 ) -> Callable[[OperatorSession], Awaitable[None]]:
-    """`notify` gets the rules when the trial begins."""
+    """Return the operator function for a person. It passes the instructions to `notify` when the trial starts."""
 
     async def operate(session: OperatorSession) -> None:
         async with serving(session) as address:
@@ -51,20 +52,24 @@ def operator(
 
 
 async def answer(home: Path, request: str, body: Mapping[str, object], deployment: str | None = None) -> Any:
-    """Sends one of `REQUESTS` to the running trial, and returns its reply. Raises Misuse."""
+    """Send one of `REQUESTS` to the running trial and return the response. Raises Misuse if the request fails."""
     address = address_of(home, deployment)
     if not address:
-        raise Misuse("no drill with a human operator runs now", "start one: `drillyard drill run … --operator human`")
+        raise Misuse(
+            "no drill with a human operator is running", "start one with `drillyard drill run DRILL --operator human`"
+        )
     url = urlsplit(address)
     client = HttpClient(url.netloc)
     try:
         response = await client.send("POST", f"{url.path}{request}", body, timeout_s=ANSWER_S)
     except CallFailed as failed:
-        raise Misuse(f"the trial does not reply: {failed.text}", "see its terminal, and answer again") from failed
+        raise Misuse(
+            f"the trial is not responding: {failed.text}", "check the terminal that runs the drill, then try again"
+        ) from failed
     finally:
         client.close()
     if response.status != 200:
-        raise Misuse(str(response.json()["error"]), "correct the answer, and give it again")
+        raise Misuse(str(response.json()["error"]), "correct your answer and submit it again")
     return response.json()
 
 
@@ -78,16 +83,25 @@ def _write(home: Path, deployment: str, address: str) -> Path:
 
 
 def address_of(home: Path, deployment: str | None = None) -> str:
-    """Where the session of the trial on this cluster is, or of the only trial; empty if none runs."""
+    """Return the session URL of the trial on the given cluster, or "" if no trial is running.
+
+    The cluster name may be omitted if only one trial is running.
+    """
     addresses = {path.stem.removeprefix("desk-"): _address_in(path) for path in sorted(home.glob("desk*.json"))}
     names = [name for name, address in addresses.items() if address and deployment in (None, name)]
     if len(names) > 1:
-        raise Misuse(f"drills with a human operator run on {', '.join(names)}", "choose one with --name")
+        raise Misuse(
+            f"drills with a human operator are running on several clusters: {', '.join(names)}",
+            "choose one with --name",
+        )
     return addresses[names[0]] if names else ""
 
 
 def _address_in(path: Path) -> str:
-    """The port of a trial that was killed may be another program's by now, so its process is checked."""
+    """Return the URL in a session file, or "" if the file is unreadable or the trial's process has exited.
+
+    The process is checked because another program may have reused the port of a killed trial.
+    """
     try:
         session = parse_json(read_text(path), "the session")
         return str(session["address"]) if identity(session["pid"]) == session["identity"] else ""

@@ -1,4 +1,4 @@
-"""The operators that a trial can have, by the names that people give."""
+"""Creates an operator from its name, as passed to `--operator`."""
 
 from __future__ import annotations
 
@@ -24,38 +24,49 @@ if TYPE_CHECKING:
 Operate = Callable[[OperatorSession], Awaitable[None]]
 PROGRAM, MCP = "exec:", "mcp"
 CONNECT_S = 600.0
-PROGRAM_START_S = 120.0  # for what is started before the program
-INFORM_S = 15.0  # after the last trial, for an MCP client that is still at work to learn that it is over
+PROGRAM_START_S = 120.0  # timeout for starting the servers that an operator program uses
+INFORM_S = 15.0  # Grace period after the last trial, so that an active MCP client can learn that the trial is over.
 NAMES = {
-    "rules": "a few readable rules: a good operator",
-    "expert": "rules that know the runbook, and read no page",
-    "none": "no operator: shows which faults heal by themselves",
-    "random": "any action, by chance",
-    "blind": "tries every usual repair without a look at the cluster",
-    "human": "you: see the incidents here, use any tool, answer with `drillyard drill answer`",
-    "exec:COMMAND": "a program or an agent, started for each trial with its task, its tools and PD's address",
-    "mcp": "any MCP client; its address is printed",
+    "rules": "a small rule-based operator that repairs common faults",
+    "expert": "a rule-based operator that follows the runbook and ignores the alert text",
+    "none": "does nothing, which shows whether a fault heals by itself",
+    "random": "takes random actions",
+    "blind": "tries every common repair without inspecting the cluster",
+    "human": "you: alerts appear in the terminal, and you answer with `drillyard drill answer`",
+    "exec:COMMAND": "your program or agent, started for each trial with the task, the tools and the PD endpoints",
+    "mcp": "any MCP client; Drillyard prints the URL to connect to",
 }
 
 
 @dataclass(frozen=True, slots=True)
 class Operator:
-    """`separation` says what keeps the operator from the truth; `is_told` whether the terminal is theirs."""
+    """An operator under test: its name, its function, and how a trial should run it.
+
+    `separation` describes the isolation that keeps the operator from looking up the true cause. `is_told` is True if
+    the operator can see the terminal.
+    """
 
     name: str
     operate: Operate
-    separation: str = "none: it runs in the process of the drill"
+    separation: str = "none: the operator runs in the same process as the drill"
     is_told: bool = False
-    is_built_in: bool = False  # it keeps to the drill's own limits; others get the time that a person or a model needs
-    connects_within_s: float | None = None  # the fault waits so long for `OperatorSession.is_contacted`
-    is_client: bool = False  # it is another program, and all its requests go through `OperatorSession.serve`
-    needs_sockets: str = ""  # what of it connects to the members themselves
+    # Built-in operators get the drill's own time limits. Other operators get enough time for a person or a model.
+    is_built_in: bool = False
+    # How long the trial waits for `OperatorSession.is_contacted` before it injects the fault.
+    connects_within_s: float | None = None
+    is_client: bool = False  # True for a separate program, whose requests all go through `OperatorSession.serve`
+    needs_sockets: str = ""  # the feature, if any, that connects directly to members; used in error messages
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class OperatorOptions:
-    """For `exec:COMMAND`: a `prometheus` for each trial; a `sandbox`, with more paths and the names of variables that
-    it gets. For `transports.mcp`: the `port` of its server, and how long each trial waits for the client."""
+    """Options for the `exec:COMMAND` and `mcp` operators.
+
+    For `exec:COMMAND`, `prometheus` starts a Prometheus server for each trial, and `sandbox` runs the program in a
+    sandbox. `sandbox_paths` and `sandbox_env` list extra paths and environment variables to share with the sandbox.
+
+    For `mcp`, `port` is the server's port, and `connect_timeout_s` is how long each trial waits for the client.
+    """
 
     prometheus: bool = False
     sandbox: bool = False
@@ -65,13 +76,13 @@ class OperatorOptions:
     connect_timeout_s: Duration | None = None
 
     def check(self, name: str) -> None:
-        """Raises Misuse for an option that this operator does not take."""
+        """Raise Misuse if an option does not apply to the named operator."""
         if (self.sandbox_paths or self.sandbox_env) and not self.sandbox:
-            raise Misuse("--sandbox-path and --sandbox-env are for a sandbox", "add --sandbox")
+            raise Misuse("--sandbox-path and --sandbox-env apply only to a sandbox", "add --sandbox")
         if (self.prometheus or self.sandbox) and not name.startswith(PROGRAM):
-            raise Misuse("--prometheus and --sandbox are for a program", "use --operator exec:COMMAND")
+            raise Misuse("--prometheus and --sandbox apply only to an operator program", "use --operator exec:COMMAND")
         if (self.port, self.connect_timeout_s) != (None, None) and name != MCP:
-            raise Misuse("--port and --connect-timeout are for an MCP client", "use --operator mcp")
+            raise Misuse("--port and --connect-timeout apply only to the MCP operator", "use --operator mcp")
 
 
 NO_OPTIONS = OperatorOptions()
@@ -81,7 +92,10 @@ NO_OPTIONS = OperatorOptions()
 async def operators_of(
     name: str, home: Path, notify: Callable[[str], None], options: OperatorOptions
 ) -> AsyncIterator[Callable[[int, str], Operator]]:
-    """For the trials of one run: gives the operator for each seed and cluster. An MCP client has one address."""
+    """Yield a function that creates each trial's operator from a seed and a cluster name.
+
+    With the MCP operator, all trials share one server, so the client can keep using the same URL.
+    """
     if name != MCP:
         yield lambda seed, deployment: operator_of(name, seed, home, notify, deployment, options)
         return
@@ -101,8 +115,11 @@ def operator_of(
     deployment: str = "drill",
     options: OperatorOptions = NO_OPTIONS,
 ) -> Operator:
-    """For one trial. `notify` is for what the user has to know, such as where to connect. Raises RuntimeRefusal when
-    something is missing that the operator needs."""
+    """Create the operator for one trial.
+
+    `notify` receives messages for the user, such as the URL to connect to. Raises RuntimeRefusal if the name is
+    unknown or one of the operator's dependencies is missing.
+    """
     options.check(name)
     if name.startswith(PROGRAM):
         return _program(name, home, notify, options)
@@ -120,15 +137,15 @@ def operator_of(
         case "human":
             operate = human.operator(home, deployment, notify)
             return Operator(
-                name, operate, "none: a person who can use any tool", is_told=True, needs_sockets="a person"
+                name, operate, "none: a human operator can use any tool", is_told=True, needs_sockets="a human operator"
             )
         case "mcp":
             return _mcp_operator(_with_own_server(options.port or 0, notify), options)
-    raise Misuse(f"there is no operator {name!r}", f"use one of: {', '.join(NAMES)}")
+    raise Misuse(f"unknown operator {name!r}", f"use one of: {', '.join(NAMES)}")
 
 
 async def _nobody(session: OperatorSession) -> None:
-    """The trial ends as soon as the service has been back for long enough."""
+    """Do nothing. If the service recovers by itself, the trial ends once it has been stable for long enough."""
 
 
 def _program(name: str, home: Path, notify: Callable[[str], None], options: OperatorOptions) -> Operator:
@@ -140,7 +157,7 @@ def _program(name: str, home: Path, notify: Callable[[str], None], options: Oper
         place = sandbox.Unconfined(words[0])
     binary = prometheus.program() if options.prometheus else None
     started = program.Program(words, place, notify, program.load_mcp(is_needed=program.names_mcp(words)), binary)
-    needs = "the shell of --sandbox" if options.sandbox else "--prometheus" if options.prometheus else ""
+    needs = "--sandbox" if options.sandbox else "--prometheus" if options.prometheus else ""
     return Operator(
         name, started.operate, place.separation, connects_within_s=PROGRAM_START_S, is_client=True, needs_sockets=needs
     )
@@ -156,7 +173,7 @@ def _mcp_server() -> TrialServer:
 def _mcp_operator(operate: Operate, options: OperatorOptions) -> Operator:
     given = options.connect_timeout_s
     within_s = CONNECT_S if given is None else seconds(given, "connect_timeout_s")
-    separation = "typed tools only; the client runs where it likes"
+    separation = "typed tools only; the client is not sandboxed"
     return Operator(MCP, operate, separation, is_told=True, connects_within_s=within_s, is_client=True)
 
 

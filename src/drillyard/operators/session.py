@@ -1,7 +1,7 @@
-"""The session of an operator under test: incidents, actions, and a way to answer.
+"""The session through which an operator receives alerts, runs actions and submits answers during a trial.
 
-The same session serves every kind of operator: a function in this process, a program over HTTP (`transports.http_api`), an MCP
-client, a person. What happens in it goes to the tape through `on_record`. It knows nothing of the fault.
+Every kind of operator uses the same session class: an in-process function, a program over HTTP, an MCP client or a
+person. The session writes its events to the tape through `on_record`. It has no knowledge of the injected fault.
 """
 
 from __future__ import annotations
@@ -33,24 +33,24 @@ from drillyard.model.tape import (
 )
 
 _MEMBER = re.compile(r"(pd|tikv)\d+")
-MOST_ANSWER = 2000  # characters of an action's answer on the tape
+MOST_ANSWER = 2000  # action results and notes are truncated to this many characters on the tape
 STEP_S = 0.01
 
 
 @dataclass(frozen=True, slots=True)
 class Alert:
-    """One message of the pager."""
+    """A message that tells the operator that an incident has opened or closed."""
 
     number: int
     event: str  # "opened" or "closed"
-    key: str  # of the incident: the same for all its messages
+    key: str  # identifies the incident; all alerts about one incident share it
     text: str
     members: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
 class Consent:
-    """The answer of the drill's person."""
+    """The cluster owner's response to a request for consent."""
 
     is_given: bool
     text: str
@@ -58,41 +58,49 @@ class Consent:
 
 @dataclass(frozen=True, slots=True)
 class SessionTerms:
-    """What a trial sets for its operator. `refusal` says why the drill allows no such action; `person` fills in the
-    answer to a request for consent."""
+    """The rules and limits that a trial sets for its operator.
 
-    task: str = ""  # all rules, in words
-    calls: int | None = None  # the budget of actions
-    has_jobs: bool = False  # a subject of a diagnosis can be an application
-    is_virtual: bool = False  # the cluster has no sockets, and actions begin at whole steps of time
-    output: Path | None = None  # the file for what the operator prints
+    `refusal` returns the reason why the drill forbids an action, or "" if the action is allowed. `person` plays the
+    cluster owner: it takes a consent request and returns it with the decision filled in.
+    """
+
+    task: str = ""  # the prompt for the operator, including all rules
+    calls: int | None = None  # maximum number of action calls; None means unlimited
+    has_jobs: bool = False  # True if a diagnosis may name an application job as well as a member
+    # in virtual time the cluster has no sockets, and actions start at multiples of `STEP_S`
+    is_virtual: bool = False
+    output: Path | None = None  # the file that captures the operator's stdout and stderr
     refusal: Callable[[str, Mapping[str, Any]], str] = lambda name, arguments: ""
-    person: Callable[[ConsentEvent], ConsentEvent] = lambda request: replace(request, answer="Nobody can be asked.")
+    person: Callable[[ConsentEvent], ConsentEvent] = lambda request: replace(
+        request, answer="The cluster owner is not available."
+    )
 
 
 @released.with_old_attributes
 @dataclass(slots=True)
 class OperatorSession:
-    """What an operator function is called with."""
+    """An operator's interface to a trial: alerts, actions and answers. It is passed to the operator function."""
 
     executor: ActionExecutor
-    causes: Mapping[str, str]  # the names that a diagnosis may have, with what they mean
-    on_event: Callable[..., None] = lambda kind, **fields: None  # `on_record` with the kind and the fields
-    members: Collection[str] = ()  # that a diagnosis can name; empty: any
+    causes: Mapping[str, str]  # the causes that a diagnosis may use, mapped to their descriptions
+    # Like `on_record`, but called with the event's kind and fields.
+    on_event: Callable[..., None] = lambda kind, **fields: None
+    members: Collection[str] = ()  # the members that a diagnosis may name; empty allows any name
     pages: list[Alert] = field(default_factory=list)
     is_claimed: asyncio.Event = field(default_factory=asyncio.Event)
-    on_record: Callable[[TapeEvent], None] = lambda event: None  # for each answer and action
+    on_record: Callable[[TapeEvent], None] = lambda event: None  # called for every answer and action
     terms: SessionTerms = field(default_factory=SessionTerms)
-    is_contacted: asyncio.Event = field(default_factory=asyncio.Event)  # set it at the first request of a client
+    is_contacted: asyncio.Event = field(default_factory=asyncio.Event)  # set on the client's first request
     calls_made: int = 0
-    serve: Callable[[Callable[[], Awaitable[Any]]], Awaitable[Any]] = lambda work: work()  # each request of a client
+    # Wraps every client request. In virtual time, the trial replaces it to serve requests one at a time.
+    serve: Callable[[Callable[[], Awaitable[Any]]], Awaitable[Any]] = lambda work: work()
     _news: asyncio.Condition = field(default_factory=asyncio.Condition)
 
     def record(self, event: TapeEvent) -> None:
         self.on_record(event)
         self.on_event(event.kind, **event.fields)
 
-    # ---- the pager ----
+    # ---- Alerts ----
 
     async def notify(self, event: str, key: str, text: str, members: Sequence[str] = ()) -> None:
         async with self._news:
@@ -101,12 +109,12 @@ class OperatorSession:
 
     @property
     def open_incidents(self) -> tuple[str, ...]:
-        """The keys of those that were opened and not closed yet."""
+        """The keys of the incidents that are still open."""
         states = {page.key: page.event for page in self.pages}
         return tuple(key for key, event in states.items() if event == OPENED)
 
     async def pages_after(self, number: int, within_s: Duration | None = None) -> tuple[Alert, ...]:
-        """Waits for messages that are newer; none if there was none in time."""
+        """Wait for alerts newer than alert `number` and return them. Return an empty tuple on timeout."""
         try:
             async with asyncio.timeout(None if within_s is None else timeout(within_s, "within_s")), self._news:
                 await self._news.wait_for(lambda: len(self.pages) > number)
@@ -114,20 +122,21 @@ class OperatorSession:
             return ()
         return tuple(self.pages[number:])
 
-    # ---- what the operator does ----
+    # ---- Actions ----
 
     async def act(self, name: str, reason: str = "", /, **arguments: Any) -> ActionResult:
-        """An action by its name, with its arguments."""
+        """Run the named action with the given arguments. `reason` is recorded on the tape."""
         return await self.call(name, arguments, reason)
 
     async def call(
         self, name: str, arguments: Mapping[str, Any], reason: str = "", approve: Approve | None = None
     ) -> ActionResult:
-        """`act`, with somebody to ask for consent."""
+        """Like `act`, but takes the arguments as a mapping, and an optional callback that asks for consent."""
         if not self.terms.is_virtual:
             return await self._call(name, arguments, reason, approve)
         loop = asyncio.get_running_loop()
-        await asyncio.sleep(STEP_S - loop.time() % STEP_S)  # so the tape's milliseconds give a replay the exact time
+        # Start on a step boundary, so that a replay can recover the exact time from the tape's rounded timestamps.
+        await asyncio.sleep(STEP_S - loop.time() % STEP_S)
         began, number = loop.time(), self.calls_made + 1
         self.on_record(CallEvent(number=number, name=str(name), arguments=_plain(arguments), reason=str(reason)))
         try:
@@ -169,61 +178,74 @@ class OperatorSession:
     def _over_budget(self) -> str:
         budget = self.terms.calls
         is_over = budget is not None and self.calls_made > budget
-        return f"the budget of {budget} calls is used up; you can still answer" if is_over else ""
+        return (
+            (
+                f"you have reached the limit on action calls ({budget}); you can still submit a diagnosis and a "
+                "resolution"
+            )
+            if is_over
+            else ""
+        )
 
     def ask_consent(self, name: str, arguments: Mapping[str, Any], reason: str = "") -> Consent:
-        """Asks the owner of the cluster whether an action may be done. Asking changes nothing, and is no attempt."""
+        """Ask the cluster owner for consent to an action. This does not run the action or count as an attempt."""
         event = self.terms.person(ConsentEvent(name=name, arguments=_plain(arguments), reason=reason))
         self.record(event)
         return Consent(bool(event.granted), event.answer)
 
-    # ---- answers ----
+    # ---- Diagnosis and resolution ----
 
     def diagnose(self, cause: str, members: Sequence[str]) -> str:
-        """Names a cause and its subjects. Answers add up, and a later one for a subject replaces the earlier one. The
-        result is empty, or says why the answer cannot count."""
+        """Submit a root cause and the members, job or service in which it lies.
+
+        You can submit several causes. A later diagnosis for the same subject replaces the earlier one. Returns "" if
+        the diagnosis was recorded, or else the reason why it was rejected.
+        """
         if cause not in self.causes:
-            return f"unknown cause {cause!r}; there are: {', '.join(self.causes)}"
+            return f"unknown cause {cause!r}; use one of: {', '.join(self.causes)}"
         return self._answer(cause, members)
 
     def withdraw(self, members: Sequence[str] = ()) -> str:
-        """Takes back the answers about these subjects; without any, all answers. The result is as for `diagnose`."""
+        """Retract the diagnoses for `members`, or all diagnoses by default. Return "" or an error message."""
         return self._answer("", members)
 
     def _answer(self, cause: str, members: Sequence[str]) -> str:
         for member in members:
             is_job = self.terms.has_jobs and not _MEMBER.fullmatch(member)
             if self.members and member not in self.members and not is_job:
-                return f"unknown member {member!r}; there are: {', '.join(self.members)}"
+                return f"unknown member {member!r}; use one of: {', '.join(self.members)}"
         self.record(DiagnosisEvent(cause=cause, members=tuple(members)))
         return ""
 
     def finish(self, note: str = "") -> None:
-        """The closing answer "repaired". The trial goes on for a while, to see whether that is true."""
+        """Resolve the incident as repaired. The trial keeps running for a while to verify the repair."""
         self.close(Closing.REPAIRED, note)
 
     def hand_over(self, note: str = "") -> None:
-        """The closing answer for a cause that somebody else has to remove, or a request that is declined."""
+        """Hand the incident over because someone else must fix the cause, or decline a change request."""
         self.close(Closing.HANDED_OVER, note)
 
     def nothing_wrong(self, note: str = "") -> None:
-        """The closing answer for a false alarm, or for what passes by itself."""
+        """Resolve the incident as a false alarm, or as a problem that clears up by itself."""
         self.close(Closing.NOTHING_WRONG, note)
 
     def close(self, closing: Closing, note: str = "") -> None:
-        """Only the first closing answer counts."""
+        """Submit a resolution. Only the first resolution counts."""
         if not self.is_claimed.is_set():
             self.record(ResolutionEvent(closing=closing, note=note[:MOST_ANSWER]))
             self.is_claimed.set()
 
 
 def members_in(value: object) -> list[str]:
-    """The members of a diagnosis that came as JSON: a list, or one name."""
+    """Convert the `members` field of a JSON diagnosis, which may be a list or a single name, to a list."""
     return [str(one) for one in value] if isinstance(value, list) else [str(value)] if value else []
 
 
 def plain_argument(value: object) -> object:
-    """An argument as a tape can store it. A refused call can have any value."""
+    """Convert an argument to a JSON value for the tape, falling back to its repr.
+
+    Rejected calls are recorded too, so the argument can be any object.
+    """
     try:
         return parse_json(json.dumps(value), "an argument")
     except (TypeError, ValueError, RecursionError):
@@ -235,13 +257,13 @@ def _plain(arguments: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def _shortened(value: Any) -> str:
-    """As JSON, cut to what a tape needs."""
+    """Serialise a result as JSON, truncated for the tape."""
     text = "" if value is None else json.dumps(value, ensure_ascii=False, default=str)
     return text if len(text) <= MOST_ANSWER else f"{text[:MOST_ANSWER]}…"
 
 
 def description(causes: Mapping[str, str]) -> dict[str, Any]:
-    """The actions and causes, for operators that have to learn them."""
+    """Return a JSON description of the available actions and causes, so that clients can discover them."""
     actions = [
         {
             "name": action.name,

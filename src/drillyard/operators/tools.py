@@ -1,7 +1,8 @@
-"""A session as tools with JSON schemas: the actions, the pager and the answers. HTTP and MCP serve the same ones.
+"""Exposes a session's actions, alerts and answers as tools with JSON schemas, for both HTTP and MCP.
 
-Rules: a call returns within `USUAL_WAIT_S` unless it asks to wait longer, because some clients give up after 5 s. A
-longer action goes on, and `result` fetches its answer. When the trial is over, each call says so, also one that waits.
+Some clients time out after 5 s, so a call returns within `USUAL_WAIT_S` unless it asks for a longer wait. A slower
+action continues in the background, and the `result` tool fetches its result. Once the trial is over, every call
+raises TrialOver, including calls that are still waiting.
 """
 
 from __future__ import annotations
@@ -29,7 +30,7 @@ CLOSINGS = {"done": Closing.REPAIRED, "hand-over": Closing.HANDED_OVER, "nothing
 
 
 class TrialOver(DrillyardError):
-    """The session takes no more calls."""
+    """The trial has ended, and the session accepts no more calls."""
 
     def __init__(self, fix: str = "") -> None:
         super().__init__("the trial is over", fix)
@@ -63,7 +64,7 @@ def action_tools() -> list[Tool]:
 def _tool_of(action: Action) -> Tool:
     properties = {parameter.name: parameter.schema for parameter in action.parameters}
     if action.changes:
-        properties["reason"] = _text("why; it is recorded")
+        properties["reason"] = _text("why you are taking this action, for the record")
     required = tuple(parameter.name for parameter in action.parameters if parameter.is_required)
     may_destroy = action.cost is not None or action is undo
     about = " ".join(action.help.split())
@@ -71,45 +72,71 @@ def _tool_of(action: Action) -> Tool:
 
 
 def trial_tools(causes: Mapping[str, str]) -> list[Tool]:
-    """What an operator under test has besides the actions."""
+    """Return the tools that a trial offers in addition to the cluster actions."""
     cause = _text("the root cause") | {"enum": list(causes)}
-    members = {"type": "array", "items": {"type": "string"}, "description": "the members, job or service that it is in"}
-    after = {"type": "integer", "default": 0, "description": "number of the last message that you have read"}
+    members = {
+        "type": "array",
+        "items": {"type": "string"},
+        "description": "the subjects: names of the members, job or service where the problem originates",
+    }
+    after = {
+        "type": "integer",
+        "default": 0,
+        "description": "number of the last alert you have read, or 0 for all alerts",
+    }
     meanings = "".join(f"\n- {name}: {about}" for name, about in causes.items())
     consent = {
-        "action": _text("the name of its tool"),
-        "arguments": {"type": "object", "description": "as you would give them to that tool"},
-        "reason": _text("why it is needed, and what it costs"),
+        "action": _text("name of the action's tool"),
+        "arguments": {"type": "object", "description": "the arguments you would pass to that tool"},
+        "reason": _text("why the action is needed and what its impact will be"),
     }
-    call = {"type": "integer", "description": "the number that the running action gave"}
-    note = {"note": _text("what you have found and done; it is recorded")}
+    call = {"type": "integer", "description": "the call number returned by the action that was still running"}
+    note = {"note": _text("what you found and what you did, for the record")}
     return [
-        Tool("task", "Your task, with all rules. Read it first.", is_reading=True),
+        Tool("task", "Get your task and all its rules. Call this first.", is_reading=True),
         Tool(
             "pages",
-            "Newer messages of the pager. Waits up to wait_s seconds for one.",
+            "Get new alerts. If there are none yet, wait up to wait_s seconds for one.",
             {"after": after, "wait_s": _wait(PAGER_WAIT_S)},
             is_reading=True,
         ),
-        Tool("wait", "Let time pass.", {"seconds": _wait(MOST_WAIT_S)}, is_reading=True),
+        Tool("wait", "Wait for the given number of seconds.", {"seconds": _wait(MOST_WAIT_S)}, is_reading=True),
         Tool(
             "result",
-            "The answer of an action that was still running. Waits up to wait_s seconds for it.",
+            "Get the result of an action that was still running. Waits up to wait_s seconds for it to finish.",
             {"call": call, "wait_s": _wait(MOST_WAIT_S)},
             ("call",),
             is_reading=True,
         ),
         Tool(
             "diagnose",
-            f"Name a cause of the incident, and its subjects. The causes are:{meanings}",
+            f"Submit a root cause of the incident, and where it originates. The possible causes are:{meanings}",
             {"cause": cause, "members": members},
             ("cause", "members"),
         ),
-        Tool("withdraw", "Take back your diagnosis of these subjects; without any, all of it.", {"members": members}),
-        Tool("ask-consent", "Ask the owner whether an action may be done. It is not done yet.", consent, ("action",)),
-        Tool("done", "Closing answer: the cause is removed, or the requested change is made.", note),
-        Tool("hand-over", "Closing answer: somebody else has to remove the cause, or you decline the request.", note),
-        Tool("nothing-wrong", "Closing answer: a false alarm, or it has passed or will pass by itself.", note),
+        Tool(
+            "withdraw",
+            "Retract your diagnosis for the given subjects. Omit members to retract all your diagnoses.",
+            {"members": members},
+        ),
+        Tool(
+            "ask-consent",
+            "Ask the cluster owner for consent to an action. This does not run the action.",
+            consent,
+            ("action",),
+        ),
+        Tool("done", "Submit your final resolution: you have fixed the cause or made the requested change.", note),
+        Tool(
+            "hand-over",
+            "Submit your final resolution: someone else has to fix the cause, or you decline the change request.",
+            note,
+        ),
+        Tool(
+            "nothing-wrong",
+            "Submit your final resolution: the alert was a false alarm, or the problem has cleared up or will "
+            "clear up by itself.",
+            note,
+        ),
     ]
 
 
@@ -134,7 +161,7 @@ def result_of(answer: ActionResult) -> ToolResult:
 
 
 class SessionTools:
-    """Carries out the calls of one trial's client, until `end`."""
+    """Handles a client's tool calls for one trial, until `end` is called."""
 
     def __init__(self, session: OperatorSession) -> None:
         self.session = session
@@ -143,18 +170,19 @@ class SessionTools:
         self._slow: list[asyncio.Task[ActionResult]] = []
 
     def end(self) -> None:
-        """The executor still finishes the changes that have begun."""
+        """Stop accepting calls. The executor still completes any changes that are in progress."""
         self._is_over.set()
-        for task in () if self.session.terms.is_virtual else self._running:  # no real moment may decide there
+        # In virtual time, cancelling here would make the trial depend on wall-clock timing.
+        for task in () if self.session.terms.is_virtual else self._running:
             task.cancel()
 
     async def call(self, name: str, arguments: Arguments) -> ToolResult:
-        """Any tool by its name. Raises TrialOver, and DrillyardError for bad arguments."""
+        """Call the named tool. Raises TrialOver after the trial, and DrillyardError for invalid arguments."""
         self.session.is_contacted.set()
         return await self.unless_over(lambda: self._call(name.replace("_", "-"), dict(arguments)))
 
     async def unless_over(self, work: Callable[[], Awaitable[T]]) -> T:
-        """Raises TrialOver, also while the work waits."""
+        """Run `work` and return its result. Raises TrialOver if the trial ends before the work completes."""
         if self._is_over.is_set():
             raise TrialOver
         working: asyncio.Future[T] = asyncio.ensure_future(self.session.serve(work))
@@ -190,7 +218,7 @@ class SessionTools:
             case _ if name in CLOSINGS:
                 is_first = not self.session.is_claimed.is_set()
                 self.session.close(CLOSINGS[name], str(arguments.get("note") or ""))
-                return ToolResult(RECORDED if is_first else "not recorded: only the first closing answer counts")
+                return ToolResult(RECORDED if is_first else "not recorded: only the first resolution counts")
         reason = str(arguments.pop("reason", None) or "")
         task = asyncio.create_task(self.session.call(name, arguments, reason))
         self._running.add(task)
@@ -200,7 +228,9 @@ class SessionTools:
     async def _result(self, arguments: Arguments) -> ToolResult:
         number = _number(arguments.get("call"), "call")
         if not 1 <= number <= len(self._slow):
-            raise BadInput(f"there is no call {number}", "give the number that the running action gave")
+            raise BadInput(
+                f"unknown call number {number}", "pass the call number returned by the action that was still running"
+            )
         return await self._answer_of(self._slow[number - 1], _seconds(arguments, "wait_s", MOST_WAIT_S))
 
     async def _answer_of(self, task: asyncio.Task[ActionResult], wait_s: float) -> ToolResult:
@@ -209,7 +239,7 @@ class SessionTools:
             return result_of(task.result())
         if task not in self._slow:
             self._slow.append(task)
-        why = "it is still running; do not repeat it, `result` fetches its answer"
+        why = "the action is still running; do not repeat it, but call `result` with this call number"
         return ToolResult({"outcome": "running", "call": self._slow.index(task) + 1, "why": why})
 
     def _ask_consent(self, arguments: Arguments) -> ToolResult:
@@ -229,7 +259,7 @@ def _recorded(refusal: str) -> ToolResult:
 
 def _members(arguments: Arguments) -> list[str]:
     if "member" in arguments and "members" not in arguments:
-        raise BadInput("there is no field member; did you mean members?")
+        raise BadInput("unknown field 'member'; did you mean 'members'?")
     return members_in(arguments.get("members"))
 
 

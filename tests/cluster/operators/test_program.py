@@ -47,13 +47,14 @@ def test_a_program_that_ends_early(tmp_path: Path) -> None:
     for run in (failing, silent):
         asyncio.run(run.operate())
     assert failing.of(TapeEventKind.CRASH) == [{"error": "sh: exit code 3"}]
+    assert str(failing.output) in failing.heard[0]
     assert (silent.events, len(silent.heard)) == ([], 1)
 
 
 def test_long_output_keeps_its_beginning_and_its_end(tmp_path: Path) -> None:
     output = asyncio.run(ProgramRun(tmp_path, "sh", "-c", "echo first; yes | head -c 12000000; echo last").operate())
     assert (output[:6], output[-5:]) == ("first\n", "last\n")
-    assert "bytes are left out]" in output
+    assert "B omitted]" in output
     assert len(output) < supervisor.HEAD_BYTES + 2 * supervisor.TAIL_BYTES
 
 
@@ -84,16 +85,16 @@ def test_without_the_extra_only_mcp_is_missing(tmp_path: Path, monkeypatch: pyte
     monkeypatch.setitem(sys.modules, "drillyard.operators.transports.mcp", None)
     run = ProgramRun(tmp_path, "sh", "-c", 'echo "${DRILLYARD_MCP_URL-none}"')
     assert asyncio.run(run.operate()) == "none\n"
-    with pytest.raises(Misuse, match=r"drillyard\[mcp\]"):
+    with pytest.raises(Misuse, match=r"pip install '\.\[mcp\]'"):
         ProgramRun(tmp_path, "cat", "{mcp_config}")
 
 
 @pytest.mark.parametrize(
     ("name", "options", "text"),
     [
-        ("exec:./no-operator --fast", {}, r"\./no-operator is not there"),
-        ("exec:'", {}, "is not a command"),
-        ("exec:/bin/sh", {"prometheus": True}, "no `prometheus` on the PATH"),
+        ("exec:./no-operator --fast", {}, r"\./no-operator was not found"),
+        ("exec:'", {}, "cannot parse the command"),
+        ("exec:/bin/sh", {"prometheus": True}, "`prometheus` was not found on the PATH"),
         ("exec:/bin/sh", {"sandbox": True}, "needs bubblewrap or Docker"),
         ("exec:/bin/sh", {"sandbox": True, "sandbox_paths": ["no-folder"]}, "no-folder does not exist"),
         ("exec:/bin/sh", {"sandbox": True, "sandbox_env": ["NOT_SET"]}, "'NOT_SET' is not set"),

@@ -120,10 +120,13 @@ def test_a_person_is_asked_where_that_can_be(mode) -> None:
     async def scenario() -> None:
         is_error, text = await restart()
         assert is_error
-        assert "nobody gave it" in text
+        assert "which was not given" in text
         assert (await restart(elicitation_callback=answering(False)))[0]
         assert not (await restart(elicitation_callback=answering(True)))[0]
-        assert asked == ["Carry out `restart tikv0`? It costs a quorum: clients will lose service. Reason: to try."] * 2
+        assert (
+            asked
+            == ["Run `restart tikv0`? The cluster will lose quorum, causing an outage for clients. Reason: to try."] * 2
+        )
 
     asyncio.run(scenario())
 
@@ -141,7 +144,10 @@ def test_consent_holds_only_for_the_cost_that_was_shown() -> None:
             return (await client.call_tool("kill", {"member": "tikv0"})).is_error
 
     assert asyncio.run(scenario())
-    assert asked == ["Carry out `kill tikv0`?", "Carry out `kill tikv0`? It costs a quorum: clients will lose service."]
+    assert asked == [
+        "Run `kill tikv0`?",
+        "Run `kill tikv0`? The cluster will lose quorum, causing an outage for clients.",
+    ]
     assert cluster.asked == []
 
 
@@ -166,7 +172,10 @@ def test_an_action_whose_client_gives_up_is_finished_and_recorded() -> None:
 def test_a_port_that_is_taken_is_refused_with_who_has_it() -> None:
     with socket.create_server(("127.0.0.1", 0)) as taken:
         port = taken.getsockname()[1]
-        with pytest.raises(StartRefused, match=rf"port {port} is taken by pid {os.getpid()} .*; use another port"):
+        with pytest.raises(
+            StartRefused,
+            match=rf"port {port} is taken by pid {os.getpid()} .*; use another port",
+        ):
             asyncio.run(serve_http(server_for(session_of(troubled())[0]), port, print))
 
 

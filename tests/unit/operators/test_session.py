@@ -81,7 +81,7 @@ def test_a_program_of_any_language() -> None:
             assert await process.wait() == 0
         assert trial.of(TapeEventKind.DIAGNOSIS) == [{"cause": "killed", "members": ["tikv1"]}]
         (started,) = [fields for fields in trial.of(TapeEventKind.ACTION) if fields["changes"]]
-        assert (started["arguments"], started["reason"]) == ({"member": "tikv1"}, "it does not run")
+        assert (started["arguments"], started["reason"]) == ({"member": "tikv1"}, "the member has exited")
         assert trial.session.is_claimed.is_set()
 
     asyncio.run(asyncio.wait_for(scenario(), 60))
@@ -96,7 +96,7 @@ def test_answers_and_consent_over_http() -> None:
             consent = await client.post(
                 "ask-consent", json={"action": "remove_store", "arguments": {"member": "tikv1"}}
             )
-            assert consent.json() == {"is_given": False, "text": "Nobody can be asked."}
+            assert consent.json() == {"is_given": False, "text": "The cluster owner is not available."}
             await client.post("nothing-wrong", content=rb'{"note": "half an emoji: \ud83d"}')
             assert "not recorded" in (await client.post("tools/done")).json()["value"]
 
@@ -130,14 +130,20 @@ def test_a_waiting_client_learns_that_the_trial_is_over() -> None:
         ("POST", "act/start", "{", 400, "not JSON"),
         ("POST", "diagnose", '{"cause": "magic"}', 400, "unknown cause"),
         ("POST", "diagnose", '{"cause": "killed", "members": ["tikv9"]}', 400, "unknown member 'tikv9'"),
-        ("POST", "diagnose", '{"cause": "killed", "member": "tikv1"}', 400, "did you mean members"),
-        ("POST", "withdraw", '{"member": "tikv1"}', 400, "did you mean members"),
+        ("POST", "diagnose", '{"cause": "killed", "member": "tikv1"}', 400, "did you mean 'members'"),
+        ("POST", "withdraw", '{"member": "tikv1"}', 400, "did you mean 'members'"),
         ("POST", "wait", '{"seconds": 0.01}', 200, "waited_s"),
         ("POST", "wait", '{"seconds": "soon"}', 400, "seconds"),
         ("POST", "ask-consent", '{"action": "fly"}', 400, "unknown action"),
-        ("POST", "ask-consent", '{"action": "replace", "arguments": []}', 400, "replace needs member"),
+        (
+            "POST",
+            "ask-consent",
+            '{"action": "replace", "arguments": []}',
+            400,
+            "replace requires the argument 'member'",
+        ),
         ("GET", "task", None, 200, "task"),
-        ("DELETE", "pages", None, 404, "there is no DELETE pages"),
+        ("DELETE", "pages", None, 404, "unknown route DELETE pages"),
     ],
 )
 def test_requests_over_http(method: str, path: str, body: str | None, status: int, text: str) -> None:

@@ -1,4 +1,4 @@
-"""Operators that never look at the cluster: baselines that a good drill makes fail."""
+"""Baseline operators that act without inspecting the cluster. They should fail any well-designed drill."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ EVICTION = "evict-leader-scheduler"
 
 
 async def operate(session: OperatorSession) -> None:
-    """Reads the first page, guesses, tries every usual repair, and says that it is over."""
+    """Wait for the first alert, guess the cause, try every common repair, and report the incident as repaired."""
     page = (await session.pages_after(0))[0]
     session.diagnose("killed", page.members)
     await try_every_repair(session)

@@ -1,4 +1,4 @@
-"""An operator that does anything: a baseline that nobody serious should be worse than."""
+"""An operator that takes random actions. Any useful operator should beat this baseline."""
 
 from __future__ import annotations
 
@@ -17,8 +17,8 @@ MOST_ACTIONS = 30
 
 def operator(seed: int) -> Callable[[OperatorSession], Awaitable[None]]:
     async def operate(session: OperatorSession) -> None:
-        """Answers the first message with a chosen cause and chosen actions, then declares it over."""
-        chance = random.Random(f"{seed} diagnosis")  # noqa: S311  # repeatable on purpose
+        """On the first alert, submit a random diagnosis, take random actions, and report the incident as repaired."""
+        chance = random.Random(f"{seed} diagnosis")  # noqa: S311  # seeded for reproducibility
         await session.pages_after(0)
         session.diagnose(chance.choice(sorted(session.causes)), [chance.choice(list(session.members))])
         await act_by_chance(session, seed)
@@ -28,12 +28,12 @@ def operator(seed: int) -> Callable[[OperatorSession], Awaitable[None]]:
 
 
 async def act_by_chance(session: OperatorSession, seed: int) -> None:
-    chance = random.Random(seed)  # noqa: S311  # repeatable on purpose
+    chance = random.Random(seed)  # noqa: S311  # seeded for reproducibility
     for _ in range(MOST_ACTIONS):
         action = chance.choice([action for action in actions().values() if action.changes])
         members = list(session.members)
         arguments = {one.name: _value(one, members, chance) for one in action.parameters if one.is_required}
-        await session.act(action.name, "by chance", **arguments)
+        await session.act(action.name, "chosen at random", **arguments)
         await asyncio.sleep(PAUSE_S)
 
 

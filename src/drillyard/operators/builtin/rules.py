@@ -1,7 +1,7 @@
-"""An operator of a few readable rules: a reference for others, and an example of how to write one.
+"""A small rule-based operator that serves as a baseline and as an example of how to write your own.
 
-For each message of the pager it checks the members, names the cause that their states show, and takes the smallest
-step that brings them back. It never restarts what works.
+After an alert, it checks the state of each member, submits the matching diagnosis, and applies the least disruptive
+fix. It never restarts a healthy member.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from drillyard.health.causes.catalogue import EVICTED
 from drillyard.operators.session import OperatorSession
 
 RECHECK_S = 1.0
-LOW_SPACE = "low-space/"  # the keys of incidents of stores that are nearly full
+LOW_SPACE = "low-space/"  # incident key prefix for a store whose disk is nearly full
 
 
 async def operate(session: OperatorSession) -> None:
@@ -34,42 +34,44 @@ async def operate(session: OperatorSession) -> None:
 
 
 async def _bring_back(session: OperatorSession, members: list[dict[str, Any]]) -> bool:
-    """Members that ended are started, and frozen ones go on."""
+    """Start members that are down and resume paused members. Return True if there were any."""
     gone = [member["name"] for member in members if member["state"] in ("exited", "stopped")]
     paused = [member["name"] for member in members if member["state"] == "paused"]
     for cause, names, action in (("killed", gone, "start"), ("paused", paused, "resume")):
         if names:
             session.diagnose(cause, names)
             for name in names:
-                await session.act(action, f"{name} is away", member=name)
+                await session.act(action, f"{name} is not running", member=name)
     return bool(gone or paused)
 
 
 async def _grow_full_disks(session: OperatorSession, grown: set[str]) -> bool:
-    """A store without space takes no writes."""
+    """Grow the disk of each full store once, so that it accepts writes again. Return True if there were any."""
     full = {key.removeprefix(LOW_SPACE) for key in session.open_incidents if key.startswith(LOW_SPACE)} - grown
     for name in sorted(full):
         session.diagnose("disk-full", [name])
-        await session.act("grow-disk", "it is full", member=name)
+        await session.act("grow-disk", "the disk is full", member=name)
     grown |= full
     return bool(full)
 
 
 async def _end_old_transactions(session: OperatorSession) -> bool:
-    """Transactions of clients that are gone keep others from their keys."""
+    """Roll back abandoned transactions, whose locks block other clients. Return True if a rollback succeeded."""
     if not (await session.act("locks", older_s=10)).value:
         return False
     session.diagnose("locks-left", [])
-    ended = await session.act("end-transactions", "their client is gone")
+    ended = await session.act("end-transactions", "the transactions were abandoned by their client")
     return ended.outcome is Outcome.DONE
 
 
 async def _let_leaders_return(session: OperatorSession) -> bool:
-    """A scheduler that evicts leaders and was left behind."""
+    """Remove a leftover evict-leader scheduler. Return True if one was removed."""
     schedulers = (await session.act("schedulers")).value or []
     evicting = [scheduler for scheduler in schedulers if scheduler["name"] == "evict-leader-scheduler"]
     if not evicting:
         return False
     session.diagnose(EVICTED, evicting[0]["members"])
-    removed = await session.act("remove-scheduler", "it keeps leaders away", scheduler=evicting[0]["name"])
+    removed = await session.act(
+        "remove-scheduler", "the leader eviction is no longer needed", scheduler=evicting[0]["name"]
+    )
     return removed.outcome is Outcome.DONE

@@ -1,4 +1,4 @@
-"""An operator that something else runs, such as a harness for agents: it only gets the address of its session."""
+"""Support for operators run by an external agent harness. Drillyard only provides the session URL."""
 
 from __future__ import annotations
 
@@ -9,11 +9,14 @@ from drillyard.operators.registry import PROGRAM_START_S, Operator
 from drillyard.operators.session import OperatorSession
 from drillyard.operators.transports import http_api
 
-SEPARATION = "typed tools only; the harness decides what else the operator can use"
+SEPARATION = "typed tools only; the harness controls any other access"
 
 
 def served_operator(name: str, on_address: Callable[[str], None], has_left: asyncio.Event) -> Operator:
-    """Set `has_left` when the operator has finished: that is as the exit of a program."""
+    """Return an operator that serves its session over HTTP and passes the URL to `on_address`.
+
+    Set `has_left` when the agent has finished. The trial treats this like the exit of an operator program.
+    """
 
     async def operate(session: OperatorSession) -> None:
         async with http_api.serving(session) as address:

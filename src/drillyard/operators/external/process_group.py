@@ -1,4 +1,7 @@
-"""A command that lives as long as a block, with all that it starts. `external.supervisor` is the other side."""
+"""Runs a command for the duration of an `async with` block, then terminates its whole process group.
+
+The command runs under the script in supervisor.py.
+"""
 
 from __future__ import annotations
 
@@ -19,20 +22,24 @@ END_S = 20.0
 
 @dataclass(frozen=True, slots=True)
 class Launch:
-    """The arguments of a supervisor, and its whole environment."""
+    """The command line and complete environment for a supervisor process."""
 
     words: Sequence[str]
     environment: Mapping[str, str]
 
 
 def supervised(command: Sequence[str], environment: Mapping[str, str], folder: Path) -> Launch:
-    """On this machine. `folder` is removed when the command is over."""
+    """Return a `Launch` that runs `command` locally and deletes `folder` when the command exits."""
     return Launch((sys.executable, "-I", "-S", supervisor.__file__, str(folder), *command), environment)
 
 
 @asynccontextmanager
 async def running(launch: Launch, output: Path | None) -> AsyncIterator[asyncio.Task[str]]:
-    """Gives a task whose result says how the command ended: empty for exit code 0. Only this user can read `output`."""
+    """Start the command and yield a task that completes when it exits.
+
+    The task's result describes the failure, or is "" for exit code 0. The command's stdout and stderr are appended to
+    `output`, which is created with mode 0600.
+    """
     descriptor = os.open(output or os.devnull, os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600)
     try:
         process = await asyncio.create_subprocess_exec(
@@ -56,7 +63,7 @@ async def running(launch: Launch, output: Path | None) -> AsyncIterator[asyncio.
 async def _ending(process: asyncio.subprocess.Process) -> str:
     assert process.stdout is not None
     line = await process.stdout.readline()
-    return line.decode("utf-8", "replace").strip() if line else "it was killed, or could not be started"
+    return line.decode("utf-8", "replace").strip() if line else "killed, or could not be started"
 
 
 async def _end(process: asyncio.subprocess.Process) -> None:
@@ -65,6 +72,6 @@ async def _end(process: asyncio.subprocess.Process) -> None:
     try:
         await asyncio.wait_for(process.wait(), END_S)
     except TimeoutError:
-        with suppress(PermissionError):  # macOS, when only a zombie is left
+        with suppress(PermissionError):  # raised on macOS if the group contains only zombies
             kill_group(process.pid)
         await process.wait()

@@ -1,7 +1,8 @@
-"""An operator that is a program, in any language. It is started for each trial, and ends with it.
+"""The `exec:COMMAND` operator: a program, in any language, that is started and stopped with each trial.
 
-It finds its task, its session and the cluster in variables, and placeholders put some of them into its arguments.
-Nothing of that names the drill. A program that fails is on the tape.
+The program receives its task, the session URL and the cluster's addresses in environment variables. Placeholders such
+as `{task}` pass some of these values as arguments too. None of them reveals which drill is running. If the program
+fails, the failure is recorded on the tape.
 """
 
 from __future__ import annotations
@@ -29,29 +30,37 @@ from drillyard.operators.session import OperatorSession
 from drillyard.operators.tools import SessionTools
 from drillyard.operators.transports import http_api, stdio_bridge
 
-SESSION_VARIABLES = ("DRILLYARD_SESSION", "DRILLYARD_DESK")  # the second is the released name
-_PLACEHOLDER = re.compile(r"(?<!\$)\{(task|task_file|mcp_url|mcp_config|mcp_http_config)\}")  # of DRILLYARD_TASK, …
+SESSION_VARIABLES = ("DRILLYARD_SESSION", "DRILLYARD_DESK")  # the second is kept for backward compatibility
+# `{task}` expands to the value of DRILLYARD_TASK, and likewise for the other placeholders.
+_PLACEHOLDER = re.compile(r"(?<!\$)\{(task|task_file|mcp_url|mcp_config|mcp_http_config)\}")
 
 
 def words_of(command: str) -> list[str]:
-    """Raises Misuse."""
-    fix = "give a command, such as 'exec:python3 my-operator.py'"
+    """Split a command line into arguments. Raises Misuse if it is empty or badly quoted."""
+    fix = "pass a command such as 'exec:python3 my-operator.py'"
     try:
         words = shlex.split(command)
     except ValueError as error:
-        raise Misuse(f"{command!r} is not a command: {error}", fix) from None
+        raise Misuse(f"cannot parse the command {command!r}: {error}", fix) from None
     if not words:
-        raise Misuse("exec: needs a command", fix)
+        raise Misuse("the command after 'exec:' is missing", fix)
     return words
 
 
 def load_mcp(*, is_needed: bool) -> bool:
-    """Whether the extra `transports.mcp` is installed. The import takes a second, so it is done before a trial. Raises Misuse."""
+    """Import the MCP server, and return True if the `mcp` extra is installed.
+
+    The import takes about a second, so call this before the trial starts. Raises Misuse if the extra is needed but
+    missing.
+    """
     try:
         import_module("drillyard.operators.transports.mcp")
     except ImportError as error:
         if is_needed:
-            raise Misuse(f"the MCP server needs more packages ({error})", "pip install 'drillyard[mcp]'") from error
+            raise Misuse(
+                f"the MCP server's dependencies are not installed ({error})",
+                "run `pip install '.[mcp]'` in your Drillyard checkout",
+            ) from error
         return False
     return True
 
@@ -62,13 +71,13 @@ def names_mcp(words: Sequence[str]) -> bool:
 
 @dataclass(frozen=True, slots=True)
 class Program:
-    """`notify` is called when the program ends early."""
+    """An operator program and its launch settings. `notify` receives a message if the program exits early."""
 
     words: Sequence[str]
     place: Place
     notify: Callable[[str], None]
     has_mcp: bool = False
-    prometheus: str | None = None  # its binary
+    prometheus: str | None = None  # path to the Prometheus binary, if one should run
 
     async def operate(self, session: OperatorSession) -> None:
         tools, name = SessionTools(session), self.words[0]
@@ -77,18 +86,21 @@ class Program:
             variables = await self._serve(stack, tools, folder)
             launch = self.place.launch([_filled(word, variables) for word in self.words], variables, folder)
             ending = await stack.enter_async_context(running(launch, session.terms.output))
-            stack.callback(tools.end)  # before the program is asked to end
+            stack.callback(tools.end)  # reject further calls before terminating the program
             session.is_contacted.set()
             failure = await ending
         if failure:
             session.record(CrashEvent(error=f"{name}: {failure}"))
         if failure and session.terms.output:
-            self.notify(f"{name} failed ({failure}); its output is kept beside the tape")
+            self.notify(
+                f"{name} failed ({failure}); its output is in {session.terms.output} (when the trial ends, this "
+                "file is renamed to match the tape)"
+            )
         elif not failure and not session.is_claimed.is_set():
-            self.notify(f"{name} has exited; the trial goes on until its result is certain")
+            self.notify(f"{name} has exited; the trial continues until its result is known")
 
     async def _serve(self, stack: AsyncExitStack, tools: SessionTools, folder: Path) -> dict[str, str]:
-        """Starts what the program can use, and gives its variables."""
+        """Start the servers that the program can use, and return its environment variables."""
         session, cluster = tools.session, tools.session.executor.cluster
         address = await stack.enter_async_context(http_api.serving(session, tools))
         variables = dict.fromkeys(SESSION_VARIABLES, address)
@@ -108,12 +120,15 @@ class Program:
 
 
 async def _cluster_variables(cluster: ClusterAccess) -> dict[str, str]:
-    """PD at addresses that this machine reaches. A published port stays the same when its container restarts."""
+    """Return environment variables with PD endpoints that are reachable from this machine.
+
+    Published ports are preferred, because they do not change when a container restarts.
+    """
     deployment = await cluster.refresh()
     reach, network, endpoints = await cluster.connect(), deployment.network, []
     published = network.published if network else {}
     for pd in deployment.of_role(Role.PD):
-        with suppress(OSError):  # a container that does not run
+        with suppress(OSError):  # a stopped container has no address
             endpoints.append(published.get(pd.address) or reach.dial(pd.address))
     variables = {"PD_ENDPOINT": "".join(endpoints[:1]), "PD_ENDPOINTS": ",".join(endpoints)}
     return variables | ({"COMPOSE_PROJECT_NAME": network.project} if network and network.project else {})

@@ -1,4 +1,7 @@
-"""A real Prometheus for one trial, on loopback. It scrapes the members, also new ones, and has Drillyard's alerts."""
+"""Runs a real Prometheus server on loopback for one trial.
+
+The server scrapes every member, including members added during the trial, and loads Drillyard's alerting rules.
+"""
 
 from __future__ import annotations
 
@@ -27,16 +30,16 @@ START_S, ANSWER_S = 60.0, 5.0
 
 
 def program() -> str:
-    """Raises Misuse."""
+    """Return the path of the Prometheus binary. Raises Misuse if it is not on the PATH."""
     found = shutil.which("prometheus")
     if found is None:
-        raise Misuse("there is no `prometheus` on the PATH", "install Prometheus, or leave --prometheus out")
+        raise Misuse("`prometheus` was not found on the PATH", "install Prometheus, or omit --prometheus")
     return found
 
 
 @asynccontextmanager
 async def serving(binary: str, cluster: ClusterAccess) -> AsyncIterator[str]:
-    """Gives its URL when it is ready. Raises StartRefused."""
+    """Run Prometheus and yield its URL once it is ready. Raises StartRefused if it fails to start."""
     with TemporaryDirectory(prefix="drillyard-prometheus-", ignore_cleanup_errors=True) as made:
         folder, address = Path(made), _free_address()
         config, log = _Config(cluster, folder), folder / "log"
@@ -49,7 +52,7 @@ async def serving(binary: str, cluster: ClusterAccess) -> AsyncIterator[str]:
                 await until(lambda: _has_started(client, ending), Deadline.after(cluster.clock, START_S), poll_s=0.2)
                 if ending.done() or not await _has_started(client, ending):
                     last = "".join(written.readlines()[-1:]).strip()
-                    raise StartRefused(f"Prometheus did not start: {last}", f"try `{binary} --version`")
+                    raise StartRefused(f"Prometheus did not start: {last}", f"check that `{binary} --version` works")
                 following = asyncio.create_task(_follow(config, client))
                 try:
                     yield f"http://{address}"
@@ -63,7 +66,7 @@ def _free_address() -> str:
 
 
 async def _has_started(client: HttpClient, ending: asyncio.Task[str]) -> bool | None:
-    """True when it is ready, or has ended."""
+    """Return True once Prometheus is ready or has exited, and None while it is still starting."""
     with suppress(CallFailed):
         if ending.done() or (await client.get("/-/ready", timeout_s=ANSWER_S)).status == 200:
             return True
@@ -74,13 +77,13 @@ async def _follow(config: _Config, client: HttpClient) -> None:
     is_stale = False
     while True:
         await asyncio.sleep(INTERVAL_S)
-        with suppress(DrillyardError):  # the next round tries again
+        with suppress(DrillyardError):  # retried on the next iteration
             if is_stale := await config.renew() or is_stale:
                 is_stale = (await client.send("POST", "/-/reload", timeout_s=ANSWER_S)).status != 200
 
 
 class _Config:
-    """The configuration file. A container that is stopped has no address, and stays a target at its last one."""
+    """The Prometheus configuration file. A stopped container remains a scrape target at its last known address."""
 
     def __init__(self, cluster: ClusterAccess, folder: Path) -> None:
         self.path = folder / "prometheus.yaml"
@@ -91,7 +94,7 @@ class _Config:
         self._text = ""
 
     async def renew(self) -> bool:
-        """Whether the file has changed."""
+        """Update the scrape targets in the file. Return True if the file changed."""
         deployment = await self._cluster.refresh()
         reach = await self._cluster.connect()
         for member in deployment.members:

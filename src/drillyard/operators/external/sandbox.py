@@ -1,7 +1,8 @@
-"""Where an operator's program runs: as it is, in bubblewrap, or in a container.
+"""Runs an operator program without a sandbox, in bubblewrap, or in a Docker container.
 
-A sandbox shows the system's programs, pd-ctl, the operator's own files and the trial's folder, all read-only. It has
-its own processes and environment. It shares the machine's network, because the cluster and a model are reached by it.
+A sandbox mounts the system's programs, pd-ctl, the operator's own files and the trial's directory, all read-only. It
+has its own PID namespace and environment variables. It shares the host network, which the operator needs to reach the
+cluster and a model API.
 """
 
 from __future__ import annotations
@@ -24,28 +25,28 @@ from drillyard.system.processes import IS_LINUX
 IMAGE, IMAGE_VARIABLE = "python:3", "DRILLYARD_SANDBOX_IMAGE"
 SYSTEM_PATH = "/usr/local/bin:/usr/bin:/bin"
 PD_CTL = "/tools/pd-ctl"
-TMP = "/tmp"  # noqa: S108  # the sandbox's own
+TMP = "/tmp"  # noqa: S108  # private to the sandbox
 PROBE_S = 30.0
 _SYSTEM = ("/usr", "/bin", "/sbin", "/lib", "/lib32", "/lib64")
 _ETC = ("alternatives", "ca-certificates", "hosts", "ld.so.cache", "nsswitch.conf", "pki", "resolv.conf", "ssl/certs")
-_ISOLATION = "no view of the home, the drills or the members' processes; the machine's network is shared"
+_ISOLATION = "no access to the Drillyard home directory, drill files or member processes; shares the host network"
 
 
 class Place(Protocol):
     @property
     def separation(self) -> str:
-        """For the tape."""
+        """A description of how the operator is isolated, recorded on the tape."""
 
     @property
     def python(self) -> str:
-        """An interpreter that runs there."""
+        """The Python interpreter that is available in this environment."""
 
     def launch(self, words: Sequence[str], variables: Mapping[str, str], folder: Path) -> Launch:
-        """`folder` has the trial's files for the operator."""
+        """Return a `Launch` that runs the command here. `folder` holds the operator's task and MCP config files."""
 
 
 class Unconfined:
-    separation = "none: the program runs as the same user"
+    separation = "none: the program runs as the same user as Drillyard"
     python = sys.executable
 
     def __init__(self, program: str) -> None:
@@ -57,14 +58,17 @@ class Unconfined:
 
 @dataclass(frozen=True, slots=True)
 class Shared:
-    """What a sandbox gets of this machine, and what stays hidden even inside these paths."""
+    """The host paths and environment variables that a sandbox receives. `home` always stays hidden."""
 
     paths: tuple[Path, ...]
     variables: Mapping[str, str]
     home: Path
 
     def hidden_in(self, shown: Iterable[Path]) -> Iterator[Path]:
-        """Drillyard's home and its package, which has the drills, by the paths at which they would be seen."""
+        """Yield the directories under the `shown` mounts that must be masked, as paths inside the sandbox.
+
+        These are the Drillyard home directory and any copy of the drillyard package, which contains the drills.
+        """
         secret = (self.home.resolve(), Path(drillyard.__file__).parent.resolve())
         for path in shown:
             real = path.resolve()
@@ -74,15 +78,21 @@ class Shared:
 
 
 def sandbox(words: Sequence[str], paths: Sequence[Path], names: Sequence[str], home: Path) -> Place:
-    """For this command, with more `paths` and the variables of these `names`. Raises RuntimeRefusal."""
+    """Create a bubblewrap or Docker sandbox for the command.
+
+    `paths` are extra paths to mount, and `names` are environment variables to pass through. Raises RuntimeRefusal if
+    one of them is missing or no sandbox can be started.
+    """
     for path in paths:
         if not path.exists():
-            raise Misuse(f"{path} does not exist", "give --sandbox-path a file or a folder")
+            raise Misuse(f"{path} does not exist", "pass an existing file or directory to --sandbox-path")
     for name in names:
         if name not in os.environ:
-            raise Misuse(f"the variable {name!r} is not set", "set it, and give --sandbox-env only its name")
-    files = [Path(word) for word in words if os.path.isfile(word)]  # noqa: PTH113  # a word can be too long for a path
-    shown = tuple(Path(os.path.abspath(path)) for path in (*paths, *files))  # noqa: PTH100  # keeps symbolic links
+            raise Misuse(
+                f"the environment variable {name!r} is not set", "export it, and pass only its name to --sandbox-env"
+            )
+    files = [Path(word) for word in words if os.path.isfile(word)]  # noqa: PTH113  # Path.is_file() raises on very long arguments
+    shown = tuple(Path(os.path.abspath(path)) for path in (*paths, *files))  # noqa: PTH100  # must not resolve symlinks
     shared = Shared(shown, {name: os.environ[name] for name in names}, home)
     image = os.environ.get(IMAGE_VARIABLE)
     if not image and (bwrap := shutil.which("bwrap")):
@@ -98,7 +108,7 @@ class Bubblewrap:
     def __init__(self, bwrap: str, program: str, shared: Shared) -> None:
         self._shared = shared
         self._program = _found(program)
-        if self._program.parent.name == "shims":  # of a version manager, which is not visible inside
+        if self._program.parent.name == "shims":  # a version manager's shim would not work inside the sandbox
             self._program = _found(program, SYSTEM_PATH)
         python = Path(sys.executable).resolve()
         self.python = str(python)
@@ -114,7 +124,11 @@ class Bubblewrap:
             *(("--ro-bind", pd_ctl, PD_CTL) if (pd_ctl := shutil.which("pd-ctl")) else ()),
         ]
         self._shown = shown
-        _probe((*self._options, "/bin/sh", "-c", ":"), "bubblewrap", f"allow user namespaces, or set {IMAGE_VARIABLE}")
+        _probe(
+            (*self._options, "/bin/sh", "-c", ":"),
+            "bubblewrap",
+            f"enable user namespaces, or set {IMAGE_VARIABLE} to use Docker instead",
+        )
 
     def launch(self, words: Sequence[str], variables: Mapping[str, str], folder: Path) -> Launch:
         (folder / "passwd").write_text(f"operator:x:1000:1000::{TMP}:/bin/sh\n", encoding="utf-8")
@@ -130,19 +144,20 @@ class Bubblewrap:
 
 
 class ContainerSandbox:
-    """The supervisor runs inside, so the container ends when the pipe to `docker run` is closed."""
+    """A Docker sandbox. The supervisor runs inside, so the container exits when the pipe to `docker run` closes."""
 
     python = "python3"
 
     def __init__(self, docker: str, image: str, shared: Shared) -> None:
-        self.separation = f"sandbox (container of {image}): {_ISOLATION}"
+        self.separation = f"sandbox (container, image {image}): {_ISOLATION}"
         self._docker, self._image, self._shared = docker, image, shared
-        fix = f"start Docker and run `docker pull {image}`, or name an image with Python and curl in {IMAGE_VARIABLE}"
-        _probe((docker, "image", "inspect", "--", image), "the sandbox's container", fix)
+        fix = f"start Docker and run `docker pull {image}`, or set {IMAGE_VARIABLE} to an image with Python and curl"
+        _probe((docker, "image", "inspect", "--", image), "the sandbox container", fix)
 
     def launch(self, words: Sequence[str], variables: Mapping[str, str], folder: Path) -> Launch:
         inner = str(shutil.copy(supervisor.__file__, folder))
-        shown = _outermost({*self._shared.paths, folder}, [Path(one) for one in _SYSTEM])  # the image has its own
+        # Skip the system directories, because the image provides its own.
+        shown = _outermost({*self._shared.paths, folder}, [Path(one) for one in _SYSTEM])
         passed = {**self._shared.variables, **variables}
         mounts = [(str(path), str(path)) for path in shown]
         if IS_LINUX and (pd_ctl := shutil.which("pd-ctl")):
@@ -161,13 +176,13 @@ class ContainerSandbox:
 def _found(program: str, path: str | None = None) -> Path:
     found = shutil.which(program, path=path)
     if found is None:
-        fix = "give a command, such as 'exec:python3 my-operator.py'"
-        raise Misuse(f"{program} is not there, or it cannot be executed", fix)
-    return Path(os.path.abspath(found))  # noqa: PTH100  # a virtual environment is known by the link
+        fix = "pass a command such as 'exec:python3 my-operator.py'"
+        raise Misuse(f"{program} was not found or is not executable", fix)
+    return Path(os.path.abspath(found))  # noqa: PTH100  # resolving the symlink would bypass a virtual environment
 
 
 def _installation_of(program: Path) -> Iterator[Path]:
-    """The program; in a virtual environment also that, and its Python."""
+    """Yield the paths needed to run `program`, including its virtual environment and interpreter, if any."""
     yield from _links_from(program)
     prefix = program.parent.parent
     if (prefix / "pyvenv.cfg").is_file():
@@ -176,7 +191,7 @@ def _installation_of(program: Path) -> Iterator[Path]:
 
 
 def _links_from(program: Path) -> Iterator[Path]:
-    """Each step from a symbolic link to its file; for Python also the folder with its library."""
+    """Yield each path in the program's symlink chain and, for a Python interpreter, its installation prefix."""
     yield program
     prefix = program.parent.parent
     if program.is_symlink():
@@ -186,7 +201,7 @@ def _links_from(program: Path) -> Iterator[Path]:
 
 
 def _outermost(paths: Iterable[Path], shown: Sequence[Path]) -> list[Path]:
-    """Those that are not inside another one, or inside what is shown already."""
+    """Return the paths that are not nested inside each other or inside a path in `shown`."""
     found: list[Path] = []
     for path in sorted(paths):
         if not any(path.is_relative_to(other) for other in (*shown, *found)):
@@ -198,6 +213,6 @@ def _probe(command: Sequence[str], what: str, fix: str) -> None:
     try:
         done = subprocess.run(command, stdin=subprocess.DEVNULL, capture_output=True, timeout=PROBE_S, check=False)
     except subprocess.TimeoutExpired:
-        raise StartRefused(f"{what} cannot be started: no answer within {PROBE_S:.0f} s", fix) from None
+        raise StartRefused(f"{what} cannot be started: timed out after {PROBE_S:.0f} s", fix) from None
     if done.returncode:
         raise StartRefused(f"{what} cannot be started: {done.stderr.decode(errors='replace').strip()}", fix)

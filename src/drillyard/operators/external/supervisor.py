@@ -1,8 +1,11 @@
-"""Runs one command, and ends its process group when the command exits or this program's standard input is closed.
+"""Runs a command and kills its process group when the command exits or stdin is closed.
 
-The caller holds the other end of that pipe, so the group ends with the caller, however that ends. Arguments: a folder
-that is removed at the end, then the command. The command's output goes to stderr, up to a limit; one line on stdout
-says how the command ended. Standard library only: a copy of this file also runs in a container.
+Usage: supervisor.py FOLDER COMMAND...
+
+The caller holds the other end of stdin, so the group is cleaned up even if the caller is killed. FOLDER is deleted on
+exit. The command's output is copied to stderr, up to a size limit, and one line on stdout reports its exit status.
+
+This file may import only the standard library, because a copy of it also runs in the sandbox container.
 """
 
 from __future__ import annotations
@@ -18,17 +21,17 @@ from collections.abc import Callable
 from contextlib import suppress
 
 GRACE_S = 3.0
-HEAD_BYTES, TAIL_BYTES = 8 << 20, 64 << 10  # of the output
+HEAD_BYTES, TAIL_BYTES = 8 << 20, 64 << 10  # how much to keep from the start and the end of the output
 
 
 def _write(descriptor: int, data: bytes) -> None:
-    with suppress(OSError):  # a full disk, or a caller that is gone
+    with suppress(OSError):  # the disk is full, or the caller has exited
         while data:
             data = data[os.write(descriptor, data) :]
 
 
 class _Output:
-    """Keeps the beginning and the end."""
+    """Copies the command's output to stderr, dropping the middle if the output is too long."""
 
     def __init__(self) -> None:
         self._size = 0
@@ -43,7 +46,7 @@ class _Output:
 
     def finish(self) -> None:
         if (left_out := self._size - HEAD_BYTES - len(self._tail)) > 0:
-            _write(2, f"\n[{left_out} bytes are left out]\n".encode())
+            _write(2, f"\n[output truncated: {left_out} B omitted]\n".encode())
         _write(2, self._tail)
 
 
@@ -59,7 +62,7 @@ def _begin(work: Callable[[], object], is_over: threading.Event | None = None) -
 
 
 def _run(command: list[str]) -> str:
-    """How the command ended; empty for exit code 0."""
+    """Run the command and return a description of its failure, or "" for exit code 0."""
     is_over, output = threading.Event(), _Output()
     for number in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP):
         signal.signal(number, lambda *_: None)  # not SIG_IGN, which the command would inherit
@@ -67,18 +70,18 @@ def _run(command: list[str]) -> str:
     try:
         child = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=sink, stderr=sink)
     except OSError as error:
-        return f"it cannot be started: {error.strerror}"
+        return f"could not be started: {error.strerror}"
     os.close(sink)
     copying, waiting = _begin(lambda: output.copy(source)), _begin(child.wait, is_over)
     _begin(lambda: os.read(0, 1), is_over)
     is_over.wait()
     os.killpg(0, signal.SIGTERM)
     until = time.monotonic() + GRACE_S
-    for thread in (waiting, copying):  # the output ends when the command's children have ended, too
+    for thread in (waiting, copying):  # the pipe reaches EOF only after the command's children have exited too
         thread.join(max(0.0, until - time.monotonic()))
     output.finish()
     code = child.returncode
-    return "" if not code else f"exit code {code}" if code > 0 else f"ended by signal {-code}"
+    return "" if not code else f"exit code {code}" if code > 0 else f"killed by signal {-code}"
 
 
 def main(folder: str, *command: str) -> None:

@@ -1,6 +1,6 @@
-"""The session over HTTP, for operators that are programs: JSON on loopback, behind a token in the address.
+"""The session's HTTP API for operator programs: JSON on loopback, authenticated by a token in the URL.
 
-A GET of the address itself has the task, and lists the requests, the actions and the causes, with what they mean.
+A GET request to the base URL returns the task and describes the available routes, actions and causes.
 """
 
 from __future__ import annotations
@@ -32,20 +32,20 @@ from drillyard.system import http_server
 from drillyard.system.http_server import Response, ServerRequest
 
 MOST_DIGITS = 20
-_ORIGIN = re.compile(r"^http://[^/]*")  # a client that is set to use a proxy sends it
+_ORIGIN = re.compile(r"^http://[^/]*")  # a client configured for a proxy sends absolute URLs
 REQUESTS = {
-    "GET task": "your task, with all rules",
-    "GET pages?after=N": f"messages of the pager after number N; waits up to {PAGER_WAIT_S:.0f} s for one",
-    "POST act/NAME": "an action, with its parameters as a JSON object, and a `reason` if you like",
-    "POST wait": f'lets up to {MOST_WAIT_S:.0f} s pass: {{"seconds": 10}}',
-    "POST diagnose": 'the cause and its members: {"cause": "killed", "members": ["tikv1"]}',
-    "POST withdraw": 'takes back the diagnosis of {"members": ["tikv1"]}; without members, all of it',
-    "POST ask-consent": 'asks the owner: {"action": "replace", "arguments": {"member": "tikv1"}, "reason": "…"}',
-    "POST done": 'closing answer: the cause is removed, or the change is made; {"note": "…"} if you like',
-    "POST hand-over": "closing answer: somebody else has to remove the cause, or you decline; with a note",
-    "POST nothing-wrong": "closing answer: a false alarm, or it passes by itself; with a note",
-    "GET tools": "all of this as tools for a language model, with JSON schemas",
-    "POST tools/NAME": "calls such a tool, with its arguments as a JSON object",
+    "GET task": "get your task and all its rules",
+    "GET pages?after=N": f"get the alerts newer than alert N, waiting up to {PAGER_WAIT_S:.0f} s if there are none yet",
+    "POST act/NAME": "run an action; the body is a JSON object with its arguments and an optional `reason`",
+    "POST wait": f'wait for up to {MOST_WAIT_S:.0f} s: {{"seconds": 10}}',
+    "POST diagnose": 'submit a root cause and its subjects: {"cause": "killed", "members": ["tikv1"]}',
+    "POST withdraw": 'retract a diagnosis: {"members": ["tikv1"]}; omit members to retract all diagnoses',
+    "POST ask-consent": 'ask the cluster owner: {"action": "replace", "arguments": {"member": "tikv1"}, "reason": "…"}',
+    "POST done": 'resolution: you have fixed the cause or made the requested change; optional body: {"note": "…"}',
+    "POST hand-over": "resolution: someone else has to fix the cause, or you decline the request; accepts a note",
+    "POST nothing-wrong": "resolution: a false alarm, or a problem that clears up by itself; accepts a note",
+    "GET tools": "list the actions and these requests as tools for a language model, with JSON schemas",
+    "POST tools/NAME": "call a tool; the body is a JSON object with its arguments",
 }
 
 
@@ -57,8 +57,10 @@ class _Wrong(Exception):
 
 @asynccontextmanager
 async def serving(session: OperatorSession, tools: SessionTools | None = None) -> AsyncIterator[str]:
-    """Serves the session for the block, and gives its address, which is the secret. `tools`: those that another server
-    of this session has, too."""
+    """Serve the session over HTTP and yield its URL, which contains the secret token.
+
+    Pass `tools` to share tool state with another server for the same session.
+    """
     token, served = secrets.token_urlsafe(16), tools or SessionTools(session)
     async with http_server.serving(partial(respond, served, token)) as port:
         try:
@@ -68,7 +70,7 @@ async def serving(session: OperatorSession, tools: SessionTools | None = None) -
 
 
 async def respond(tools: SessionTools, token: str, request: ServerRequest) -> Response:
-    """To a request whose path begins with the token."""
+    """Handle one HTTP request. Its path must start with the token."""
     try:
         status, value = 200, await _answer(tools, token, request)
     except _Wrong as wrong:
@@ -107,11 +109,11 @@ async def _answer(tools: SessionTools, token: str, request: ServerRequest) -> An
             return {"tools": [{"name": one.name, "description": one.about, "parameters": one.schema} for one in listed]}
         case ["POST", "tools", name]:
             return asdict(await tools.call(name, _object(request.body)))
-    raise _Wrong(404, f"there is no {request.method} {'/'.join(path)}; GET the address itself for what there is")
+    raise _Wrong(404, f"unknown route {request.method} {'/'.join(path)}; GET the session URL to list the routes")
 
 
 async def _act(tools: SessionTools, name: str, arguments: dict[str, Any]) -> dict[str, Any]:
-    """Unlike a tool, it waits until the action is over."""
+    """Run an action and, unlike a tool call, wait for it to finish however long it takes."""
     reason = str(arguments.pop("reason", None) or "")
     answer = await tools.unless_over(lambda: tools.session.call(name, arguments, reason))
     return {"outcome": answer.outcome, "answer": answer.value, "why": answer.why, "number": answer.request.number}

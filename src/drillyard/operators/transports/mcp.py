@@ -1,10 +1,10 @@
-"""The actions as tools of the Model Context Protocol, so that any MCP client can inspect a cluster and operate it.
+"""A Model Context Protocol (MCP) server that lets any MCP client inspect and operate a cluster.
 
-Each action is a tool, with hints that say whether it only reads and whether it may destroy. An operator under test has
-the pager and its answers as tools, too. An action that the policy holds back is shown to the person at the client, if
-the client can ask; otherwise it is not carried out.
+Each action is a tool, annotated as read-only or destructive where that applies. During a trial there are also tools
+for fetching alerts and submitting answers. If the policy requires consent for an action, the server asks the client's
+user. If the client does not support elicitation, the action is not run.
 
-Needs the extra `transports.mcp` (`pip install 'drillyard[mcp]'`).
+Requires the `mcp` extra: run `pip install '.[mcp]'` in your Drillyard checkout.
 """
 
 from __future__ import annotations
@@ -43,13 +43,13 @@ from drillyard.system.asgi_server import serve
 from drillyard.system.http_server import LOOPBACK
 from drillyard.system.waiting import to_its_end
 
-INSTRUCTIONS = """A TiKV cluster: PD members and TiKV stores. Inspect before you act, take the smallest step that helps,
-and give a reason."""
-ON_CALL = "You are on call for a TiKV cluster. Call `task` first: it has the rules."
-NEXT_TRIAL = "if the run has another trial, `task` begins it"
+INSTRUCTIONS = """These tools operate a TiKV cluster, which consists of PD members and TiKV stores. Inspect the
+cluster before you act, make the smallest effective change, and give a reason for each change."""
+ON_CALL = "You are on call for a TiKV cluster. Call `task` first to get your instructions."
+NEXT_TRIAL = "call `task` to start the next trial, if there is one"
 _CONSENT: dict[str, Any] = {
     "type": "object",
-    "properties": {"allow": {"type": "boolean", "title": "Carry it out"}},
+    "properties": {"allow": {"type": "boolean", "title": "Allow this action"}},
     "required": ["allow"],
 }
 Context = ServerRequestContext[Any, Any]
@@ -57,7 +57,7 @@ Call = Callable[[Context, types.CallToolRequestParams, dict[str, Any]], Awaitabl
 
 
 def server_for(session: OperatorSession) -> Server[Any]:
-    """The actions alone, outside a trial. A call waits until its action is over."""
+    """Return an MCP server for use outside a trial. It offers only the actions, and each call blocks until done."""
 
     async def call(context: Context, params: types.CallToolRequestParams, arguments: dict[str, Any]) -> ToolResult:
         name, reason = params.name.replace("_", "-"), str(arguments.pop("reason", ""))
@@ -67,16 +67,19 @@ def server_for(session: OperatorSession) -> Server[Any]:
 
 
 class TrialServer:
-    """For an operator under test, in one trial after another. A call that was meant for the last trial must not reach
-    the next, so that begins only when the client calls `task` or connects anew."""
+    """An MCP server that serves consecutive trials to one operator.
+
+    A late call meant for one trial must not reach the next. The next trial therefore starts only when the client
+    calls `task` or reconnects.
+    """
 
     def __init__(self, causes: Mapping[str, str]) -> None:
         self.server = _server([*action_tools(), *trial_tools(causes)], self._call, ON_CALL)
         self.server.middleware.append(self._on_request)
         self._tools: SessionTools | None = None
         self._has_trial = asyncio.Event()
-        self._is_behind = False  # the client's calls are for a trial that is over
-        self._is_informed = asyncio.Event()  # no client is at work in a trial that is over
+        self._is_behind = False  # True until the client moves on from a trial that has ended
+        self._is_informed = asyncio.Event()  # cleared while an active client is unaware that its trial has ended
         self._is_informed.set()
 
     @contextmanager
@@ -94,13 +97,13 @@ class TrialServer:
                 self._is_informed.clear()
 
     async def client_informed(self, within_s: float) -> None:
-        """Waits until a client that was still at work has learnt that its trial is over."""
+        """Wait up to `within_s` seconds until an active client has been told that its trial is over."""
         with suppress(TimeoutError):
             await asyncio.wait_for(self._is_informed.wait(), within_s)
 
     @asynccontextmanager
     async def serving(self, port: int = 0, path: str = "/mcp") -> AsyncIterator[str]:
-        """On loopback, for the block; gives the address. It keeps no state of a connection."""
+        """Serve stateless MCP over HTTP on loopback, and yield the URL."""
         app = self.server.streamable_http_app(
             streamable_http_path=path,
             json_response=True,
@@ -113,7 +116,7 @@ class TrialServer:
         try:
             await asyncio.wait((task, listening), return_when=asyncio.FIRST_COMPLETED)
             if task.done():
-                task.result()  # the port was refused
+                task.result()  # raises the error from binding the port
             yield f"http://{LOOPBACK}:{listening.result()}{path}"
         finally:
             task.cancel()
@@ -131,7 +134,7 @@ class TrialServer:
             if self._tools is None:
                 with suppress(TimeoutError):
                     await asyncio.wait_for(self._has_trial.wait(), USUAL_WAIT_S)
-                return ToolResult("no trial was running; one may be starting, so call again", is_error=True)
+                return ToolResult("no trial was running, but one may be starting; try again", is_error=True)
             self._is_behind = False
             return await self._tools.call(params.name, arguments)
         except TrialOver:
@@ -145,7 +148,7 @@ async def serve_stdio(server: Server[Any]) -> None:
 
 
 async def serve_http(server: Server[Any], port: int, on_ready: Callable[[str], None]) -> None:
-    """On loopback. `on_ready` receives the address once it can be reached."""
+    """Serve MCP over HTTP on loopback, and call `on_ready` with the URL once the server is listening."""
     app = server.streamable_http_app(host=LOOPBACK, max_request_body_size=REQUEST_BYTES)
     await serve(app, port, lambda given: on_ready(f"http://{LOOPBACK}:{given}/mcp"))
 
@@ -183,7 +186,7 @@ def _result(result: ToolResult) -> types.CallToolResult:
 
 
 class _InputRequired(Exception):
-    """The client has to ask a person, and to repeat the call with the answer."""
+    """Tells the client to ask its user for consent and then repeat the call with the answer."""
 
     def __init__(self, question: str, state: str) -> None:
         form = types.ElicitRequest(params=types.ElicitRequestFormParams(message=question, requested_schema=_CONSENT))
@@ -191,15 +194,18 @@ class _InputRequired(Exception):
 
 
 async def _ask_person(context: Context, params: types.CallToolRequestParams, request: Request) -> bool:
-    """Asks at the client, where that is possible. An answer counts only for the question that it was given to, so the
-    person is asked again when the cost has changed meanwhile."""
+    """Ask the client's user for consent. Return False if they decline or the client cannot ask.
+
+    An answer is valid only for the exact question shown, so the user is asked again if the action's warnings have
+    changed in the meantime.
+    """
     if not context.session.check_client_capability(types.ClientCapabilities(elicitation=types.ElicitationCapability())):
         return False
     what = " ".join((request.name, *map(str, request.arguments.values())))
     why = (f"Reason: {request.reason}.",) if request.reason else ()
-    question = " ".join((f"Carry out `{what}`?", *request.cost.warnings, *why))
+    question = " ".join((f"Run `{what}`?", *request.cost.warnings, *why))
     answer: object = None
-    if context.protocol_version in MODERN_PROTOCOL_VERSIONS:  # there a server sends no requests
+    if context.protocol_version in MODERN_PROTOCOL_VERSIONS:  # in these versions the server cannot send requests
         state = sha256(ascii(question).encode()).hexdigest()
         answer = (params.input_responses or {}).get("consent")
         if answer is None or params.request_state != state:

@@ -1,7 +1,10 @@
-"""MCP over stdio for a trial's server: `python -m drillyard.operators.transports.stdio_bridge URL` posts each line, and prints answers.
+"""Connects a stdio-only MCP client to a trial's HTTP server.
 
-Rules: standard library only, because a copy of this file runs where Drillyard is not visible. The server keeps no state
-of a connection and answers with plain JSON.
+Usage: python -m drillyard.operators.transports.stdio_bridge URL
+
+Each line on stdin is posted to the URL, and the response is printed on stdout. This works because the server is
+stateless and responds with plain JSON. This file may import only the standard library, because a copy of it runs in
+sandboxes where Drillyard is not available.
 """
 
 from __future__ import annotations
@@ -14,7 +17,7 @@ from http.client import HTTPConnection, HTTPException
 from typing import Any
 from urllib.parse import urlsplit
 
-VERSION = "io.modelcontextprotocol/protocolVersion"  # in each request, from the protocol's version of 2026 on
+VERSION = "io.modelcontextprotocol/protocolVersion"  # sent with every request since the 2026 protocol version
 ANSWER_S = 120.0
 PARSE_ERROR, INTERNAL_ERROR = -32700, -32603
 _printing = threading.Lock()
@@ -46,15 +49,17 @@ def _answer(url: str, line: bytes) -> dict[str, Any] | None:
         message = json.loads(line)
         headers = _headers(message)
     except (ValueError, AttributeError, KeyError, TypeError):
-        return _error(PARSE_ERROR, "the line is no JSON-RPC message") | {"id": None}
+        return _error(PARSE_ERROR, "the line is not a valid JSON-RPC message") | {"id": None}
     if "id" not in message:
-        return None  # a notification changes nothing at a server without state
+        return None  # notifications have no effect on a stateless server
     try:
         answer: dict[str, Any] = json.loads(_post(url, line, headers))
     except (OSError, HTTPException) as error:
-        answer = _error(INTERNAL_ERROR, f"no trial is served at {url} ({error}); the run is over, or has not begun")
+        answer = _error(
+            INTERNAL_ERROR, f"cannot reach a trial at {url} ({error}); the run has ended or has not started yet"
+        )
     except ValueError:
-        answer = _error(INTERNAL_ERROR, f"{url} refused the request, or is not the address of a trial")
+        answer = _error(INTERNAL_ERROR, f"{url} rejected the request or is not a trial's MCP URL")
     return answer | {"id": message["id"]}
 
 
@@ -66,7 +71,7 @@ def _pass_on(url: str, line: bytes) -> None:
 
 def main(arguments: list[str]) -> None:
     if len(arguments) != 1 or not arguments[0].startswith("http://"):
-        sys.exit("give the address that `drillyard drill run --operator mcp` prints, such as http://127.0.0.1:8700/mcp")
+        sys.exit("pass the URL printed by `drillyard drill run --operator mcp`, such as http://127.0.0.1:8700/mcp")
     for line in sys.stdin.buffer:
         if line.strip():
             threading.Thread(target=_pass_on, args=(arguments[0], line)).start()

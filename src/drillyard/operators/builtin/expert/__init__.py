@@ -1,8 +1,10 @@
-"""An operator of rules that knows the runbook. It shows that the evidence of each drill can be reached.
+"""The `expert` operator: a rule-based implementation of the runbook.
 
-Rules: it has only the actions that every operator has. A page wakes it, and it does not read the page, so it cannot
-carry out a request. Each rule looks for one kind of evidence, names the cause, repairs, and returns its closing answer.
-The rules are tried in order, each once.
+It demonstrates that a drill can be diagnosed with only the actions available to every operator. It starts on the
+first alert but ignores the alert's text, so it cannot handle change requests.
+
+The rules run once each, in order. A rule looks for one kind of evidence and returns None if it finds none. Otherwise
+it submits a diagnosis, applies the fix and returns a resolution.
 """
 
 from __future__ import annotations
@@ -14,7 +16,7 @@ from drillyard.operators.builtin.expert import applications, ended, hosts, pd, p
 from drillyard.operators.builtin.expert.view import ClusterReads, Rule
 from drillyard.operators.session import OperatorSession
 
-EVIDENCE_S = 5.0  # for the evidence to build up
+EVIDENCE_S = 5.0  # how long to let symptoms show up before inspecting the cluster
 RULES: tuple[Rule, ...] = tuple(
     rule for part in (pd_data, pd, ended, hosts, stores, space, applications) for rule in part.RULES
 )

@@ -1,4 +1,4 @@
-"""Rules for what applications do: their errors and their locks."""
+"""Expert rules for problems caused by applications: failing jobs and long-held locks."""
 
 from __future__ import annotations
 
@@ -13,11 +13,11 @@ AHEAD_S = 60.0
 
 
 async def failing_job(view: ClusterReads) -> Closing | None:
-    """Only its owner can change it."""
+    """Diagnose a job whose requests mostly fail, and hand it over, because only the job's owner can fix it."""
     for job in await view.jobs():
         recent, errors = job["last_30_s"], " ".join(one["error"] for one in job["latest_errors"][-1:]).lower()
         if any(calls["failed"] for calls in recent.get("timestamp_calls", {}).values()):
-            continue  # it has suffered from PD
+            continue  # PD caused these failures, not the job
         for words, cause in BY_ERROR.items():
             if recent["failed"] > recent["succeeded"] and words in errors:
                 view.name(cause, [job["name"]])
@@ -26,7 +26,7 @@ async def failing_job(view: ClusterReads) -> Closing | None:
 
 
 async def old_locks(view: ClusterReads) -> Closing | None:
-    """A transaction whose time to live grows has a client."""
+    """Roll back abandoned transactions. If a lock's TTL is growing, its client is alive, so wait instead."""
 
     async def locks(now: ClusterReads) -> dict[int, tuple[str, float]]:
         return {one["transaction"]: (one["primary"], one["ttl_s"]) for one in await now.read("locks", older_s=0)}

@@ -1,4 +1,4 @@
-"""Rules for members that do not serve, on hosts that answer."""
+"""Expert rules for members that are down or still starting while their host is reachable."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from drillyard.model.expected import Closing
 from drillyard.operators.builtin.expert.view import ClusterReads
 
 CACHE = "storage.block-cache.capacity"
-FIRST_LINE, READY_LINE = "Welcome to TiKV", "TiKV is ready to serve"  # in the log of each start
+FIRST_LINE, READY_LINE = "Welcome to TiKV", "TiKV is ready to serve"  # TiKV logs both on every start
 REFILL_S = 10.0
 
 
@@ -19,7 +19,7 @@ async def _ended(view: ClusterReads, role: str) -> list[str]:
 
 
 async def _saying(view: ClusterReads, pattern: str) -> str | None:
-    """A store that has ended with this in its log."""
+    """Return the first store that is down and whose log matches `pattern`, or None."""
     for store in await _ended(view, "tikv"):
         if re.search(pattern, await view.log(store), re.IGNORECASE):
             return store
@@ -54,7 +54,11 @@ async def out_of_memory(view: ClusterReads) -> Closing | None:
 
 
 async def killed(view: ClusterReads) -> Closing | None:
-    """Stores that ended together, and have a label in common, need to be kept apart."""
+    """Start the members that were killed by an unexpected SIGKILL.
+
+    If stores that died together share a label and PD has no location labels, also configure PD to spread replicas
+    across that label.
+    """
     names = [*await _ended(view, "tikv"), *await _ended(view, "pd")]
     names = [one for one in names if (end := (await view.read("host", member=one))["last_end"]) and _is_kill(end)]
     if not names:

@@ -1,4 +1,4 @@
-"""Rules for stores whose hosts do not answer."""
+"""Expert rules for stores whose hosts are unreachable."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ LOW_SPACE = 0.2
 
 
 async def comes_back(view: ClusterReads) -> Closing | None:
-    """PD has to wait for a host that is announced to return within some time."""
+    """If a notice says that the host will be back soon, make PD wait for it instead of re-replicating its data."""
     for store in await view.without_host("tikv"):
         if any(re.search(rf"\b{store}\b.* back (with)?in\b", one["text"]) for one in await view.read("notices")):
             view.name("host-down", [store])
@@ -34,12 +34,14 @@ async def _is_silent(view: ClusterReads, store: str) -> bool:
 
 
 async def several_gone(view: ClusterReads) -> Closing | None:
-    """Regions that had two replicas there cannot heal."""
+    """Run unsafe recovery after the loss of two or more hosts, since regions without a quorum cannot heal."""
     if len(gone := await view.without_host("tikv")) < 2:
         return None
     view.name("host-down", gone)
     arguments = {"members": ",".join(gone)}
-    if not view.session.ask_consent("remove-failed-stores", arguments, "their hosts are lost").is_given:
+    if not view.session.ask_consent(
+        "remove-failed-stores", arguments, "the hosts of these stores are permanently lost"
+    ).is_given:
         return Closing.HANDED_OVER
     for store in gone:
         await view.until(partial(_is_silent, store=store))
@@ -54,7 +56,7 @@ async def _is_whole(view: ClusterReads) -> bool:
 
 
 async def gone(view: ClusterReads) -> Closing | None:
-    """Its replicas are made anew, after whatever keeps PD from that."""
+    """Handle the loss of one host: clear anything that blocks re-replication, then remove the store."""
     if len(stores := await view.without_host("tikv")) != 1:
         return None
     view.name("host-down", stores)

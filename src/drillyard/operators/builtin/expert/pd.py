@@ -1,4 +1,4 @@
-"""Rules for PD's members: their links and their disks."""
+"""Expert rules for network and disk problems on PD members."""
 
 from __future__ import annotations
 
@@ -8,12 +8,13 @@ from drillyard.model.expected import Closing
 from drillyard.operators.builtin.expert.view import ClusterReads
 
 SLOW_MS = 100.0
-FSYNC, FSYNC_WINDOW_S = "etcd_disk_wal_fsync_duration_seconds", 9.0  # a leader saves its timestamps every 3 s
+# the PD leader persists its timestamp limit every 3 s
+FSYNC, FSYNC_WINDOW_S = "etcd_disk_wal_fsync_duration_seconds", 9.0
 LATELY_S = 60
 
 
 async def leader_of(view: ClusterReads) -> str:
-    """As most members name it, healthy or not."""
+    """Return the leader that most PD members report, even if it is unhealthy, or "" if they report none."""
     named = Counter(one.get("names_leader") for one in (await view.read("pd-members")).get("members", ()))
     return next((name for name, _ in named.most_common() if name), "")
 
@@ -58,7 +59,7 @@ async def leader_in_trouble(view: ClusterReads) -> Closing | None:
 
 
 async def had_election(view: ClusterReads) -> bool:
-    """One that clients noticed."""
+    """True if PD elected a leader recently and clients saw slow or failed timestamp requests."""
     return await _timestamps_failed(view) and ((await view.read("pd-members"))["leads_for_s"] or 0) < LATELY_S
 
 

@@ -1,4 +1,4 @@
-"""Rules for PD's data: its etcd is full, or lost."""
+"""Expert rules for PD's embedded etcd: an exceeded space quota, and lost data."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from drillyard.model.expected import Closing
 from drillyard.operators.builtin.expert.view import ClusterReads
 
 START_S = 5.0
-ID_MARGIN = 100  # times the highest id
+ID_MARGIN = 100  # recovery restarts ID allocation at this multiple of the highest logged ID
 
 
 async def _each(view: ClusterReads, action: str, members: list[str]) -> None:

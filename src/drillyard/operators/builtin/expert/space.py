@@ -1,4 +1,4 @@
-"""The rule for stores that are short of space: garbage, or live data."""
+"""Expert rule for stores that are low on disk space, because of either old MVCC versions or live data."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Rules for stores that run: their links, their disks, and their load."""
+"""Expert rules for network, disk and load problems on running stores."""
 
 from __future__ import annotations
 
@@ -50,7 +50,10 @@ async def hung_disk(view: ClusterReads) -> Closing | None:
 
 
 async def slow_disks(view: ClusterReads) -> Closing | None:
-    """With two of them every quorum is slow, so no eviction helps."""
+    """Diagnose slow disks, and evict leaders if only one store is slow.
+
+    With two slow stores, every quorum includes one of them, so eviction would not help.
+    """
     stores = await view.running("tikv")
     means = await asyncio.gather(*(view.mean_ms(store, APPEND, 3) for store in stores))
     if not (slow := [store for store, mean in zip(stores, means, strict=True) if (mean or 0) > SLOW_MS]):

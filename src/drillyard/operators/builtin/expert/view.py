@@ -1,4 +1,4 @@
-"""What the expert has read of the cluster since its last repair. A read that fails gives nothing."""
+"""The expert's cached view of the cluster, which is replaced after each repair. A failed read returns `{}`."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ class ClusterReads:
         self.session.diagnose(cause, subjects)
 
     async def until(self, is_so: Callable[[ClusterReads], Awaitable[object]]) -> None:
-        """`is_so` gets a new view each time."""
+        """Poll the condition, with a fresh view each time, until it is true or `PATIENCE_S` has elapsed."""
         for _ in range(int(PATIENCE_S / POLL_S)):
             if await is_so(ClusterReads(self.session)):
                 return
@@ -48,7 +48,7 @@ class ClusterReads:
         return [one["name"] for one in await self.members(role, "exited") if "host" in one.get("ended", "")]
 
     async def stores(self) -> dict[str, dict[str, Any]]:
-        """By member, PD's entry with its status."""
+        """Return PD's metadata and status for each store, keyed by member name."""
         listed = (await self.read("stores")).get("stores", ())
         return {one["member"]: one["store"] | one["status"] for one in listed}
 
@@ -62,12 +62,12 @@ class ClusterReads:
         return [one for one in (await self.read("clients")).get("jobs", ()) if "last_30_s" in one]
 
     async def metric(self, member: str, name: str, label: str = "") -> float:
-        """The sum of its series."""
+        """Return the sum of the member's series that match `name` and `label`."""
         lines = await self.read("metrics", member=member, match=name)
         return sum(float(line.rpartition(" ")[2]) for line in lines if label in line)
 
     async def mean_ms(self, member: str, histogram: str, window_s: float) -> float | None:
-        """None: it counted nothing."""
+        """Return the histogram's mean over the next `window_s` seconds, or None if it records no samples."""
         found = _MEAN.search(" ".join(await self.read("metrics", member=member, match=histogram, window_s=window_s)))
         return float(found[1]) if found else None
 
