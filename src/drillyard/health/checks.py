@@ -39,7 +39,7 @@ from drillyard.model.observation import (
     TimestampsSeen,
     store_at,
 )
-from drillyard.model.topology import Role
+from drillyard.model.topology import Role, quorum
 
 
 class HealthCheck(StrEnum):
@@ -182,6 +182,10 @@ def _pd_quorum(observation: Observation) -> Iterable[UnmetCondition]:
             yield from _said_by(reading, _view_problems(observation, member, view))
     first = observation.reading(Probe.PD_MEMBERS, next(iter(views), ""))
     yield from _said_by(first, _agreement_problems(views))
+    for leader, reporter in {view.leader: name for name, view in views.items()}.items():
+        if state := describe_if_inactive(observation, leader):
+            text = f"{leader} {state}, although {reporter} still reports it as the PD leader"
+            yield UnmetCondition(text, (leader,), reading=observation.reading(Probe.PD_MEMBERS, reporter))
     for member in members:
         yield from _own_health_problems(observation, member.name)
         yield from _health_list_problems(observation, member.name)
@@ -251,11 +255,24 @@ def _health_list_problems(observation: Observation, name: str) -> Iterable[Unmet
 
 
 def _timestamps(observation: Observation) -> Iterable[UnmetCondition]:
+    reading = observation.once(Probe.TIMESTAMPS)
     seen = observation.answer_once(Probe.TIMESTAMPS, TimestampsSeen)
     yield from _unanswered_once(observation, (Probe.TIMESTAMPS,))
     if seen is not None and seen.second <= seen.first:
         text = f"timestamps do not increase: {seen.first} was followed by {seen.second}"
-        yield UnmetCondition(text, reading=observation.once(Probe.TIMESTAMPS))
+        yield UnmetCondition(text, reading=reading)
+    if seen is not None and reading is not None and _has_lost_quorum(observation, reading.member):
+        text = f"{reading.member} has lost its quorum and can only issue timestamps until its leader lease expires"
+        yield UnmetCondition(text, is_broken=False, reading=reading)
+
+
+def _has_lost_quorum(observation: Observation, pd: str) -> bool:
+    """True if so many of the members that `pd` lists are stopped or paused that the rest cannot form a majority."""
+    view = observation.answer(Probe.PD_MEMBERS, pd, PdMembersSeen)
+    if view is None or not view.members:
+        return False
+    active = [member for member in view.members if not describe_if_inactive(observation, member.name)]
+    return len(active) < quorum(len(view.members))
 
 
 def _stores_up(observation: Observation) -> Iterable[UnmetCondition]:
@@ -291,6 +308,9 @@ def _store_problems(
     age_s = reading.answered_at - store.last_heartbeat
     if store.state != "Up":
         yield UnmetCondition(f"{name} is {store.state}, not Up ({_heartbeat_words(store, age_s)})", (name,))
+        return
+    if state := describe_if_inactive(observation, name):
+        yield UnmetCondition(f"{name} {state}, although PD still lists it as Up", (name,))
         return
     process = observation.answer(Probe.PROCESS, name, DeployedMember)
     if process is None:
@@ -353,6 +373,41 @@ def _replicated(observation: Observation) -> Iterable[UnmetCondition]:
         late = late_by_pd(observation).items()
         yield from (UnmetCondition(text, (name,), reading=observation.once(Probe.REGIONS)) for name, text in late)
     yield from _replica_problems(observation)
+    if regions is not None:
+        yield from _stale_count_problems(observation)
+
+
+def _stale_count_problems(observation: Observation) -> Iterable[UnmetCondition]:
+    """Yield a problem for each store whose replicas PD still counts, although the store is or may be unavailable.
+
+    PD learns of a down replica from the region's leader, so it hears late, or never if the region has lost its quorum.
+    Each of these stores also keeps an earlier check from passing, so the diagnosis is not affected.
+    """
+    reading, stores = observation.once(Probe.STORES), observation.answer_once(Probe.STORES, StoresSeen)
+    if reading is None or stores is None:
+        return
+    for member in observation.started.of_role(Role.TIKV):
+        name, store = member.name, store_at(stores.stores, member.address)
+        if store is None or not store.region_count:
+            continue
+        replicas = f"{_regions(store.region_count)} with a replica on {name}"
+        if state := describe_if_inactive(observation, name):
+            yield UnmetCondition(f"{replicas}, which {state}", (name,), reading=reading)
+        elif doubt := _describe_store_doubt(observation, name, store, reading.answered_at):
+            yield UnmetCondition(f"{replicas}, which {doubt}", (name,), is_broken=False, reading=reading)
+
+
+def _describe_store_doubt(observation: Observation, name: str, store: StoreSeen, now: float) -> str:
+    """Return the reason to distrust PD's data about a running store, or an empty string if there is none."""
+    status = observation.reading(Probe.STORE_SELF, name)
+    if status is not None and not (isinstance(status.answer, SelfSeen) and status.answer.healthy):
+        return "is not responding" if status.failure is not None else "is unhealthy"
+    process = observation.answer(Probe.PROCESS, name, DeployedMember)
+    if process is not None and store.last_heartbeat < process.began_at:
+        return "has not reported to PD since it started"
+    if store.state in ("Disconnected", "Down") or now - store.last_heartbeat > observation.started.heartbeat_fresh_s:
+        return "has not reported to PD recently"
+    return ""
 
 
 def _replica_problems(observation: Observation) -> Iterable[UnmetCondition]:
@@ -442,6 +497,19 @@ _CHECK_WORDS = {
 
 
 # --- words -----------------------------------------------------------------------------------------------------------
+
+
+def describe_if_inactive(observation: Observation, name: str) -> str:
+    """Return "is not running" or "is paused" if the runtime reports that for the member, otherwise an empty string.
+
+    A member that is waiting for its turn to start does not count as inactive.
+    """
+    process = observation.answer(Probe.PROCESS, name, DeployedMember)
+    if process is None or process.is_waiting or process.pending:
+        return ""
+    if not process.running:
+        return "is not running"
+    return "is paused" if process.paused else ""
 
 
 def exit_words(seen: DeployedMember) -> str:

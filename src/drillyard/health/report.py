@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Any, Protocol
 
 from drillyard.health.causes.cause import Cause
-from drillyard.health.checks import NOT_WRITTEN, CheckStatus, HealthCheck, Readiness, exit_words
+from drillyard.health.checks import NOT_WRITTEN, CheckStatus, HealthCheck, Readiness, describe_if_inactive, exit_words
 from drillyard.health.survivability import Survivability, survivability_of
 from drillyard.model.deployment import Deployment, Network, TiFlashStore
 from drillyard.model.deployment import name_option as name_option
@@ -382,7 +382,8 @@ def state_of(member: DeployedMember) -> str:
 def leader_of(observation: Observation) -> str:
     """The PD leader, when all PD members that answered name the same."""
     named = {view.leader for view in _views(observation) if view.leader}
-    return named.pop() if len(named) == 1 else ""
+    leader = named.pop() if len(named) == 1 else ""
+    return "" if describe_if_inactive(observation, leader) else leader  # followers remember a dead leader for a while
 
 
 def cluster_id_of(observation: Observation) -> int:

@@ -98,8 +98,11 @@ def test_a_reading_less_is_unknown_never_healthy_never_broken(at: int, how: str)
     failure = Failure("timed-out", "no answer within 500 ms")
     changed = without(scene, gone) if how == "not asked" else failing(scene, gone, failure)
     readiness = judge(changed)
+    unknown = gates_fed(gone.probe, gone.member)
+    if gone.probe is Probe.STORE_SELF and how == "not answered":
+        unknown.add(HealthCheck.REPLICATED)  # PD's counts may be stale for an unresponsive store
     for verdict in readiness.verdicts:
-        expected = CheckStatus.UNKNOWN if verdict.gate in gates_fed(gone.probe, gone.member) else CheckStatus.HOLDS
+        expected = CheckStatus.UNKNOWN if verdict.gate in unknown else CheckStatus.HOLDS
         assert verdict.status is expected, (gone, verdict)
         assert bool(verdict.found) == (expected is CheckStatus.HOLDS)
     assert not readiness.is_ready
