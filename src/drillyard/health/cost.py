@@ -11,6 +11,7 @@ from dataclasses import dataclass
 
 from drillyard.health.outage import ServiceGap
 
+DETECTION_DELAY_S = 1.0  # allowance for the time between a fault and the observation that shows it
 SLOW_MS = 500.0  # an operation that takes longer is worth a word
 
 
@@ -65,7 +66,9 @@ def cost_of(begins: float, ends: float, gaps: Iterable[ServiceGap], load: Sequen
     for start, end in spans:
         away_s += max(0.0, end - max(start, reached))
         reached = max(reached, end)
-    seconds = [second for second in load if begins <= second.at <= ends + 1]  # a line is about the second before it
+    # An incident is detected some time after clients are first affected.
+    since = min([begins - DETECTION_DELAY_S, *(gap.begins for gap in inside)])
+    seconds = [second for second in load if since <= second.at <= ends + 1]  # a line is about the second before it
     slowest = [second.p99_ms for second in seconds if second.p99_ms is not None]
     return MeasuredCost(
         away_s,
