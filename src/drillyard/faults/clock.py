@@ -1,4 +1,4 @@
-"""A PD whose clock is ahead."""
+"""The `clock-ahead` fault: moves a PD member's clock forward."""
 
 from __future__ import annotations
 
@@ -13,14 +13,16 @@ MOST_S = 365 * 86_400
 
 async def _plan(cluster: ClusterAccess, fault: Fault) -> Undo:
     if cluster.member(fault.target).role is not Role.PD:
-        raise FaultRefused(f"{fault.target} is a store", "only PD gives timestamps: name a PD member")
+        raise FaultRefused(
+            f"{fault.target} is a TiKV store", "choose a PD member, because only PD allocates timestamps"
+        )
     if float(fault.options["ahead_s"]) > MOST_S:
-        raise FaultRefused("a clock is at most a year ahead", "give less")
+        raise FaultRefused("the clock cannot be moved forward by more than a year", "use a smaller ahead_s")
     return await processes.plan_run(cluster, fault)
 
 
 async def _shift(cluster: ClusterAccess, name: str, offset_s: float) -> bool:
-    """Whether it runs, and has taken it."""
+    """Set the member's clock offset. Return False, and do nothing, if the member is down or paused."""
     if (member := cluster.member(name)).running and not member.paused:
         await cluster.runtime.clocks(cluster.name).shift(member, offset_s)
     return member.running and not member.paused
@@ -37,9 +39,7 @@ async def _hold(cluster: ClusterAccess, fault: Fault, undo: Undo) -> bool:
 
 async def _effect(cluster: ClusterAccess, fault: Fault, undo: Undo) -> str:
     ahead_s = float(fault.options["ahead_s"])
-    return (
-        f"the clock of {fault.target} is {ahead_s:.0f} s ahead" if await _shift(cluster, fault.target, ahead_s) else ""
-    )
+    return f"{fault.target}'s clock is {ahead_s:.0f} s ahead" if await _shift(cluster, fault.target, ahead_s) else ""
 
 
 async def _undo(cluster: ClusterAccess, undo: Undo) -> None:
@@ -47,17 +47,19 @@ async def _undo(cluster: ClusterAccess, undo: Undo) -> None:
 
 
 async def _is_undone(cluster: ClusterAccess, undo: Undo) -> bool:
-    """A member that was not reached has lost the offset by the time that it runs again."""
+    """Always True: a member that missed the undo has lost its clock offset by the time it runs again."""
     return True
 
 
 KINDS = (
     FaultKind(
         name="clock-ahead",
-        about="Set the clock of a PD ahead.",
+        about="Move a PD member's clock forward.",
         target="a PD member",
-        seen='If it leads, timestamps jump ahead, and it logs "clock offset". `pd-members` shows how far.',
-        undone_by="The clock is right again. Timestamps never go back: they stand still until it has reached them.",
+        seen='If the member is the PD leader, timestamps jump forward and it logs "clock offset". The '
+        "`pd-members` action shows the offset.",
+        undone_by="The clock is corrected. Timestamps never go backwards, so their physical part stops advancing "
+        "until the clock catches up.",
         plan=_plan,
         inject=_inject,
         effect=_effect,
@@ -66,6 +68,10 @@ KINDS = (
         resources=lambda cluster, fault: (f"the clock of {fault.target}",),
         hold=_hold,
         needs=frozenset({Ability.CLOCK}),
-        options=(FaultOption("ahead_s", 3600.0, "How far.", least=0.001),),
+        options=(
+            FaultOption(
+                "ahead_s", 3600.0, "How far to move the clock forward, in seconds (at most one year).", least=0.001
+            ),
+        ),
     ),
 )

@@ -1,10 +1,10 @@
-"""A store that starts without its data, or with a damaged file.
+"""Faults that restart a store with an empty data directory or a corrupt file: `wipe`, `wrong-data-dir`, `corrupt`.
 
-The store is killed and started once. With an empty directory, because its disk was lost or its data path was changed,
-it asks PD to take it as a new store. PD refuses because the old store has its address, and it exits.
+Each fault kills the store and starts it once. A store with an empty data directory tries to register with PD as a new
+store. PD rejects it because the old store is still registered at the same address, and the process exits.
 
-Rules: the old data is never deleted while PD would take the old store back. Once PD would not, the undo leaves the
-member's directories as they are: the new store may have replicas by then.
+The old data is never deleted while PD would still accept the old store. Once PD has retired the old store, the undo
+leaves the member's directories alone, because the new store may already hold replicas.
 """
 
 from __future__ import annotations
@@ -23,17 +23,19 @@ from drillyard.model.member import Ability, DeployedMember
 from drillyard.model.topology import Role
 from drillyard.runtimes.home import aside_of
 
-DAMAGE_AT, DAMAGED_BYTES = -56, 16  # before a table's footer, where a checksum covers them
-PANIC_MARK = "panic_mark_file"  # a real store that has met damage leaves it, and does not start with it
-EXIT_S = 60.0  # a real store asks PD several times before it exits
+DAMAGE_AT, DAMAGED_BYTES = -56, 16  # just before the SST footer, in a range that a checksum covers
+PANIC_MARK = "panic_mark_file"  # real TiKV writes this file on corruption, and will not start while it exists
+EXIT_S = 60.0  # real TiKV retries its registration with PD several times before it exits
 
 
 async def _plan(cluster: ClusterAccess, fault: Fault) -> dict[str, object]:
     member = cluster.member(fault.target)
     if member.role is not Role.TIKV:
-        raise FaultRefused(f"{member.name} is a PD", f"{fault.kind} is for stores: name a TiKV member")
+        raise FaultRefused(
+            f"{member.name} is a PD member", f"{fault.kind} only applies to stores, so choose a TiKV member"
+        )
     if not member.running or member.paused:
-        raise FaultRefused(f"{member.name} does not run, or is paused", "see `drillyard status`")
+        raise FaultRefused(f"{member.name} is down or paused", "see `drillyard status`")
     return {
         "member": member.name,
         "run": cluster.runs.of(member),
@@ -58,7 +60,7 @@ async def _start(cluster: ClusterAccess, undo: Undo) -> None:
 
 
 async def _is_first_start_due(cluster: ClusterAccess, undo: Undo) -> bool:
-    """Ends the run with the data. False: an earlier guard has started the member without it."""
+    """Kill the original process. Return False if a previous fault guard has already restarted the member."""
     await end_run(cluster, undo["run"])
     return bool(_member(cluster, undo).starts == undo["starts"])
 
@@ -67,12 +69,12 @@ async def _effect(cluster: ClusterAccess, fault: Fault, undo: Undo) -> str:
     member = _member(cluster, undo)
     if member.running or member.exit is None or member.starts == undo["starts"]:
         return ""
-    how = "a damaged file" if fault.kind == "corrupt" else "an empty directory"
-    return f"{member.name} started with {how} and ended: {member.exit.text}"
+    how = "a corrupt file" if fault.kind == "corrupt" else "an empty data directory"
+    return f"{member.name} started with {how} and exited: {member.exit.text}"
 
 
 async def _is_replaced(cluster: ClusterAccess, fault: Fault, undo: Undo) -> bool:
-    """Whether the member runs as a new store."""
+    """True if the member is running under a new store ID."""
     return _member(cluster, undo).running and (await cluster.store_of(undo["member"])).store_id != undo["store_id"]
 
 
@@ -81,9 +83,13 @@ def _is_other_cluster(cluster: ClusterAccess, undo: Undo) -> bool:
 
 
 async def _put_back(cluster: ClusterAccess, undo: Undo, aside: Path | None, empty: Path) -> None:
-    """Give the member its old directory, unless its old store is retired. `empty` is the one that it got instead."""
+    """Restore the member's original data directory, unless PD has retired its old store.
+
+    `empty` is the substitute directory, which is deleted. `aside` is the location of the original data, if it was
+    moved.
+    """
     resizing = cluster.runtime.resizing(cluster.name)
-    with resizing.alone():  # not during a `replace`
+    with resizing.alone():  # must not run concurrently with the `replace` action
         if await cluster.pd.is_retired(undo["store_id"]):
             return
         if (member := _member(cluster, undo)).running:
@@ -101,7 +107,7 @@ async def _start_again(cluster: ClusterAccess, undo: Undo) -> None:
 
 
 async def _is_undone(cluster: ClusterAccess, undo: Undo) -> bool:
-    """After the undo, which has put the directory back."""
+    """True if the member does not need to be started. Assumes that the undo has already restored its data."""
     member = _member(cluster, undo)
     return _is_other_cluster(cluster, undo) or member.running or is_wanted_down(cluster, member)
 
@@ -127,7 +133,8 @@ async def _undo_wipe(cluster: ClusterAccess, undo: Undo) -> None:
     aside = _aside(cluster, undo)
     if not _is_other_cluster(cluster, undo) and aside.exists():
         await _put_back(cluster, undo, aside, _path(cluster, undo))
-        await asyncio.to_thread(shutil.rmtree, aside, ignore_errors=True)  # of a retired store
+        # the backup is still there if the store was retired
+        await asyncio.to_thread(shutil.rmtree, aside, ignore_errors=True)
     await _start_again(cluster, undo)
 
 
@@ -165,8 +172,10 @@ async def _undo_path(cluster: ClusterAccess, undo: Undo) -> None:
 
 
 def _damage(data: Path, aside: Path) -> None:
-    """The end of the largest table, or of the list of tables if there is none. RocksDB checks these when it opens. The
-    whole file is kept aside, under its path."""
+    """Corrupt the end of the largest SST file, or of the MANIFEST if there are no SST files.
+
+    RocksDB verifies both when it opens. An intact copy is saved in `aside` under the same relative path.
+    """
     files = sorted(data.rglob("*.sst")) or sorted(data.rglob("MANIFEST-*"))
     path = max(files, key=lambda one: one.stat().st_size)
     copy = aside / path.relative_to(data)
@@ -189,7 +198,7 @@ async def _corrupt(cluster: ClusterAccess, fault: Fault, undo: Undo) -> None:
 async def _undo_damage(cluster: ClusterAccess, undo: Undo) -> None:
     aside = _aside(cluster, undo)
     if not _is_other_cluster(cluster, undo) and aside.exists():
-        with cluster.runtime.resizing(cluster.name).alone():  # not during a `replace`
+        with cluster.runtime.resizing(cluster.name).alone():  # must not run concurrently with the `replace` action
             if not await cluster.pd.is_retired(undo["store_id"]):
                 if (member := _member(cluster, undo)).running:
                     await end_run(cluster, cluster.runs.of(member))
@@ -207,11 +216,12 @@ def _resources(cluster: ClusterAccess, fault: Fault) -> tuple[str, ...]:
 KINDS = (
     FaultKind(
         name="wipe",
-        about="Start a store with an empty data directory, as after a lost disk.",
+        about="Restart a store with an empty data directory, simulating a lost disk.",
         target="a TiKV member",
-        seen='The store exits at each start with "duplicated store address". None of its old files is there.',
-        undone_by="It gets its data back and is started. The action `replace` ends the fault too, and so does a start "
-        "after the old store was deleted in PD. The old data is deleted then.",
+        seen='The store exits on every start with "duplicated store address". All of its old files are missing.',
+        undone_by="The data is restored and the store is started. The fault also ends if you run the `replace` "
+        "action, or delete the old store in PD and then start the member. In both cases the old data is "
+        "deleted.",
         plan=_plan,
         inject=_wipe,
         effect=_effect,
@@ -228,11 +238,12 @@ KINDS = (
     ),
     FaultKind(
         name="wrong-data-dir",
-        about="Start a store with another, empty data path.",
+        about="Restart a store with its data path pointing to a different, empty directory.",
         target="a TiKV member",
-        seen='The store exits at each start with "duplicated store address". Its old directory is whole.',
-        undone_by="It gets its old path back and is started. The actions `set-data-dir` and `start` end the fault "
-        "too. So does `replace`; the member keeps the new path then.",
+        seen='The store exits on every start with "duplicated store address". Its original data directory is intact.',
+        undone_by="The original path is restored and the store is started. The `set-data-dir` and `start` actions "
+        "have the same effect. The `replace` action also ends the fault, but the member then keeps the new "
+        "path.",
         plan=_plan_other,
         inject=_change_path,
         effect=_effect,
@@ -249,10 +260,10 @@ KINDS = (
     ),
     FaultKind(
         name="corrupt",
-        about="Damage a data file of a store, and start the store with it.",
+        about="Corrupt one of a store's data files and restart the store.",
         target="a TiKV member",
-        seen="The store exits at each start, and names the file and a checksum that does not match.",
-        undone_by="It gets the whole file back and is started. The action `replace` ends the fault too.",
+        seen="The store exits on every start and logs a checksum mismatch with the name of the file.",
+        undone_by="The intact file is restored and the store is started. The `replace` action also ends the fault.",
         plan=_plan,
         inject=_corrupt,
         effect=_effect,

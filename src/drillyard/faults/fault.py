@@ -1,15 +1,19 @@
-"""A fault as a value, and what a kind of fault is: a row of the table in `kinds`, with a few functions.
+"""Types that describe faults and fault kinds.
 
-    plan        refuse what cannot be done here and now, and give the undo: data, complete before anything is touched
-    inject      bring it about; doing it again changes nothing
-    effect      what can be measured of it; empty while nothing can
-    hold        what has to be repeated while it lasts; called again and again. True: somebody else has undone it
-    undo        take it back, by the undo's data alone; doing it again changes nothing
-    is_undone   whether nothing of it is left, whoever took it away
-    was_handled after its time was over and it was undone: whether somebody else had come first
+A `FaultKind` is implemented by these callbacks:
 
-Rules: everything that touches a member is done by the guard (`guard`), so that two processes never work on the same
-fault. Each function gets an access that was just refreshed, and raises `RuntimeRefusal` when it cannot do its part now.
+- `plan` validates the fault and returns all the data needed to undo it, before anything is changed.
+- `inject` applies the fault. It must be idempotent.
+- `effect` describes the measured effect, or returns an empty string if there is none yet.
+- `hold` is called periodically to maintain the fault. It returns True if the fault was fixed externally, for example
+  by an operator.
+- `undo` reverts the fault using only the undo data. It must be idempotent.
+- `is_undone` returns True if no trace of the fault remains, regardless of who removed it.
+- `was_handled` is called after an expired fault is undone. It returns True if the fault had already been fixed
+  externally.
+
+Only the fault guard process modifies members, so two processes never work on the same fault. Each callback receives a
+freshly refreshed `ClusterAccess`, and raises `RuntimeRefusal` if it cannot do its work right now.
 """
 
 from __future__ import annotations
@@ -34,16 +38,18 @@ Value = str | float | bool
 Undo = Mapping[str, Any]
 
 _WAY_TO = {
-    Ability.LINK_RULES: "take the cluster down, and bring it up with `--relays`",
-    Ability.PORT_RULES: "use the local runtime, and `--relays` for real servers",
+    Ability.LINK_RULES: "run `drillyard down`, then start the cluster again with `--relays`",
+    Ability.PORT_RULES: "use the local runtime, and add `--relays` if you run real servers",
     **dict.fromkeys((Ability.SYNC_DELAY, Ability.CLOCK), "use emulated members on the local runtime"),
 }
 
 
 @dataclass(frozen=True, slots=True)
 class Fault:
-    """A request for a fault: a kind, its target (mostly a member), and the kind's options. `for_s` is how long it
-    lasts; None: until it is healed, or the program that it belongs to ends."""
+    """A fault to inject: its kind, its target (usually a member name) and the options for that kind.
+
+    `for_s` is the duration in seconds. If it is None, the fault lasts until it is healed or its owner process exits.
+    """
 
     kind: str
     target: str
@@ -53,8 +59,11 @@ class Fault:
 
 @dataclass(frozen=True, slots=True)
 class InjectedFault:
-    """A fault in the ledger. `since` is when it was brought about, `effect` what was measured of it: empty when it had
-    none. `by` says who had it undone, `note` why it is not yet, or why it could not be brought about."""
+    """A fault that is recorded in the ledger, with its current state.
+
+    `since` is the injection time. `effect` describes the measured effect, and is empty if none was observed. `by` is
+    the reason that the fault was undone. `note` explains why the injection failed or the undo has not finished.
+    """
 
     id: int
     fault: Fault
@@ -79,21 +88,21 @@ def injected_of(entry: FaultEntry) -> InjectedFault:
 
 
 class FaultRefused(Misuse):
-    """The fault cannot be brought about here and now."""
+    """The fault is invalid, or cannot be injected into the cluster in its current state."""
 
 
 class FaultFailed(RuntimeRefusal):
-    """A fault could not be brought about or undone."""
+    """Injecting or undoing a fault failed."""
 
 
 @dataclass(frozen=True, slots=True)
 class FaultOption:
-    """An option of a kind: its type is that of its default."""
+    """An option accepted by a fault kind. The default value determines its type."""
 
     name: str
     default: Value
     about: str
-    choices: tuple[str, ...] = ()  # empty: any
+    choices: tuple[str, ...] = ()  # if empty, any value is allowed
     least: float = 0.0
 
 
@@ -105,67 +114,71 @@ def _no_members(cluster: ClusterAccess, fault: Fault) -> tuple[str, ...]:
 class FaultKind:
     name: str
     about: str
-    target: str  # what its target names
-    seen: str  # what operators see of it
-    undone_by: str  # what the undo does, and who else may do it
+    target: str  # help text: the expected target, such as "a TiKV member"
+    seen: str  # help text: the symptoms that an operator sees
+    undone_by: str  # help text: what the undo does, and other ways to end the fault
     plan: Callable[[ClusterAccess, Fault], Awaitable[Undo]]
     inject: Callable[[ClusterAccess, Fault, Undo], Awaitable[None]]
     effect: Callable[[ClusterAccess, Fault, Undo], Awaitable[str]]
     undo: Callable[[ClusterAccess, Undo], Awaitable[None]]
     is_undone: Callable[[ClusterAccess, Undo], Awaitable[bool]]
-    resources: Callable[[ClusterAccess, Fault], tuple[str, ...]]  # what it touches: no other fault may, meanwhile
-    hold: Callable[[ClusterAccess, Fault, Undo], Awaitable[bool]] | None = None  # None: look whether it is undone
+    # Returns the resources that the fault needs exclusively. Their names are stored in the ledger.
+    resources: Callable[[ClusterAccess, Fault], tuple[str, ...]]
+    hold: Callable[[ClusterAccess, Fault, Undo], Awaitable[bool]] | None = None  # if None, `is_undone` is polled
     hold_every_s: float = 1.0
     was_handled: Callable[[ClusterAccess, Undo], Awaitable[bool]] | None = None
     unavailable: Callable[[ClusterAccess, Fault], tuple[str, ...]] = (
-        _no_members  # who takes no part in quorums meanwhile
+        _no_members  # returns the members that cannot vote while the fault is active
     )
     options: tuple[FaultOption, ...] = ()
-    effect_within_s: float = 5.0  # how long to wait for it
-    is_in_data: bool = False  # it outlives a stop of the cluster
-    is_undone_by_start: bool = False  # of its target
-    of_role: str = ""  # its target is this word, and stands for the members of that role
-    needs: frozenset[Ability] = frozenset()  # of its target
-    store_config: Config = field(default_factory=dict)  # without it, it does less to a real store than `seen` says
+    effect_within_s: float = 5.0  # how long to wait for a measurable effect
+    is_in_data: bool = False  # the fault is stored in the cluster's data, so it survives a shutdown
+    is_undone_by_start: bool = False  # undoing the fault starts the target member
+    of_role: str = ""  # if set, the target must be this role name, and means all members with that role
+    needs: frozenset[Ability] = frozenset()  # abilities that the target must have
+    # TiKV settings that a real store needs in order to show the symptoms described in `seen`.
+    store_config: Config = field(default_factory=dict)
 
 
 def check_abilities(kind: FaultKind, member: str, abilities: frozenset[Ability]) -> None:
-    """Raises FaultRefused when a member with these abilities cannot have such a fault."""
+    """Raise FaultRefused if the member lacks an ability that this fault kind requires."""
     for missing in sorted(kind.needs - abilities):
-        wrong = f"{member} cannot {missing}, which the fault {kind.name} needs"
-        raise FaultRefused(wrong, _WAY_TO.get(missing, "see in docs/faults.md where it works"))
+        wrong = f"the {kind.name} fault is not supported here: {member} cannot {missing}"
+        raise FaultRefused(
+            wrong, _WAY_TO.get(missing, "use emulated members on the local runtime, which support every fault")
+        )
 
 
 def open_faults(cluster: ClusterAccess) -> tuple[Fault, ...]:
-    """The faults that are in effect on the cluster, or will be at once."""
+    """Return the cluster's faults that are active or about to be injected."""
     with opened(cluster.home) as ledger:
         entries = ledger.open_faults(cluster.name)
     return tuple(injected_of(entry).fault for entry in entries if entry.state is not FaultState.UNDOING)
 
 
 def options_of(kind: FaultKind, given: Mapping[str, Value]) -> dict[str, Value]:
-    """Every option of the kind, as it was given or by default. Raises FaultRefused."""
+    """Validate the given options and fill in the defaults. Raises FaultRefused for an unknown or invalid option."""
     known = {option.name: option for option in kind.options}
     for name in given:
         if name not in known:
-            there = f"it has: {', '.join(known)}" if known else "it has none"
+            there = f"valid options: {', '.join(known)}" if known else "this fault takes no options"
             raise FaultRefused(f"{kind.name} has no option {name!r}", there)
     return {name: _value(kind, option, given.get(name, option.default)) for name, option in known.items()}
 
 
 def _value(kind: FaultKind, option: FaultOption, given: Value) -> Value:
-    """A number may be given as a text, and a duration or a size with its unit."""
+    """Convert a value to the option's type. Numbers may be strings, and durations and sizes may have a unit."""
     import msgspec
 
     wrong = f"{kind.name}: {option.name} cannot be {quoted(given)}"
     wanted: Any = Annotated[float, msgspec.Meta(ge=option.least, le=NUMBER)]
-    fix = f"give a number from {option.least:g} to {NUMBER:g}"
+    fix = f"use a number from {option.least:g} to {NUMBER:g}"
     if isinstance(option.default, bool):
-        wanted, fix = bool, "give true or false"
+        wanted, fix = bool, "use true or false"
     elif option.choices:
         wanted, fix = Literal[option.choices], f"use {' or '.join(option.choices)}"
     elif isinstance(option.default, str):
-        wanted, fix = str, "give a text"
+        wanted, fix = str, "use a string"
     try:
         has_number = isinstance(option.default, float) and not isinstance(given, float)
         plain = in_unit_of(option.name, given) if has_number else given

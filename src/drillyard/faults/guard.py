@@ -1,13 +1,14 @@
-"""The guard: one small process per home that brings faults about, keeps them up and undoes them.
+"""The fault guard: a background process that injects, maintains and undoes faults.
 
-Started as `python -P -m drillyard.faults.guard HOME`; it detaches, takes `guard.lock` for life, and ends when the
-ledger has nothing open. Commands and programs only write to the ledger what they want, and wait for it: so nothing is
-half done when they are killed, and no two processes work on one fault. Whoever finds the lock free while something is
-open starts another guard, which goes on from the ledger.
+There is one guard per Drillyard home directory, started with `python -P -m drillyard.faults.guard HOME`. It detaches,
+holds `guard.lock` for its lifetime, and exits once every fault in the ledger is undone. Callers only write requests
+to the ledger and wait for the guard, so killing a caller never leaves a fault half applied, and two processes never
+work on the same fault. A caller that finds open faults but no lock holder starts a new guard, which resumes from the
+ledger.
 
-A fault is undone when that is asked for, when its time is over, or when the process that it belongs to is gone. The
-undo is repeated until nothing is left. What a cluster has in its data can only be undone while it runs: if it is down,
-the guard leaves, `faults.open` stays, and the next command that finds the cluster up starts a guard again.
+A fault is undone on request, when it expires, or when its owner process exits. The undo is retried until it succeeds.
+A fault stored in the cluster's data can only be undone while the cluster is running. If the cluster is down, the
+guard exits and leaves `faults.open` in place, and the next command that finds the cluster running starts a new guard.
 """
 
 from __future__ import annotations
@@ -29,14 +30,14 @@ from drillyard.faults.ledger import FaultEntry, FaultState, Ledger, LedgerUnusab
 from drillyard.system import environment, locks
 from drillyard.system.processes import IS_LINUX, ignore_hangup
 
-TICK_S = 0.05 if IS_LINUX else 0.5  # elsewhere a look at a process starts another
+TICK_S = 0.05 if IS_LINUX else 0.5  # slower on other platforms, where checking a process spawns a subprocess
 VIRTUAL_TICK_S = 0.25
 EFFECT_EVERY_S = 0.1
 RETRY_S = 0.3
-LATE_S = 1.0  # by then the requests of an injection that was cut short are carried out
-LOCK_S = 0.5  # those who look whether there is a guard hold its lock for a moment
-LEFT_S = 1.0  # between two tries of a fault whose cluster is down, while other faults keep the guard running
-IS_DOWN = "the cluster is down, and has it in its data"
+LATE_S = 1.0  # time allowed for the in-flight requests of an interrupted injection to complete
+LOCK_S = 0.5  # lock timeout, needed because callers hold the lock briefly to check whether a guard is running
+LEFT_S = 1.0  # retry interval for a deferred undo, used while other faults keep the guard running
+IS_DOWN = "the cluster is down and the fault is stored in its data"
 
 Troubles = (RuntimeRefusal, OSError)
 
@@ -46,13 +47,14 @@ class FaultGuard:
         self._scope = scope
         self._clock = scope.clock
         self._ledger = ledger
-        self._is_task = environment.current().is_virtual  # of the process that owns all its faults
+        # In virtual time, the guard is an asyncio task inside the process that owns all the faults.
+        self._is_task = environment.current().is_virtual
         self._tick_s = VIRTUAL_TICK_S if self._is_task else TICK_S
-        self._left: dict[int, float] = {}  # faults that cannot be undone now -> when they are tried again
-        self._unheld: dict[int, Exception] = {}  # faults whose latest hold failed -> why
+        self._left: dict[int, float] = {}  # fault ID -> next retry time, for faults that cannot be undone yet
+        self._unheld: dict[int, Exception] = {}  # fault ID -> error from the latest `hold` call, if it failed
 
     async def run(self) -> None:
-        """Until nothing is open, or nothing that can be undone now."""
+        """Manage faults until all of them are undone, or the remaining ones cannot be undone yet."""
         tasks: dict[int, asyncio.Task[None]] = {}
         while True:
             entries = self._ledger.open_faults()
@@ -67,10 +69,10 @@ class FaultGuard:
             await asyncio.sleep(self._tick_s)
 
     async def _tend(self, entry: FaultEntry) -> None:
-        """A fault's life from here on."""
+        """Take a fault through the rest of its lifecycle: inject it, maintain it and undo it."""
         kind = KINDS.get(entry.intent.kind)
         if kind is None:
-            self._leave(entry.id, f"this version of drillyard has no fault {entry.intent.kind!r}")
+            self._leave(entry.id, f"this version of drillyard does not support the fault kind {entry.intent.kind!r}")
             return
         if not self._is_over(entry):
             work = asyncio.create_task(self._bring_about(entry, kind))
@@ -82,7 +84,7 @@ class FaultGuard:
 
     @contextlib.asynccontextmanager
     async def _visit(self, entry: FaultEntry) -> AsyncIterator[ClusterAccess]:
-        """The fault's cluster as it is now: members are started again and get other processes."""
+        """Open the fault's cluster and refresh its state, because members may have restarted as new processes."""
         async with self._scope.access(entry.intent.deployment) as cluster:
             await cluster.refresh()
             yield cluster
@@ -93,7 +95,7 @@ class FaultGuard:
         return entry
 
     def _is_over(self, entry: FaultEntry, work: asyncio.Task[None] | None = None) -> bool:
-        """Whether the fault is to be undone; that is written down before it is done."""
+        """Return True if the fault should be undone now, after recording that decision in the ledger."""
         if entry.state in (FaultState.UNDOING, FaultState.UNDONE):
             return True
         intent, note = entry.intent, ""
@@ -105,23 +107,25 @@ class FaultGuard:
             by, note = _ending(work)
         else:
             return False
-        with contextlib.suppress(LedgerUnusable):  # a full disk must not keep a fault alive
+        with contextlib.suppress(LedgerUnusable):  # undo the fault even if the disk is too full to record it
             self._ledger.undo(entry.id, by, note)
         return True
 
-    # --- bringing it about -------------------------------------------------------------------------------------------
+    # ---- Injecting ----
 
     async def _bring_about(self, entry: FaultEntry, kind: FaultKind) -> None:
-        """Inject it, see what it does, and hold it. Returns when somebody else has undone it; raises when it cannot be
-        done."""
+        """Inject the fault, measure its effect and maintain it.
+
+        Returns only if the fault is fixed externally. Raises an exception if the injection fails.
+        """
         fault = injected_of(entry).fault
-        if entry.state is FaultState.IN_EFFECT:  # an earlier guard brought it about
+        if entry.state is FaultState.IN_EFFECT:  # a previous guard has already injected it
             await self._hold(entry, kind, fault)
             return
         async with self._visit(entry) as cluster:
             since = self._clock.now()
             await kind.inject(cluster, fault, entry.intent.undo)
-        if kind.hold is None:  # before it has taken effect it would pass for undone
+        if kind.hold is None:  # wait for the effect first, or `is_undone` would report the fault as already fixed
             self._ledger.take_effect(entry.id, since, await self._effect(entry, kind, fault))
             await self._hold(entry, kind, fault)
             return
@@ -137,10 +141,10 @@ class FaultGuard:
             await asyncio.wait((holding,))
 
     async def _effect(self, entry: FaultEntry, kind: FaultKind, fault: Fault) -> str:
-        """The measured effect, as soon as there is one; empty when the time for it is over."""
+        """Wait for a measurable effect and return its description, or an empty string on timeout."""
         over = self._clock.monotonic() + kind.effect_within_s
         while True:
-            with contextlib.suppress(*Troubles):  # a member in trouble may not answer: then there is no measure yet
+            with contextlib.suppress(*Troubles):  # the affected member may not respond, so try again
                 async with self._visit(entry) as cluster:
                     effect = await kind.effect(cluster, fault, entry.intent.undo)
                 if effect:
@@ -150,7 +154,7 @@ class FaultGuard:
             await asyncio.sleep(EFFECT_EVERY_S)
 
     async def _hold(self, entry: FaultEntry, kind: FaultKind, fault: Fault) -> None:
-        """Repeat what must be repeated, until somebody else has undone it."""
+        """Maintain the fault by calling its `hold` callback periodically, until the fault is fixed externally."""
         undo, every_s = entry.intent.undo, kind.hold_every_s
         while True:
             try:
@@ -160,16 +164,16 @@ class FaultGuard:
                 self._unheld.pop(entry.id, None)
                 if is_over:
                     return
-            except Troubles as trouble:  # it is tried again
+            except Troubles as trouble:  # retried in the next iteration
                 self._unheld[entry.id] = trouble
             await asyncio.sleep(every_s)
 
-    # --- undoing it --------------------------------------------------------------------------------------------------
+    # ---- Undoing ----
 
     async def _undo(self, number: int, kind: FaultKind) -> None:
-        """Until nothing of it is left, or its cluster is down."""
+        """Retry the undo until it succeeds. Defer it if it needs a running cluster and the cluster is down."""
         entry = self._entry(number)
-        looks = 1 if entry.since else 2  # an injection that was cut short may have requests on their way
+        looks = 1 if entry.since else 2  # undo an interrupted injection twice, as requests may be in flight
         while looks:
             trouble = await self._undo_once(entry, kind)
             if not trouble:
@@ -186,11 +190,11 @@ class FaultGuard:
                 self._ledger.undone(number)
                 self._left.pop(number, None)
                 return
-            except LedgerUnusable:  # a full disk: it must be written down some day, or it is undone again
+            except LedgerUnusable:  # probably a full disk; keep trying, or a later guard would repeat the undo
                 await asyncio.sleep(RETRY_S)
 
     async def _undo_once(self, entry: FaultEntry, kind: FaultKind) -> str:
-        """Why something of it may be left; empty when nothing is."""
+        """Try once to undo the fault. Return an empty string on success, or else the reason for the failure."""
         undo = entry.intent.undo
         try:
             async with self._visit(entry) as cluster:
@@ -199,10 +203,10 @@ class FaultGuard:
                 await kind.undo(cluster, undo)
                 if entry.by == UndoneBy.TIME and kind.was_handled and await kind.was_handled(cluster, undo):
                     self._ledger.credit(entry.id, UndoneBy.HANDLED)
-                return "" if await kind.is_undone(cluster, undo) else "it is not gone yet"
+                return "" if await kind.is_undone(cluster, undo) else "the fault is still active"
         except (NoSuchDeployment, NoSuchMember):
             return ""
-        except Exception as error:  # whatever it is, it is noted: a fault must not stay because of it
+        except Exception as error:  # catch everything, so that an unexpected error cannot leave a fault active
             if not isinstance(error, Troubles):
                 traceback.print_exc()
             return str(error) or type(error).__name__
@@ -217,7 +221,7 @@ class FaultGuard:
 
 
 def _ending(work: asyncio.Task[None]) -> tuple[UndoneBy, str]:
-    """Why nobody holds the fault any more."""
+    """Return the undo reason and the error message, if any, for a fault whose injection task has finished."""
     error = work.exception()
     if error is None:
         return UndoneBy.HANDLED, ""
@@ -227,17 +231,20 @@ def _ending(work: asyncio.Task[None]) -> tuple[UndoneBy, str]:
 
 
 def take_lock(home: Path) -> int | None:
-    """For the life of this process and its children. None: there is a guard."""
+    """Acquire the guard lock and return its file descriptor, or None if another guard holds it.
+
+    Forked children inherit the lock, which is held until the descriptor is closed.
+    """
     lock = os.open(home / LOCK_FILE, os.O_RDWR | os.O_CREAT, 0o600)
     if not locks.take(lock, LOCK_S):
         return None
     with contextlib.suppress(OSError):
-        os.truncate(home / LOG_FILE, 0)  # only now: it may be the log of a guard that runs
+        os.truncate(home / LOG_FILE, 0)  # safe only with the lock held, since no other guard is writing
     return lock
 
 
 def start_as_task(scope: Scope) -> None:
-    """Where there are no other processes. Its loop keeps the task."""
+    """Run the guard as an asyncio task, for virtual time. The virtual event loop keeps the task alive."""
 
     async def guard(lock: int) -> None:
         try:
@@ -251,7 +258,7 @@ def start_as_task(scope: Scope) -> None:
 
 
 def main(home: Path, lock: int) -> None:
-    with contextlib.suppress(OSError):  # a full disk must not keep a fault alive
+    with contextlib.suppress(OSError):  # faults must be undone even if the disk is full
         announce(lock)
     os.umask(0o077)
     ignore_hangup()
@@ -259,4 +266,4 @@ def main(home: Path, lock: int) -> None:
 
 
 if __name__ == "__main__" and (taken := take_lock(Path(sys.argv[1]))) is not None and os.fork() == 0:
-    main(Path(sys.argv[1]), taken)  # nobody's child: it outlives who started it
+    main(Path(sys.argv[1]), taken)  # runs in the forked child, so the guard outlives the calling process

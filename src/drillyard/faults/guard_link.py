@@ -1,4 +1,4 @@
-"""A caller's side of the guard: whether it lives, and its start."""
+"""Start the fault guard process, and check whether it is running and which release it belongs to."""
 
 from __future__ import annotations
 
@@ -22,18 +22,18 @@ def is_alive(owner: Owner) -> bool:
 
 
 def is_guarded(home: Path) -> bool:
-    """Whether a guard holds its lock."""
+    """True if a fault guard is running, that is, if its lock file is locked."""
     return is_held(home / LOCK_FILE)
 
 
 def announce(lock: int) -> None:
-    """For a guard: write its process and its release into its lock file."""
+    """Write the guard's PID, process identity and release to its lock file. Called by the guard at startup."""
     os.ftruncate(lock, 0)
     os.pwrite(lock, f"{os.getpid()} {identity(os.getpid())} {release.of_guard()}".encode(), 0)
 
 
 def is_of_other_release(home: Path) -> bool:
-    """Whether a guard runs that has not announced this release. The first guards announced nothing."""
+    """True if a guard is running and its lock file does not show this release. Old releases leave the file empty."""
     if not is_guarded(home):
         return False
     match (home / LOCK_FILE).read_text(errors="replace").split():
@@ -43,7 +43,7 @@ def is_of_other_release(home: Path) -> bool:
 
 
 def launch(home: Path) -> None:
-    """Start a guard, unless one is there already. Returns once it holds its lock. Blocks."""
+    """Start a fault guard unless one is already running, and block until the guard holds its lock."""
     log = os.open(home / LOG_FILE, os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600)
     argv = [sys.executable, "-P", "-m", "drillyard.faults.guard", str(home)]
     try:
@@ -51,14 +51,14 @@ def launch(home: Path) -> None:
     finally:
         os.close(log)
     try:
-        code = starter.wait(START_S)  # it leaves the guard behind and goes
+        code = starter.wait(START_S)  # the launcher forks the guard and then exits
     except subprocess.TimeoutExpired:
         starter.kill()
         code = starter.wait()
     if code:
-        raise FaultFailed(f"the guard of faults did not start: {last_words(home)}", f"see {home / LOG_FILE}")
+        raise FaultFailed(f"the fault guard did not start: {last_words(home)}", f"see {home / LOG_FILE}")
 
 
 def last_words(home: Path) -> str:
     lines = (home / LOG_FILE).read_text(errors="replace").strip().splitlines()[-1:]
-    return lines[0] if lines else "it said nothing"
+    return lines[0] if lines else "its log is empty"

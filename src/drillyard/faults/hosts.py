@@ -1,7 +1,7 @@
-"""Faults of a member's host: it is down, another process has the member's port, or old logs fill its disk.
+"""Host-level faults: the host is down, another process holds the member's port, or old logs fill the disk.
 
-Rules: all that they make lies in the deployment's directory. The logs are sparse files and take no space; the store
-finds as much less space as their lengths add up to.
+These faults only create files inside the cluster's directory. The logs are sparse files that use no real disk space.
+Instead, the store's free space is reduced by their total length.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from drillyard.model.deployment import Operation
 from drillyard.model.member import Ability
 
 HOST_DOWN = "host-down"
-LOGS = 8  # files
+LOGS = 8  # number of rotated log files to create
 TRIES = 3
 EXIT_S = 60.0
 
@@ -31,7 +31,7 @@ def _is_forgotten(cluster: ClusterAccess, fault: Fault) -> bool:
 
 
 async def _keep_down(cluster: ClusterAccess, fault: Fault, undo: Undo) -> bool:
-    """`up` starts every member, whatever its host does."""
+    """Kill the member again if it is running, because `up` also starts members whose host is down."""
     if _is_forgotten(cluster, fault):
         return True
     if (member := cluster.member(fault.target)).running:
@@ -47,16 +47,19 @@ async def _plan_port(cluster: ClusterAccess, fault: Fault) -> Undo:
 
 
 async def _take_port(cluster: ClusterAccess, fault: Fault, undo: Undo) -> None:
-    """A runtime starts no member whose port is taken. So the port is taken between its start and its bind."""
+    """Restart the member and bind its port from another process before the member can.
+
+    The port cannot be taken in advance, because the runtime refuses to start a member whose port is in use.
+    """
     for tries_left in reversed(range(TRIES)):
-        if cluster.strays.pid_of(fault.target) is not None:  # an earlier guard has done it
+        if cluster.strays.pid_of(fault.target) is not None:  # already taken, by an earlier attempt or guard
             return
         if (member := (await cluster.refresh()).member(fault.target)).running:
             await processes.end_run(cluster, cluster.runs.of(member))
         await cluster.runtime.act(cluster.name, member.name, Operation.START)
         try:
             await cluster.strays.start(member)
-        except RuntimeRefusal:  # the member was quicker
+        except RuntimeRefusal:  # the member bound the port first
             if not tries_left:
                 raise
 
@@ -66,7 +69,7 @@ async def _has_failed(cluster: ClusterAccess, fault: Fault, undo: Undo) -> str:
     if member.running or member.exit is None or member.starts == undo["starts"]:
         return ""
     pid = cluster.strays.pid_of(member.name)
-    return f"process {pid} has {member.address}, and {member.name} ended: {member.exit.text}"
+    return f"process {pid} is listening on {member.address}, and {member.name} exited: {member.exit.text}"
 
 
 async def _is_port_free(cluster: ClusterAccess, fault: Fault, undo: Undo) -> bool:
@@ -85,7 +88,7 @@ async def _free_port(cluster: ClusterAccess, undo: Undo) -> None:
 
 
 async def _plan_logs(cluster: ClusterAccess, fault: Fault) -> Undo:
-    """They are named as TiKV names a log that it has rotated."""
+    """Plan the space limit and choose file names that look like TiKV's rotated logs."""
     now = datetime.fromtimestamp(cluster.clock.now(), UTC)
     times = (now - timedelta(minutes=7 * number) for number in range(LOGS, 0, -1))
     folder = cluster.member(fault.target).log_path.parent.relative_to(cluster.deployment.directory)
@@ -109,7 +112,7 @@ async def _write_logs(cluster: ClusterAccess, fault: Fault, undo: Undo) -> None:
 
 
 async def _limit_by_logs(cluster: ClusterAccess, fault: Fault, undo: Undo) -> bool:
-    """True: all are deleted."""
+    """Reduce the store's free space by the size of the remaining logs. Return True once all are deleted."""
     if _is_forgotten(cluster, fault):
         return True
     member, left = cluster.member(fault.target), sum(path.exists() for path in _logs(cluster, undo))
@@ -126,10 +129,11 @@ async def _delete_logs(cluster: ClusterAccess, undo: Undo) -> None:
 KINDS = (
     FaultKind(
         name=HOST_DOWN,
-        about="Take a member's host away: the member ends, and cannot be started.",
-        target="a member",
-        seen='Its host answers no `ping`. Commands and actions on that host fail with "no route to host".',
-        undone_by="The host is back with its data, and the member is started. The action `forget` ends the fault too.",
+        about="Simulate a host failure: the member is killed and cannot be restarted.",
+        target="any member",
+        seen='The host does not respond to `ping`. Commands and actions on that host fail with "no route to host".',
+        undone_by="The host comes back with its data intact and the member is started. The `forget` action also ends "
+        "the fault.",
         plan=processes.plan_run,
         inject=processes.kill_run,
         effect=processes.is_killed,
@@ -142,10 +146,12 @@ KINDS = (
     ),
     FaultKind(
         name="take-port",
-        about="Let another process take a member's client port while the member restarts.",
-        target="a member",
-        seen='The member has exited with "address already in use", and does not start. `host` shows the listener.',
-        undone_by="The process is ended, and the member is started. The actions `end-process` and `start` do that too.",
+        about="Restart a member and let another process take its client port first.",
+        target="any member",
+        seen='The member exits with "address already in use" and cannot be restarted. The `host` action shows '
+        "which process is listening on the port.",
+        undone_by="The other process is terminated and the member is started. The `end-process` and `start` actions "
+        "have the same effect.",
         plan=_plan_port,
         inject=_take_port,
         effect=_has_failed,
@@ -162,9 +168,10 @@ KINDS = (
     replace(
         space.KINDS[0],
         name="old-logs",
-        about="Fill a store's disk with rotated logs.",
-        seen="As with `low-space`, but the store's data is small. The action `files` shows the logs.",
-        undone_by="The logs are deleted. Each one that the action `delete-files` deletes gives its space back.",
+        about="Fill a store's disk with rotated log files. No real disk space is used.",
+        seen="PD reports that the store is low on space, although the store holds little data. The `files` "
+        "action lists the logs.",
+        undone_by="The logs are deleted. You can also free the space file by file with the `delete-files` action.",
         plan=_plan_logs,
         inject=_write_logs,
         undo=_delete_logs,

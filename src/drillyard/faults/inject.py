@@ -1,7 +1,7 @@
-"""Add faults to a deployment, and heal them: what commands, programs and drills call.
+"""Inject and heal faults. This is the entry point for the CLI, the Python API and drills.
 
-Rules: a fault is checked first and refused with the way to have it; then it is written to the ledger with its undo. The
-guard does the rest (`guard`); these functions wait for it, and start one where none runs.
+A fault is validated first, and then recorded in the ledger together with the data needed to undo it. The fault guard
+process does the actual work. The functions here wait for the guard, and start it if it is not running.
 """
 
 from __future__ import annotations
@@ -39,28 +39,30 @@ from drillyard.system.processes import identity
 from drillyard.system.waiting import Deadline, to_its_end, until
 
 POLL_S = 0.02
-LOOK_S = 1.0  # between two looks whether there is a guard
-INJECT_S = 60.0  # how long an injection is waited for, beside the time for its effect
-UNDO_S = 30.0  # how long an undo is waited for; the guard goes on trying
-ANNOUNCE_S = 10.0  # for a new guard to announce its release, or an old one to end
-ENDING_S = 2.0  # a fault that ends within this time is waited for
-MOST_GUARDS = 3  # that may be lost while one fault is waited for
+LOOK_S = 1.0  # interval between checks that the guard is still running
+INJECT_S = 60.0  # injection timeout, on top of the time allowed for measuring the effect
+UNDO_S = 30.0  # how long a caller waits for an undo; the guard keeps retrying afterwards
+ANNOUNCE_S = 10.0  # time allowed for a new guard to record its release, or for an old guard to exit
+ENDING_S = 2.0  # wait for a conflicting fault if it expires within this time
+MOST_GUARDS = 3  # maximum number of times to start the guard while waiting for one fault
 
 
 class NoSuchFault(Misuse):
-    """There is no fault of this number."""
+    """The cluster has no fault with the given ID."""
 
 
 async def add(cluster: ClusterAccess, fault: Fault, *, is_kept: bool = False, force: bool = False) -> InjectedFault:
-    """Bring a fault about and return once its effect was measured, or looked for in vain (`has_effect`).
+    """Inject a fault and wait until its effect is measured or the measurement times out (see `has_effect`).
 
-    It belongs to this process and ends with it, unless `is_kept`. `force` allows what would take a quorum. Raises
-    FaultRefused, and FaultFailed when it could not be brought about; then nothing of it is left.
+    The fault is undone when this process exits, unless `is_kept` is set. `force` allows the cluster to lose quorum.
+
+    Raises FaultRefused if the fault is rejected, and FaultFailed if the injection fails. A failed injection is rolled
+    back.
     """
     kind, scope = kind_of(fault.kind), cluster.scope
     fault = replace(fault, options=options_of(kind, fault.options))
     if fault.for_s is not None and not 0 < fault.for_s < float("inf"):
-        raise FaultRefused(f"a fault cannot last {fault.for_s:g} s", "give more than 0, or leave it out")
+        raise FaultRefused(f"a fault cannot last {fault.for_s:g} s", "use a finite duration greater than 0, or omit it")
     with ledgers.opened(scope.home) as ledger:
         intent = await _checked(ledger, cluster, kind, fault, force=force)
         with _taken():
@@ -74,24 +76,28 @@ async def add(cluster: ClusterAccess, fault: Fault, *, is_kept: bool = False, fo
                     ledger.disown(number)
                 return injected_of(entry)
             entry = await _wait_undone(scope, ledger, number)
-            if entry.since is not None:  # it was in effect, and somebody was quick to handle it
+            if entry.since is not None:  # the fault took effect, but was fixed almost immediately
                 return injected_of(entry)
         except TimeoutError:
-            late = f"the guard of faults did not add it within {patience_s:g} s"
+            late = f"the fault guard did not inject the fault within {patience_s:g} s"
             ledger.undo(number, UndoneBy.FAILED, late)
-            fix = f"the guard undoes what it has begun; see `drillyard fault list` and {scope.home / LOG_FILE}"
+            fix = f"any partial changes will be undone; see `drillyard fault list` and {scope.home / LOG_FILE}"
             raise FaultFailed(f"{fault.kind} on {fault.target}: {late}", fix) from None
-        except BaseException:  # interrupted, mostly: nothing must be left that nobody knows of
+        except BaseException:  # usually a cancellation; do not leave behind a fault that the caller never saw
             ledger.undo(number, UndoneBy.HEAL)
             await to_its_end(_wait_undone(scope, ledger, number))
             raise
-        why = next((note for _, _, _, note in ledger.steps(number) if note), "it was healed meanwhile")
-        raise FaultFailed(f"{fault.kind} on {fault.target} could not be brought about: {why}", "nothing of it is left")
+        why = next(
+            (note for _, _, _, note in ledger.steps(number) if note), "the fault was healed before it took effect"
+        )
+        raise FaultFailed(
+            f"{fault.kind} on {fault.target} could not be injected: {why}", "any partial changes have been undone"
+        )
 
 
 @asynccontextmanager
 async def during(cluster: ClusterAccess, fault: Fault, *, force: bool = False) -> AsyncIterator[InjectedFault]:
-    """A fault for the block, undone at its end, also when this process is killed meanwhile."""
+    """Inject a fault for the duration of the `async with` block. It is undone even if this process is killed."""
     injected = await add(cluster, fault, force=force)
     guarding = asyncio.create_task(_keep_guarded(cluster.scope, injected.id))
     try:
@@ -102,7 +108,7 @@ async def during(cluster: ClusterAccess, fault: Fault, *, force: bool = False) -
 
 
 async def _keep_guarded(scope: Scope, number: int) -> None:
-    """Replace a guard that is lost while the fault lasts: without one, some kinds would end."""
+    """Restart the guard if it dies while the fault is active, because some faults lapse without a guard."""
     while True:
         await asyncio.sleep(LOOK_S)
         if not is_guarded(scope.home):
@@ -114,16 +120,18 @@ async def _keep_guarded(scope: Scope, number: int) -> None:
 
 
 async def heal(cluster: ClusterAccess, number: int, *, by: UndoneBy = UndoneBy.HEAL) -> InjectedFault:
-    """Undo a fault and return once nothing of it is left; one that is undone already stays so. Raises NoSuchFault, and
-    FaultFailed when it takes too long."""
+    """Undo a fault and wait for the undo to finish. Does nothing if the fault is already undone.
+
+    Raises NoSuchFault for an unknown ID, and FaultFailed on timeout.
+    """
     scope, name = cluster.scope, cluster.name
     if not ledgers.exists(scope.home):
-        raise NoSuchFault(f"deployment {name!r} has no fault {number}", "see `drillyard fault list`")
+        raise NoSuchFault(f"cluster {name!r} has no fault {number}", "see `drillyard fault list`")
     with ledgers.opened(scope.home) as ledger:
         entry = ledger.fault(number)
         if entry is None or entry.intent.deployment != name:
             known = ", ".join(str(one.id) for one in ledger.open_faults(name)) or "none"
-            raise NoSuchFault(f"deployment {name!r} has no fault {number}", f"there are: {known}")
+            raise NoSuchFault(f"cluster {name!r} has no fault {number}", f"active faults: {known}")
         await _check_undo(scope, entry)
         ledger.undo(number, by)
         return injected_of(await _wait_undone(scope, ledger, number))
@@ -132,8 +140,10 @@ async def heal(cluster: ClusterAccess, number: int, *, by: UndoneBy = UndoneBy.H
 async def heal_all(
     cluster: ClusterAccess, patience_s: float = UNDO_S, *, force: bool = False
 ) -> tuple[InjectedFault, ...]:
-    """Undo every fault of a deployment. Raises FaultFailed when it takes too long. `force` also requests an undo that
-    can only end when the deployment is down."""
+    """Undo all of the cluster's faults. Raises FaultFailed on timeout.
+
+    `force` skips the release check, and so may request an undo that cannot finish until the cluster is shut down.
+    """
     scope, name = cluster.scope, cluster.name
     if not ledgers.exists(scope.home):
         return ()
@@ -148,7 +158,7 @@ async def heal_all(
 
 
 async def active(scope: Scope, name: str | None = None) -> tuple[InjectedFault, ...]:
-    """Every fault that is not undone, of one deployment or of all."""
+    """Return the faults that are not yet undone, for the named cluster or for all clusters."""
     if not ledgers.exists(scope.home):
         return ()
     with ledgers.opened(scope.home) as ledger:
@@ -156,7 +166,7 @@ async def active(scope: Scope, name: str | None = None) -> tuple[InjectedFault, 
 
 
 async def recover(scope: Scope) -> tuple[InjectedFault, ...]:
-    """After a guard that was lost: start another, and wait until it has undone what is due. What that was."""
+    """Restart the guard if it has died, wait for it to undo the overdue faults, and return those faults."""
     home = scope.home
     if is_guarded(home):
         return ()
@@ -166,7 +176,7 @@ async def recover(scope: Scope) -> tuple[InjectedFault, ...]:
         entries = ledger.open_faults()
         due = [
             entry.id for entry in entries if _is_due(entry, scope.clock.now())
-        ]  # now: later, owners may have ended as they should
+        ]  # computed before any waiting, during which other owners may exit normally
         left = [entry.id for entry in entries if not await _must_wait(scope, entry)]
         if not left:
             return ()
@@ -175,7 +185,7 @@ async def recover(scope: Scope) -> tuple[InjectedFault, ...]:
 
 
 async def _must_wait(scope: Scope, entry: FaultEntry) -> bool:
-    """Whether it is in the data of a cluster that is down."""
+    """True if the fault cannot be undone yet, typically because it is stored in a stopped cluster's data."""
     kind = KINDS.get(entry.intent.kind)
     if kind is None:
         return True
@@ -196,16 +206,19 @@ def _is_due(entry: FaultEntry, now: float) -> bool:
     return entry.state is FaultState.UNDOING or now >= over or not (owner is None or is_alive(owner))
 
 
-# --- checking --------------------------------------------------------------------------------------------------------
+# ---- Validation ----
 
 
 async def _checked(ledger: Ledger, cluster: ClusterAccess, kind: FaultKind, fault: Fault, *, force: bool) -> Intent:
-    """The ledger entry of a fault, undo included. Raises FaultRefused."""
+    """Validate a fault and build its ledger record, including the undo data. Raises FaultRefused."""
     if (await cluster.refresh()).is_adopted:
-        raise FaultRefused(f"deployment {cluster.name!r} was started by another program", "start one of your own")
+        raise FaultRefused(
+            f"cluster {cluster.name!r} was started by another program",
+            "faults can only be injected into a cluster started with `drillyard up`",
+        )
     if not cluster.deployment.is_up:
         raise FaultRefused(
-            f"deployment {cluster.name!r} is down", f"bring it up first (`drillyard up{name_option(cluster.name)}`)"
+            f"cluster {cluster.name!r} is down", f"start it first (`drillyard up{name_option(cluster.name)}`)"
         )
     if kind.needs:
         of_role = [one for one in cluster.deployment.members if one.role.value == kind.of_role]
@@ -223,24 +236,29 @@ async def _checked(ledger: Ledger, cluster: ClusterAccess, kind: FaultKind, faul
         if not force:
             await check_quorum(cluster, kind, fault)
     except CallFailed as failed:
-        raise FaultRefused(f"{fault.kind} cannot be prepared: {failed.text}", "see `drillyard verify`") from failed
+        raise FaultRefused(
+            f"cannot prepare the {fault.kind} fault: {failed.text}", "see `drillyard verify`"
+        ) from failed
     pid = os.getpid()
     owner = Owner(pid, identity(pid) or "")
     return Intent(cluster.name, kind.name, fault.target, fault.options, fault.for_s, resources, undo, owner)
 
 
 async def _wait_for_ending(ledger: Ledger, cluster: ClusterAccess, resources: tuple[str, ...]) -> None:
-    """Wait for faults on the same resources whose time is nearly over, so that short faults can follow each other."""
+    """Wait for conflicting faults that are about to expire, so that short faults can run back to back."""
     soon = cluster.clock.now() + ENDING_S
     for other in ledger.open_faults(cluster.name):
         if set(resources) & set(other.intent.resources) and _end_of(other) <= soon:
-            with suppress(FaultFailed):  # the new fault is refused then
+            with suppress(FaultFailed):  # the conflict check will reject the new fault
                 await _wait_undone(cluster.scope, ledger, other.id, ENDING_S + ANNOUNCE_S)
             await cluster.refresh()
 
 
 async def _check_guard(scope: Scope, ledger: Ledger) -> None:
-    """A guard of another release gets no new faults. It ends with the last of its own. Raises OtherRelease."""
+    """Raise OtherRelease if the running guard belongs to another Drillyard release.
+
+    Such a guard must not receive new faults. It exits once its existing faults are undone.
+    """
 
     async def is_usable() -> bool | None:
         return environment.current().is_virtual or not is_of_other_release(scope.home) or None
@@ -248,17 +266,17 @@ async def _check_guard(scope: Scope, ledger: Ledger) -> None:
     if not await until(is_usable, Deadline.after(scope.clock, ANNOUNCE_S), poll_s=0.2):
         options = dict.fromkeys(name_option(entry.intent.deployment) for entry in ledger.open_faults())
         steps = "; ".join(f"`drillyard down{option}`, then `drillyard up{option}`" for option in options)
-        fix = f"heal its faults, or run {steps}" if steps else "try again"
-        raise OtherRelease("another release of drillyard started the guard of faults", fix)
+        fix = f"heal the existing faults, or run {steps}" if steps else "try again"
+        raise OtherRelease("the running fault guard was started by another release of drillyard", fix)
 
 
 async def _check_undo(scope: Scope, entry: FaultEntry) -> None:
-    """Raises OtherRelease when the undo would start a member beside those of another release."""
+    """Raise OtherRelease if the undo would start a member in a cluster that runs another Drillyard release."""
     kind = KINDS.get(entry.intent.kind)
     if entry.is_open and kind is not None and kind.is_undone_by_start:
         try:
             deployment = await scope.runtime.deployment(entry.intent.deployment)
-        except RuntimeRefusal:  # the guard tries until it can be reached
+        except RuntimeRefusal:  # the guard will retry until the runtime is reachable
             return
         check_start(deployment, entry.intent.target)
 
@@ -269,13 +287,13 @@ def _taken() -> Iterator[None]:
         yield
     except Taken as taken:
         other = taken.entry
-        wrong = f"fault {other.id} ({other.intent.kind} on {other.intent.target}) is about {taken.resource} already"
+        wrong = f"fault {other.id} ({other.intent.kind} on {other.intent.target}) already controls {taken.resource}"
         raise FaultRefused(
             wrong, f"heal it first (`drillyard fault heal {other.id}{name_option(other.intent.deployment)}`)"
         ) from taken
 
 
-# --- waiting for the guard -------------------------------------------------------------------------------------------
+# ---- Waiting for the guard ----
 
 
 async def _start_guard(scope: Scope) -> None:
@@ -293,29 +311,28 @@ async def _wait_undone(scope: Scope, ledger: Ledger, number: int, patience_s: fl
             return await _wait(scope, ledger, number, lambda entry: entry.state is FaultState.UNDONE)
     except TimeoutError:
         entry = ledger.fault(number)
-        why = (entry.note if entry else "") or "the guard of faults does not answer"
-        wrong = f"fault {number} is not undone after {patience_s:g} s: {why}"
-        raise FaultFailed(wrong, "the guard goes on trying; see `drillyard fault list`") from None
+        why = (entry.note if entry else "") or "the fault guard is not responding"
+        wrong = f"fault {number} was not undone within {patience_s:g} s: {why}"
+        raise FaultFailed(wrong, "the undo will be retried in the background; see `drillyard fault list`") from None
 
 
 async def _wait(scope: Scope, ledger: Ledger, number: int, is_reached: Callable[[FaultEntry], bool]) -> FaultEntry:
-    """The fault, once its guard has brought it there. A guard that was lost is replaced."""
+    """Poll the fault's ledger entry until it satisfies `is_reached`, and return it. Start the guard if needed."""
     home, guards = scope.home, 0
     while True:
-        has_guard = is_guarded(home)  # asked first: a guard ends right after its last step
+        has_guard = is_guarded(home)  # check before reading, since the guard exits right after its last write
         entry = ledger.fault(number)
         assert entry is not None, "nothing is ever deleted from the ledger"
         if is_reached(entry):
             return entry
         if not has_guard:
-            if guards and entry.note:  # it left on purpose
+            if guards and entry.note:  # the guard deferred the undo and exited deliberately
                 raise FaultFailed(
-                    f"fault {number} cannot be undone now: {entry.note}", "it will be once that has changed"
+                    f"fault {number} cannot be undone now: {entry.note}",
+                    "the undo will be retried automatically once this is resolved",
                 )
             if guards == MOST_GUARDS:
-                raise FaultFailed(
-                    f"the guard of faults is lost again and again: {last_words(home)}", f"see {home / LOG_FILE}"
-                )
+                raise FaultFailed(f"the fault guard keeps crashing: {last_words(home)}", f"see {home / LOG_FILE}")
             guards += 1
             await _start_guard(scope)
         await asyncio.sleep(POLL_S)

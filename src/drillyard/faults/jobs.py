@@ -1,7 +1,8 @@
-"""A second application: a named job that updates keys of its own in transactions, at a rate, with values of a size.
+"""The `job` fault: a second application that updates its own keys in transactions.
 
-Its options make the trouble: many clients on one key conflict, and a large value is refused. It runs in the guard, and
-reports as a load does, so the action `clients` shows it.
+The options determine what goes wrong. For example, many clients on one key cause write conflicts, and oversized
+values are rejected. The job runs inside the fault guard. It reports statistics in the same format as the load
+generator, so the `clients` action lists it.
 """
 
 from __future__ import annotations
@@ -25,21 +26,21 @@ if TYPE_CHECKING:
 
 JOB, ETCD = "job", "etcd"
 LIMITS = {"rate": 1000, "clients": 64, "keys": 100_000, "value_bytes": 16 << 20, "behind_s": 365 * 86_400}
-STRIDE = 618_041  # a prime above any number of keys: updates that follow each other are far apart
+STRIDE = 618_041  # a prime larger than the key limit, which spreads consecutive updates across the key range
 
 
 async def _plan(cluster: ClusterAccess, fault: Fault) -> Undo:
     job_name(fault.target)
     if prefix_of(str(fault.options["prefix"])).startswith(b"/pd") and fault.options["into"] == ETCD:
-        raise FaultRefused("the keys under /pd are PD's own", "give another prefix")
+        raise FaultRefused("etcd keys under /pd are reserved for PD", "use a different prefix")
     for name, most in LIMITS.items():
         if float(fault.options[name]) > most:
-            raise FaultRefused(f"{name} of a job is too high", f"give at most {most}")
+            raise FaultRefused(f"the job option {name} is too high", f"use at most {most}")
     return {"cluster_id": await cluster.pd.cluster_id()}
 
 
 async def _nothing(*_: object) -> None:
-    """The job is its `hold`: it begins and ends with that."""
+    """Do nothing. The job runs entirely within the `hold` callback."""
 
 
 def _key(prefix: bytes, number: int) -> bytes:
@@ -74,7 +75,7 @@ async def _put_in_etcd(cluster: ClusterAccess, key: bytes, size: int) -> Operati
 
 
 async def _work(cluster: ClusterAccess, fault: Fault, lines: BinaryIO) -> None:
-    """All clients start an update together, as often as the rate says."""
+    """Run updates at the configured rate until cancelled. In each round, all clients start simultaneously."""
     from drillyard.load.pacing import Tally
 
     def report(line: dict[str, Any]) -> None:
@@ -121,7 +122,7 @@ async def _effect(cluster: ClusterAccess, fault: Fault, undo: Undo) -> str:
     loads = feed.loads_of(feed.folder_of(cluster.home), cluster.name, undo["cluster_id"])
     own = (line for load in loads if load.name == fault.target and load.is_running for line in load.lines)
     second = next((one for one in own if one["kind"] == "second" and one["operations"] + one["failed"]), None)
-    return f"in one second, {second['operations']} updates succeeded and {second['failed']} failed" if second else ""
+    return f"updates in one second: {second['operations']} succeeded, {second['failed']} failed" if second else ""
 
 
 async def _is_undone(cluster: ClusterAccess, undo: Undo) -> bool:
@@ -129,7 +130,7 @@ async def _is_undone(cluster: ClusterAccess, undo: Undo) -> bool:
 
 
 def _filled(cluster: ClusterAccess, fault: Fault) -> tuple[str, ...]:
-    """The PD members, if it may fill their etcd."""
+    """Return the PD members if the job writes to etcd, because it could exhaust their storage quota."""
     pds = cluster.deployment.of_role(Role.PD) if fault.options.get("into") == ETCD else ()
     return tuple(pd.name for pd in pds)
 
@@ -137,12 +138,12 @@ def _filled(cluster: ClusterAccess, fault: Fault) -> tuple[str, ...]:
 KINDS = (
     FaultKind(
         name=JOB,
-        about="Run a second application that updates keys of its own in transactions.",
+        about="Run a second application that keeps updating its own keys in transactions.",
         target="a name for the job",
-        seen="The action `clients` shows the job with its errors. Clients that share a key conflict, and a value above "
-        "`raftstore.raft-entry-max-size` is refused.",
-        undone_by="The job is stopped. The action `stop-job` does that, too. Its keys stay, and so does an "
-        "alarm of etcd.",
+        seen="The `clients` action lists the job and its errors. Clients that update the same key get write "
+        "conflicts, and values larger than `raftstore.raft-entry-max-size` are rejected.",
+        undone_by="The job is stopped. The `stop-job` action has the same effect. The job's keys remain, as does any "
+        "etcd alarm that it triggered.",
         plan=_plan,
         inject=_nothing,
         effect=_effect,
@@ -156,14 +157,22 @@ KINDS = (
             FaultOption(
                 "prefix",
                 "jobs:",
-                "How its keys begin: a text, or 0x and hexadecimal digits. Their number follows, or stands for a `#`.",
+                "Key prefix, as text or as hex starting with 0x. The key number is appended, or replaces "
+                "`#` if the prefix contains one.",
             ),
-            FaultOption("keys", 100.0, "How many keys it updates in turn.", least=1.0),
-            FaultOption("rate", 5.0, "Updates a second, at most.", least=0.01),
-            FaultOption("clients", 1.0, "How many updates begin together.", least=1.0),
-            FaultOption("value_bytes", 100.0, "The size of each value.", least=1.0),
-            FaultOption("into", "tikv", "Where it writes: tools keep their state in PD's etcd.", ("tikv", ETCD)),
-            FaultOption("behind_s", 0.0, "Its timestamps are so old: it stands for work that was done earlier."),
+            FaultOption("keys", 100.0, "Number of keys to cycle through.", least=1.0),
+            FaultOption("rate", 5.0, "Maximum number of updates per second, across all clients.", least=0.01),
+            FaultOption("clients", 1.0, "Number of concurrent clients.", least=1.0),
+            FaultOption("value_bytes", 100.0, "Size of each value, in bytes.", least=1.0),
+            FaultOption(
+                "into",
+                "tikv",
+                "Write to TiKV, or to PD's embedded etcd as some tools do to store their state.",
+                ("tikv", ETCD),
+            ),
+            FaultOption(
+                "behind_s", 0.0, "Backdate the transactions by this many seconds, to simulate data written in the past."
+            ),
         ),
     ),
 )

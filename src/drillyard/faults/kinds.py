@@ -1,4 +1,4 @@
-"""The kinds of faults there are. A new one is a row in its family's file, or a new file here."""
+"""Registry of fault kinds. To add a kind, extend `KINDS` in a related module, or list a new module here."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ KINDS: dict[str, FaultKind] = {kind.name: kind for family in (*_OF_MEMBERS, *_OF
 
 
 def kind_of(name: str) -> FaultKind:
-    """Raises FaultRefused."""
+    """Return the fault kind with this name, or raise FaultRefused."""
     if name not in KINDS:
-        raise FaultRefused(f"there is no fault {name!r}", f"there are: {', '.join(KINDS)}")
+        raise FaultRefused(f"unknown fault kind {name!r}", f"use one of: {', '.join(KINDS)}")
     return KINDS[name]

@@ -1,7 +1,7 @@
-"""Leaders are kept away from a store by a scheduler that somebody left behind in PD, as after maintenance.
+"""The `evict-leaders` fault: simulates a PD evict-leader scheduler that was forgotten after maintenance.
 
-It is a setting of PD, made and removed through its HTTP API: so it works on every runtime, and outlives a restart of
-the whole cluster.
+The scheduler is added and removed through PD's HTTP API, so the fault works on every runtime and survives a full
+cluster restart.
 """
 
 from __future__ import annotations
@@ -15,10 +15,14 @@ from drillyard.model.topology import Role
 async def _plan(cluster: ClusterAccess, fault: Fault) -> Undo:
     member = cluster.member(fault.target)
     if member.role is not Role.TIKV:
-        raise FaultRefused(f"{member.name} is a PD", "regions are led by stores: name a TiKV member")
+        raise FaultRefused(
+            f"{member.name} is a PD member", "choose a TiKV member, because only stores have region leaders"
+        )
     store = await cluster.store_of(member.name)
     if await cluster.pd.is_evicted(store.store_id):
-        raise FaultRefused(f"PD evicts the leaders of {member.name} already", f"remove {EVICTION}-{store.store_id}")
+        raise FaultRefused(
+            f"PD is already evicting leaders from {member.name}", f"remove {EVICTION}-{store.store_id} first"
+        )
     return {
         "member": member.name,
         "store_id": store.store_id,
@@ -33,7 +37,7 @@ async def _inject(cluster: ClusterAccess, fault: Fault, undo: Undo) -> None:
 
 async def _effect(cluster: ClusterAccess, fault: Fault, undo: Undo) -> str:
     led, leads = undo["leaders"], (await cluster.store_of(undo["member"])).leader_count
-    return f"{undo['member']} leads {leads} regions ({led} before)" if leads < led else ""
+    return f"{undo['member']}'s leader count dropped from {led} to {leads}" if leads < led else ""
 
 
 async def _undo(cluster: ClusterAccess, undo: Undo) -> None:
@@ -48,10 +52,10 @@ async def _is_undone(cluster: ClusterAccess, undo: Undo) -> bool:
 KINDS = (
     FaultKind(
         name="evict-leaders",
-        about="Leave a scheduler behind in PD that moves every region's leader away from a store.",
+        about="Add a PD scheduler that moves all region leaders off a store.",
         target="a TiKV member",
-        seen="The store is healthy, but leads nothing: the others do its work.",
-        undone_by="The scheduler is removed, by the undo or by whoever finds it, and leaders come back.",
+        seen="The store is healthy but has no region leaders, so the other stores serve all requests.",
+        undone_by="The scheduler is removed and leaders move back. Removing it yourself also ends the fault.",
         plan=_plan,
         inject=_inject,
         effect=_effect,

@@ -1,17 +1,18 @@
-"""The ledger: what is done to clusters on purpose, written down before it is done. One SQLite file in each home.
+"""The ledger: a durable record of faults and operator actions, written before they are carried out.
 
-    faults   a row for each fault: what is wanted, and its undo, complete before anything is touched
-    steps    each change of a fault's state, in order: when, who caused it, and what went wrong; never changed
-    actions  what operators did to a deployment: a row before it is done, and one with its outcome; never changed
+Each Drillyard home directory has one SQLite database with three tables:
 
-Rules: a step is durable before it is taken. What is open (not undone) is found from here alone, whoever was killed. The
-file `faults.open` is there while anything is open, so that other commands need not even import this module to know that
-nothing is. Only the user can read the ledger: it holds the truth that operators under test have to find.
+- `faults` has one row per fault, with the request and all the data needed to undo it.
+- `steps` is an append-only log of fault state changes, with the time, the cause and any error.
+- `actions` is an append-only log of operator actions, with one row before each action and one with its outcome.
 
-Only SQLite may open the file. Its locks are POSIX locks: a process loses all of them when it closes any descriptor of
-the file, and another process then deletes the write-ahead log while it is in use.
+A fault is "open" until it has been undone. Every step is persisted before it is taken, so the open faults can be
+recovered from the ledger alone after any process is killed. The marker file `faults.open` exists while any fault is
+open, which lets other commands check for open faults without importing this module. The database is readable only by
+its owner, because it reveals the true causes that operators under test must find.
 
-Not here: what a kind of fault is, and doing or undoing anything.
+Never open the database file except through SQLite. SQLite uses POSIX locks, and a process loses all of them when it
+closes any descriptor for the file. Another process could then delete the write-ahead log while it is in use.
 """
 
 from __future__ import annotations
@@ -33,10 +34,10 @@ from drillyard.system.waiting import CLOCK
 FILE = "ledger.sqlite3"
 OPEN_FILE = "faults.open"
 FORMAT = 1
-BUSY_S = 20.0  # how long a step waits for another process's
+BUSY_S = 20.0  # how long to wait for another process's transaction
 RETRY_S = 0.01
 
-_creating = threading.Lock()  # no thread connects while another has the new file open
+_creating = threading.Lock()  # stops a thread from connecting while another has the file open to create it
 
 _TABLES = """
 CREATE TABLE faults (
@@ -92,16 +93,16 @@ class FaultState(StrEnum):
 class UndoneBy(StrEnum):
     """Why a fault was undone."""
 
-    HEAL = "heal"  # it was asked for
-    TIME = "time"  # it was over
-    OWNER_GONE = "owner gone"  # the process that it belonged to ended
-    FAILED = "failed"  # it could not be brought about
-    HANDLED = "handled"  # somebody undid it by other means than the ledger, as operators do
+    HEAL = "heal"  # a caller requested the undo
+    TIME = "time"  # the fault expired
+    OWNER_GONE = "owner gone"  # the owner process exited
+    FAILED = "failed"  # the injection failed
+    HANDLED = "handled"  # the fault was fixed externally, typically by an operator
 
 
 @dataclass(frozen=True, slots=True)
 class Owner:
-    """A process, by what tells it from a later one with the same pid."""
+    """The process that owns a fault. `identity` distinguishes it from a later process that reuses the PID."""
 
     pid: int
     identity: str
@@ -109,8 +110,11 @@ class Owner:
 
 @dataclass(frozen=True, slots=True)
 class Intent:
-    """A fault before anything is touched. No two open faults may share one of their `resources`. It belongs to
-    its owner's process, or to nobody; `for_s` is None when it has no end of its own."""
+    """A fault request and its undo data, as recorded before the injection.
+
+    Two open faults on a cluster may not share any of their `resources`. If there is an `owner`, the fault is undone
+    when that process exits. `for_s` is None if the fault does not expire.
+    """
 
     deployment: str
     kind: str
@@ -124,8 +128,11 @@ class Intent:
 
 @dataclass(frozen=True, slots=True)
 class FaultEntry:
-    """A fault as it stands. `since` is when it was brought about, `effect` what was seen of it; the last step says who
-    changed the state, what was noted, and when (`changed_at`)."""
+    """The current state of a fault in the ledger.
+
+    `since` is the injection time and `effect` is the measured effect. `by`, `note` and `changed_at` come from the
+    most recent state change.
+    """
 
     id: int
     intent: Intent
@@ -142,23 +149,23 @@ class FaultEntry:
 
 
 class Taken(Exception):
-    """An open fault touches the same resource."""
+    """Another open fault is already using the resource."""
 
     def __init__(self, resource: str, entry: FaultEntry) -> None:
-        super().__init__(f"{resource} has fault {entry.id} already")
+        super().__init__(f"fault {entry.id} already controls {resource}")
         self.resource = resource
         self.entry = entry
 
 
 class LedgerUnusable(RuntimeRefusal):
-    """The file cannot be read or written."""
+    """The ledger database cannot be read or written."""
 
-    def __init__(self, problem: str, fix: str = "see that the disk has room, and the file is whole") -> None:
-        super().__init__(f"the ledger cannot be used: {problem}", fix)
+    def __init__(self, problem: str, fix: str = "check that the disk is not full and the file is not corrupt") -> None:
+        super().__init__(f"the fault ledger cannot be used: {problem}", fix)
 
 
 class Ledger:
-    """One connection. Use it from one thread, and close it."""
+    """A connection to the ledger database. Use it from a single thread, and close it afterwards."""
 
     def __init__(self, home: Path) -> None:
         self.path = home / FILE
@@ -166,7 +173,7 @@ class Ledger:
         with self._named_errors():
             home.mkdir(mode=0o700, parents=True, exist_ok=True)
             with _creating, suppress(FileExistsError):
-                self.path.touch(mode=0o600, exist_ok=False)  # SQLite's other files get its mode
+                self.path.touch(mode=0o600, exist_ok=False)  # SQLite's WAL files inherit this mode
             self._database = sqlite3.connect(self.path, timeout=BUSY_S, isolation_level=None)
             try:
                 self._use_write_ahead_log()
@@ -179,10 +186,10 @@ class Ledger:
     def close(self) -> None:
         self._database.close()
 
-    # --- steps -------------------------------------------------------------------------------------------------------
+    # ---- State changes ----
 
     def intend(self, intent: Intent) -> int:
-        """Write a fault down before anything of it is done, and give its number. Raises Taken."""
+        """Record a fault before it is injected and return its ID. Raises `Taken` on a conflict."""
         with self._transaction():
             self.check_free(intent.deployment, intent.resources)
             owner = intent.owner
@@ -208,7 +215,7 @@ class Ledger:
         return number
 
     def take_effect(self, number: int, since: float, effect: str) -> bool:
-        """The fault was brought about. False: its undoing was asked for meanwhile."""
+        """Mark the fault as injected. Return False if an undo has been requested in the meantime."""
         with self._transaction():
             if not self._move(number, (FaultState.INTENDED,), FaultState.IN_EFFECT, "", ""):
                 return False
@@ -216,24 +223,24 @@ class Ledger:
             return True
 
     def undo(self, number: int, by: UndoneBy, note: str = "") -> bool:
-        """The fault is to be undone. False: that was asked for before."""
+        """Request that the fault be undone. Return False if that was already requested."""
         with self._transaction():
             return self._move(number, (FaultState.INTENDED, FaultState.IN_EFFECT), FaultState.UNDOING, by, note)
 
     def note(self, number: int, note: str) -> None:
-        """Why a fault is not undone yet."""
+        """Record why the fault's undo has not finished yet."""
         with self._transaction():
             entry = self.fault(number)
             if entry is not None and entry.state is FaultState.UNDOING and entry.note != note:
                 self._add_step(number, FaultState.UNDOING, entry.by, note)
 
     def credit(self, number: int, by: UndoneBy) -> None:
-        """Correct why a fault is being undone."""
+        """Change the recorded reason for an undo that is in progress."""
         with self._transaction():
             self._move(number, (FaultState.UNDOING,), FaultState.UNDOING, by, "")
 
     def undone(self, number: int, note: str = "") -> None:
-        """It was looked for, and nothing of it is left."""
+        """Mark the fault as undone. The caller must have verified that no trace of it remains."""
         with self._transaction():
             entry = self.fault(number)
             if entry is not None:
@@ -246,12 +253,12 @@ class Ledger:
                 )
 
     def disown(self, number: int) -> None:
-        """From now on the fault stays although its owner's process ends."""
+        """Clear the fault's owner, so that the fault stays active after that process exits."""
         with self._transaction():
             self._database.execute("UPDATE faults SET owner_pid = NULL, owner_identity = NULL WHERE id = ?", (number,))
 
     def add_action(self, deployment: str, name: str, arguments: Mapping[str, Any], reason: str, *ended: str) -> None:
-        """An operator's action; `ended` is its outcome and why."""
+        """Record an operator action. For a finished action, pass its outcome and an explanation as `ended`."""
         outcome, why = ended or ("", "")
         values = (
             CLOCK.now(),
@@ -270,7 +277,10 @@ class Ledger:
             )
 
     def actions(self, deployment: str) -> tuple[tuple[Any, ...], ...]:
-        """When, the action, its arguments, the reason, and the outcome, which is empty before it is done."""
+        """Return the cluster's actions as (time, name, arguments, reason, outcome, explanation) rows.
+
+        The outcome is empty in the row written before an action runs.
+        """
         with self._named_errors():
             found = self._database.execute(
                 "SELECT at, name, arguments, reason, outcome, why FROM actions WHERE deployment = ? ORDER BY id",
@@ -279,17 +289,17 @@ class Ledger:
         return tuple(found)
 
     def is_done(self) -> bool:
-        """Whether nothing is open. Then `faults.open` is gone, and the next intent brings it back."""
+        """Return True if every fault is undone, and in that case delete the `faults.open` marker file."""
         with self._transaction():
             if self._database.execute("SELECT 1 FROM faults WHERE state <> 'undone' LIMIT 1").fetchone():
                 return False
             self._open_file.unlink(missing_ok=True)
             return True
 
-    # --- looking -----------------------------------------------------------------------------------------------------
+    # ---- Queries ----
 
     def check_free(self, deployment: str, resources: Collection[str]) -> None:
-        """Raises Taken when an open fault touches one of these resources."""
+        """Raise `Taken` if an open fault is using any of these resources."""
         for entry in self.open_faults(deployment):
             for resource in entry.intent.resources:
                 if resource in resources:
@@ -299,17 +309,17 @@ class Ledger:
         return next(iter(self._entries("faults.id = ?", number)), None) if abs(number) < 1 << 63 else None
 
     def open_faults(self, deployment: str | None = None) -> tuple[FaultEntry, ...]:
-        """Everything that is not undone, oldest first."""
+        """Return the faults that are not yet undone, oldest first."""
         if deployment is None:
             return self._entries("faults.state <> 'undone'")
         return self._entries("faults.state <> 'undone' AND faults.deployment = ?", deployment)
 
     def faults_since(self, deployment: str, at: float) -> tuple[FaultEntry, ...]:
-        """Everything that was not undone before that time, oldest first."""
+        """Return the faults that are still open or were undone at or after the time `at`, oldest first."""
         return self._entries("faults.deployment = ? AND (faults.state <> 'undone' OR steps.at >= ?)", deployment, at)
 
     def steps(self, number: int) -> tuple[tuple[float, FaultState, str, str], ...]:
-        """Every step of a fault: when, to which state, by whom, and a note."""
+        """Return the fault's state changes as (time, new state, cause, note) tuples."""
         with self._named_errors():
             found = self._database.execute(
                 "SELECT at, state, by, note FROM steps WHERE fault = ? ORDER BY rowid", (number,)
@@ -322,9 +332,9 @@ class Ledger:
         try:
             return tuple(map(_entry, rows))
         except (ValueError, TypeError) as error:
-            raise LedgerUnusable(f"{self.path} has a damaged fault: {error}") from error
+            raise LedgerUnusable(f"{self.path} contains a corrupt fault record: {error}") from error
 
-    # --- the file ----------------------------------------------------------------------------------------------------
+    # ---- Database helpers ----
 
     def _move(self, number: int, before: Sequence[FaultState], after: FaultState, by: str, note: str) -> bool:
         marks = ", ".join("?" * len(before))
@@ -342,7 +352,7 @@ class Ledger:
         self._database.execute("INSERT INTO steps (fault, at, state, by, note) VALUES (?, ?, ?, ?, ?)", values)
 
     def _use_write_ahead_log(self) -> None:
-        """SQLite does not wait here when two connections set up a new file at once."""
+        """Enable WAL mode, with retries. SQLite skips its busy timeout if two connections do this on a new file."""
         over = CLOCK.monotonic() + BUSY_S
         while True:
             try:
@@ -359,24 +369,24 @@ class Ledger:
     def _have_tables(self) -> None:
         if self._format() < FORMAT:
             with self._transaction():
-                if self._format() < FORMAT:  # another process may have been quicker
+                if self._format() < FORMAT:  # another process may have created the tables in the meantime
                     for statement in _TABLES.split(";")[:-1]:
                         self._database.execute(statement)
                     self._database.execute(f"PRAGMA user_version = {FORMAT}")
         if self._format() > FORMAT:
-            fix = "use that version, or another DRILLYARD_HOME"
+            fix = "use that version, or set DRILLYARD_HOME to a different directory"
             raise LedgerUnusable(f"{self.path} was written by a later version of drillyard", fix)
 
     @contextmanager
     def _transaction(self) -> Iterator[None]:
-        """All or nothing, durable at the end, one process at a time."""
+        """Run the block in a write transaction, which excludes other writers and is durable once committed."""
         with self._named_errors():
             self._database.execute("BEGIN IMMEDIATE")
             try:
                 yield
                 self._database.execute("COMMIT")
             except BaseException:
-                with suppress(sqlite3.Error):  # some errors have ended the transaction already
+                with suppress(sqlite3.Error):  # SQLite rolls back automatically after some errors
                     self._database.execute("ROLLBACK")
                 raise
 

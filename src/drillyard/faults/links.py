@@ -1,7 +1,7 @@
-"""Faults of the network: what is sent between two members, or a member and its clients, arrives late or not at all.
+"""Network faults: delay or drop traffic between members, or between a member and its clients.
 
-The conditions of a deployment's links replace each other, and end by themselves. So they are always computed from all
-its open faults, and given to the runtime again and again, also because members that are started again have none.
+Each set of link conditions sent to the runtime replaces the previous set, so it is always computed from all of the
+cluster's open faults. It is resent periodically, because conditions expire and a restarted member starts without any.
 """
 
 from __future__ import annotations
@@ -30,15 +30,15 @@ from drillyard.model.topology import Role
 BLOCK_PORT = "block-port"
 MEMBERS, ALL = "members", "all"
 BOTH, TO, FROM = "both", "to", "from"
-CUT_S = 0.5  # bytes that are late by so much are held back
-SILENT_S = 1.0  # a member that takes longer does not answer
+CUT_S = 0.5  # a link counts as cut once traffic has been held up for this long
+SILENT_S = 1.0  # a member counts as unresponsive after this timeout
 
 
-# ---- pure: from faults to conditions ----
+# ---- Converting faults to link conditions ----
 
 
 def ways_of(target: str, options: Mapping[str, Value], members: Iterable[str]) -> tuple[Way, ...]:
-    """The directed links that a fault is about."""
+    """Return the (source, destination) links that a fault affects."""
     peer, direction = str(options["peer"]), options["direction"]
     others = [name for name in members if name != target]
     peers = {ALL: [*others, CLIENTS], MEMBERS: others}.get(peer, [peer])
@@ -52,7 +52,7 @@ def ways_of(target: str, options: Mapping[str, Value], members: Iterable[str]) -
 
 
 def condition_of(kind: str, options: Mapping[str, Value]) -> LinkCondition:
-    """Of each way. A delay is of a round trip: both directions share it."""
+    """Return the condition for each affected link. If both directions are delayed, each gets half of the delay."""
     if kind == "cut":
         return LinkCondition(is_cut=True)
     if kind == "packet-loss":
@@ -72,7 +72,7 @@ def conditions_of(faults: Iterable[Fault], members: Collection[str]) -> Conditio
     return conditions
 
 
-# ---- members ----
+# ---- Applying and measuring link conditions ----
 
 
 def present_conditions(cluster: ClusterAccess) -> Conditions:
@@ -81,13 +81,13 @@ def present_conditions(cluster: ClusterAccess) -> Conditions:
 
 
 async def _apply(cluster: ClusterAccess, *, is_all: bool = False) -> bool:
-    """False: older conditions may be left."""
+    """Send the current link conditions to the runtime. Return False if stale conditions may remain."""
     async with cluster.links.lock:
         return await cluster.links.apply(cluster.deployment, present_conditions(cluster), is_all=is_all)
 
 
 async def _round_trip_ms(cluster: ClusterAccess, member: DeployedMember) -> float | None:
-    """How long the member takes to answer a client; None: it does not."""
+    """Measure the member's response time as seen by a client. Return None if it does not respond."""
     await cluster.connect()
     began = cluster.clock.monotonic()
     try:
@@ -97,7 +97,7 @@ async def _round_trip_ms(cluster: ClusterAccess, member: DeployedMember) -> floa
     return (cluster.clock.monotonic() - began) * 1000
 
 
-# ---- the functions of the kinds ----
+# ---- Fault kind callbacks ----
 
 
 async def _plan(cluster: ClusterAccess, fault: Fault) -> Undo:
@@ -106,18 +106,23 @@ async def _plan(cluster: ClusterAccess, fault: Fault) -> Undo:
     if peer not in (ALL, MEMBERS, CLIENTS):
         cluster.member(peer)
     if peer == target.name:
-        raise FaultRefused(f"{peer} has no link to itself", f"give another member, or {CLIENTS}, {MEMBERS} or {ALL}")
+        raise FaultRefused(
+            f"{peer} cannot be both the target and the peer",
+            f"set peer to another member, or to `{CLIENTS}`, `{MEMBERS}` or `{ALL}`",
+        )
     if fault.kind == "latency" and not float(fault.options["delay_ms"]) + float(fault.options["jitter_ms"]):
-        raise FaultRefused("a latency of 0 ms changes nothing", "give delay_ms or jitter_ms")
+        raise FaultRefused("a latency of 0 ms has no effect", "set delay_ms or jitter_ms")
     if fault.kind == "packet-loss" and not 0 < float(fault.options["percent"]) < 100:
-        raise FaultRefused("a loss is above 0 and below 100 percent", "use `cut` to lose everything")
+        raise FaultRefused(
+            "packet loss must be above 0 and below 100 percent", "use the `cut` fault to drop all traffic"
+        )
     ends = {name for way in _ways(cluster, fault) for name in way}
     kind = next(one for one in KINDS if one.name == fault.kind)
     for end in (one for one in members if one.name in ends):
         check_abilities(kind, end.name, end.abilities)
     if not target.running:
         raise FaultRefused(
-            f"{target.name} does not run",
+            f"{target.name} is not running",
             f"start it first (`drillyard start {target.name}{name_option(cluster.name)}`)",
         )
     return {"before_ms": await _round_trip_ms(cluster, target)}
@@ -132,7 +137,7 @@ def _resources(cluster: ClusterAccess, fault: Fault) -> tuple[str, ...]:
 
 
 def _cut_off(cluster: ClusterAccess, fault: Fault) -> tuple[str, ...]:
-    """A member that no other one reaches, or that reaches none."""
+    """Return the target if the fault cuts it off from all other members, in one or both directions."""
     return (fault.target,) if fault.options["peer"] in (ALL, MEMBERS) else ()
 
 
@@ -146,7 +151,7 @@ async def _hold(cluster: ClusterAccess, fault: Fault, undo: Undo) -> bool:
 
 
 async def _undo(cluster: ClusterAccess, undo: Undo) -> None:
-    """`_is_undone` does it: it sends what is left and learns whether it arrived."""
+    """Do nothing. `_is_undone` applies the remaining link conditions and reports whether that succeeded."""
 
 
 async def _is_undone(cluster: ClusterAccess, undo: Undo) -> bool:
@@ -154,43 +159,54 @@ async def _is_undone(cluster: ClusterAccess, undo: Undo) -> bool:
 
 
 async def _effect(cluster: ClusterAccess, fault: Fault, undo: Undo) -> str:
-    """To clients by a round trip; between members as the runtime measures it."""
+    """Describe the measured effect. Client links are timed with a request, and the runtime measures the rest."""
     is_cut, target = fault.kind == "cut", cluster.member(fault.target)
     condition = condition_of(fault.kind, fault.options)
     least_ms = CUT_S * 1000 if is_cut else (condition.delay_ms + condition.jitter_ms / 4) / 2
     if fault.options["peer"] in (ALL, CLIENTS):
-        before_ms, now_ms = undo["before_ms"], await _round_trip_ms(cluster, target)  # for a loss, it makes packets
-        before = "" if before_ms is None else f" ({before_ms:.0f} ms before)"
+        # This request also generates the traffic needed to measure packet loss.
+        before_ms, now_ms = undo["before_ms"], await _round_trip_ms(cluster, target)
+        before = "" if before_ms is None else f" (previously {before_ms:.0f} ms)"
         if is_cut:
-            return f"{target.name} does not answer clients{before}" if now_ms is None else ""
+            return f"{target.name} does not respond to clients{before}" if now_ms is None else ""
         if not condition.loss:
             after = f"more than {SILENT_S * 1000:.0f}" if now_ms is None else f"{now_ms:.0f}"
             is_slower = now_ms is None or now_ms - (before_ms or 0.0) > min(least_ms, SILENT_S * 500)
-            return f"{target.name} answers clients after {after} ms{before}" if is_slower else ""
+            return f"{target.name} responds to clients in {after} ms{before}" if is_slower else ""
     measure = await cluster.links.measure(cluster.deployment, _ways(cluster, fault))
     if measure.lost and fault.kind != "latency":
-        return f"{measure.lost} of {measure.packets} packets were lost"
+        return f"packets lost: {measure.lost} of {measure.packets}"
     has_waited = measure.longest_wait_ms > least_ms and not condition.loss
-    return f"bytes have waited for {measure.longest_wait_ms:.0f} ms on the way" if has_waited else ""
+    return f"traffic was held up for {measure.longest_wait_ms:.0f} ms" if has_waited else ""
 
 
 async def _plan_block(cluster: ClusterAccess, fault: Fault) -> Undo:
     if cluster.member(fault.target).role is not Role.PD:
-        raise FaultRefused(f"{fault.target} is a store, and has one port for all", "name a PD member, or use `cut`")
+        raise FaultRefused(
+            f"{fault.target} is a TiKV store, which uses the same port for clients and peers",
+            "choose a PD member, or use the `cut` fault",
+        )
     return await _plan(cluster, replace(fault, options=_TO_CLIENTS))
 
 
 async def _is_blocked(cluster: ClusterAccess, fault: Fault, undo: Undo) -> str:
     member = cluster.member(fault.target)
     took_ms = await _round_trip_ms(cluster, member)
-    return f"{member.address} does not answer" if took_ms is None else ""
+    return f"{member.address} does not respond" if took_ms is None else ""
 
 
 _TO_CLIENTS = {"peer": CLIENTS, "direction": BOTH}
-_PEER = FaultOption("peer", ALL, f"The other end: a member, or {CLIENTS}, {MEMBERS}, or {ALL} of them.")
-_DIRECTION = FaultOption("direction", BOTH, "What is sent to the target, from it, or both.", choices=(BOTH, TO, FROM))
+_PEER = FaultOption(
+    "peer",
+    ALL,
+    f"The other end of the affected links: a member name, `{CLIENTS}`, `{MEMBERS}` (all other members) or "
+    f"`{ALL}` (clients and members).",
+)
+_DIRECTION = FaultOption(
+    "direction", BOTH, "Affect traffic to the target, from the target, or in both directions.", choices=(BOTH, TO, FROM)
+)
 _FUNCTIONS: dict[str, Any] = {
-    "target": "a member",
+    "target": "any member",
     "plan": _plan,
     "inject": _inject,
     "effect": _effect,
@@ -205,40 +221,47 @@ _FUNCTIONS: dict[str, Any] = {
 KINDS = (
     FaultKind(
         name="cut",
-        about="Cut the network between a member and others: nothing arrives.",
-        seen="The member runs, and its peers or clients get no answer. Connections stay open.",
-        undone_by="The bytes that waited arrive, as after a repaired cable. A restart does not help.",
+        about="Partition the network between a member and its peers or clients.",
+        seen="The member keeps running, but its peers or clients get no response. Connections stay open.",
+        undone_by="The link is restored and the queued traffic is delivered. Restarting the member does not end the "
+        "fault.",
         unavailable=_cut_off,
         options=(_PEER, _DIRECTION),
         **_FUNCTIONS,
     ),
     FaultKind(
         name="latency",
-        about="Slow down the network between a member and others.",
-        seen="The member answers late, and what needs its vote or its data takes longer.",
-        undone_by="The network is as fast as before. A restart does not help.",
+        about="Add network latency between a member and its peers or clients.",
+        seen="The member responds slowly, which delays requests that need its vote or its data.",
+        undone_by="The extra latency is removed. Restarting the member does not end the fault.",
         options=(
             _PEER,
             _DIRECTION,
-            FaultOption("delay_ms", 100.0, "How much longer a round trip takes."),
-            FaultOption("jitter_ms", 0.0, "Up to so much more, at random."),
+            FaultOption("delay_ms", 100.0, "Latency added to each round trip, in milliseconds."),
+            FaultOption("jitter_ms", 0.0, "Maximum random latency added on top of the delay, in milliseconds."),
         ),
         **_FUNCTIONS,
     ),
     FaultKind(
         name="packet-loss",
-        about="Lose some of the packets between a member and others.",
-        seen="Most answers come in time, and some take 200 ms or much longer: TCP sends lost packets again.",
-        undone_by="No packet is lost any more. A restart does not help.",
-        options=(_PEER, _DIRECTION, FaultOption("percent", 10.0, "How many of 100 packets are lost, each way.")),
+        about="Drop some of the packets between a member and its peers or clients.",
+        seen="Most responses arrive on time, but some take 200 ms or much longer because of TCP retransmissions.",
+        undone_by="Packets are no longer dropped. Restarting the member does not end the fault.",
+        options=(
+            _PEER,
+            _DIRECTION,
+            FaultOption("percent", 10.0, "Percentage of packets to drop in each direction (above 0 and below 100)."),
+        ),
         effect_within_s=15.0,
         **_FUNCTIONS,
     ),
     FaultKind(
         name=BLOCK_PORT,
-        about="Block the client port of a PD, as a firewall does. Its peer port stays open.",
-        seen="Clients, stores and the other PD get no answer from it. If it is the leader, it stays the leader.",
-        undone_by="The bytes that waited arrive. A restart does not help, but another member leads then.",
+        about="Block a PD member's client port, like a firewall. Its peer port stays open.",
+        seen="Requests to the client port get no response, whether they come from clients, stores or other PD "
+        "members. If the member is the PD leader, it keeps the leadership.",
+        undone_by="The port is unblocked and the queued traffic is delivered. Restarting the member does not unblock "
+        "the port, but lets another member become the leader.",
         **_FUNCTIONS
         | {
             "target": "a PD member",

@@ -1,10 +1,14 @@
-"""A job's transaction that locks keys: whoever reads or writes these has to wait. Its client has died (`lock-left`), or
-lives, renews the time to live and commits at the end (`batch`). Nothing else tells the two apart.
+"""Faults that lock keys in an open transaction, which blocks other readers and writers.
 
-The transaction locks each key and writes back the value that it found. So no value changes, whether it is committed or
-not. Its first key is one of its own, which nobody else writes: as long as that is locked, no other client may take the
-rest for abandoned before their time is over. The undo ends it by its timestamp and keys, which are in the ledger before
-the first lock is; a lock that arrives after that is refused by the stores.
+With `lock-left`, the transaction's client has crashed. With `batch`, the client is alive, keeps extending the lock
+TTL and eventually commits. The two faults are otherwise indistinguishable.
+
+The transaction locks each key and writes back its current value, so the data is unchanged whether or not it commits.
+Its primary key is a dedicated key that no other client writes. While the primary is locked, other clients may not
+treat the remaining locks as abandoned until the TTL expires.
+
+The undo needs only the start timestamp and the keys, which are recorded in the ledger before the first lock is taken.
+The stores reject any lock request that arrives after the undo.
 """
 
 from __future__ import annotations
@@ -34,7 +38,7 @@ _JOB = re.compile(r"[A-Za-z0-9][\w.-]{0,63}", re.ASCII)
 
 
 async def _ask_each(client: TxnClient, command: str, requests: Iterable[tuple[bytes, Any]]) -> list[Any]:
-    """The answers to requests about one key each. All of them may be repeated."""
+    """Send single-key requests concurrently and return the responses in order. The requests must be idempotent."""
     from drillyard.clients.region_requests import RequestEffect
 
     in_flight = asyncio.Semaphore(AT_ONCE)
@@ -47,30 +51,32 @@ async def _ask_each(client: TxnClient, command: str, requests: Iterable[tuple[by
 
 
 def prefix_of(target: str) -> bytes:
-    """The keys' prefix: a text, or bytes in hexadecimal after 0x. Raises FaultRefused."""
+    """Parse a key prefix given as text or as hex starting with 0x. Raises FaultRefused if it is invalid."""
     if storable(target) != target:
-        raise FaultRefused(f"{target!r} is not UTF-8", "give its bytes in hexadecimal, after 0x")
+        raise FaultRefused(f"{target!r} is not valid UTF-8", "write it in hexadecimal, starting with 0x")
     if not target.startswith("0x"):
         return target.encode()
     try:
         return bytes.fromhex(target.removeprefix("0x"))
     except ValueError:
-        raise FaultRefused(f"{target!r} is not a key in hexadecimal", "give two digits for each byte") from None
+        raise FaultRefused(f"{target!r} is not valid hexadecimal", "use two hex digits per byte") from None
 
 
 def job_name(text: str) -> str:
-    """Raises FaultRefused."""
+    """Return `text` if it is a valid job name, or raise FaultRefused."""
     if not _JOB.fullmatch(text):
-        raise FaultRefused(f"a job cannot be named {quoted(text)}", "use 1 to 64 letters, digits, '.', '-' or '_'")
+        raise FaultRefused(f"{quoted(text)} is not a valid job name", "use 1 to 64 letters, digits, '.', '-' or '_'")
     return text
 
 
 async def _plan(cluster: ClusterAccess, fault: Fault) -> Undo:
     prefix, count = prefix_of(fault.target), int(float(fault.options["keys"]))
     if not prefix:
-        raise FaultRefused(f"{fault.kind} needs the beginning of the keys to lock", "give a prefix, such as `user`")
+        raise FaultRefused(
+            f"{fault.kind} needs the prefix of the keys to lock", "pass a prefix such as `user` as the target"
+        )
     if count > MOST_KEYS:
-        raise FaultRefused(f"{count} keys are too many", f"give at most {MOST_KEYS}")
+        raise FaultRefused(f"too many keys to lock: {count}", f"use at most {MOST_KEYS}")
     primary = prefix + b"/" + job_name(str(fault.options["job"])).encode()
     cluster_id = await cluster.pd.cluster_id()
     end = prefix.rstrip(b"\xff")
@@ -84,7 +90,7 @@ async def _plan(cluster: ClusterAccess, fault: Fault) -> Undo:
 
 
 async def _inject(cluster: ClusterAccess, fault: Fault, undo: Undo) -> None:
-    """Keys that others keep writing or locking are left out, but not the first."""
+    """Lock the primary key and then the secondary keys, skipping secondaries that keep conflicting."""
     from drillyard.wire import kvrpcpb
 
     primary, *others = _keys(undo)
@@ -108,13 +114,13 @@ async def _inject(cluster: ClusterAccess, fault: Fault, undo: Undo) -> None:
         )
 
     if await _is_other_cluster(cluster, undo):
-        raise CallFailed(calls.STATUS, "another cluster answers at these addresses")
+        raise CallFailed(calls.STATUS, "a different cluster is now running at these addresses")
     async with cluster.transactions() as client:
         (read,) = await _read_each(client, [primary], undo["start"])
-        if read.error.locked.lock_version != undo["start"]:  # else an earlier guard has locked it
+        if read.error.locked.lock_version != undo["start"]:  # a previous guard may already have locked the primary
             (answer,) = await _ask_each(client, "prewrite", [prewrite(primary, None if read.not_found else read.value)])
             if answer.errors:
-                raise CallFailed(calls.STATUS, f"the store does not take the lock: {answer.errors[0]}")
+                raise CallFailed(calls.STATUS, f"the store rejected the lock: {answer.errors[0]}")
         left = others
         for _ in range(ATTEMPTS):
             at = await client.timestamps.get(client.until())
@@ -127,7 +133,7 @@ async def _inject(cluster: ClusterAccess, fault: Fault, undo: Undo) -> None:
 
 
 async def _read_each(client: TxnClient, keys: Sequence[bytes], at: int) -> list[Any]:
-    """The stores' answers: a lock is not waited for."""
+    """Read the keys at timestamp `at` and return the raw responses, without waiting for locks."""
     from drillyard.wire import kvrpcpb
 
     return await _ask_each(client, "get", ((key, kvrpcpb.GetRequest(key=key, version=at)) for key in keys))
@@ -139,11 +145,15 @@ def _ttl_ms(fault: Fault) -> int:
 
 async def _effect(cluster: ClusterAccess, fault: Fault, undo: Undo) -> str:
     locked = await _locked(cluster, undo, _keys(undo)[1:])
-    return f"reads of {len(locked)} keys meet a lock, {_written(locked[0])} first" if locked else ""
+    return (
+        f"reads are blocked on {len(locked)} locked key{'s' * (len(locked) != 1)} (first: {_written(locked[0])})"
+        if locked
+        else ""
+    )
 
 
 async def _locked(cluster: ClusterAccess, undo: Undo, keys: Sequence[bytes]) -> list[bytes]:
-    """The keys at which a read meets a lock of this transaction now."""
+    """Return the keys that the fault's transaction currently has locked."""
     async with cluster.transactions() as client:
         answers = await _read_each(client, keys, await client.timestamps.get(client.until()))
     return [key for key, answer in zip(keys, answers, strict=True) if answer.error.locked.lock_version == undo["start"]]
@@ -156,7 +166,7 @@ async def _undo(cluster: ClusterAccess, undo: Undo) -> None:
 
 
 async def _roll_back(client: TxnClient, start: int, keys: Iterable[bytes]) -> None:
-    """A key that is committed stays so."""
+    """Roll back the transaction on these keys. Keys that are already committed are not affected."""
     from drillyard.wire import kvrpcpb
 
     requests = ((key, kvrpcpb.BatchRollbackRequest(start_version=start, keys=[key])) for key in keys)
@@ -164,7 +174,7 @@ async def _roll_back(client: TxnClient, start: int, keys: Iterable[bytes]) -> No
 
 
 async def _renew(cluster: ClusterAccess, fault: Fault, undo: Undo) -> bool:
-    """True: somebody has rolled it back."""
+    """Send a heartbeat to extend the lock TTL. Return True if another client has rolled back the transaction."""
     from drillyard.clients.timestamps import physical_ms
     from drillyard.wire import kvrpcpb
 
@@ -179,7 +189,10 @@ async def _renew(cluster: ClusterAccess, fault: Fault, undo: Undo) -> bool:
 
 
 async def _commit(cluster: ClusterAccess, undo: Undo) -> None:
-    """The first key decides. Keys that are not committed are rolled back, so that no late lock stays on them."""
+    """Commit the transaction, starting with the primary key, which decides the outcome.
+
+    Keys that cannot be committed are rolled back, so that a delayed request cannot leave a lock on them.
+    """
     from drillyard.wire import kvrpcpb
 
     if await _is_other_cluster(cluster, undo):
@@ -187,28 +200,31 @@ async def _commit(cluster: ClusterAccess, undo: Undo) -> None:
     start, keys = undo["start"], _keys(undo)
 
     async def commit(some: list[bytes], at: int) -> list[bytes]:
-        """Those that were refused."""
+        """Commit the given keys and return the ones that failed."""
         requests = ((key, kvrpcpb.CommitRequest(start_version=start, keys=[key], commit_version=at)) for key in some)
         answers = await _ask_each(client, "commit", requests)
         return [key for key, answer in zip(some, answers, strict=True) if answer.HasField("error")]
 
     async with cluster.transactions() as client:
         await commit(keys[:1], await client.timestamps.get(client.until()))
-        if at := await _commit_timestamp(client, undo):  # an earlier attempt may have chosen it
+        if at := await _commit_timestamp(client, undo):  # may have been set by an earlier attempt
             await _roll_back(client, start, await commit(keys[1:], at))
         else:
             await _roll_back(client, start, keys)
 
 
 async def _commit_timestamp(client: TxnClient, undo: Undo) -> int:
-    """0 when it was rolled back, or never locked its first key. Raises CallFailed while that is locked."""
+    """Return the commit timestamp, or 0 if the transaction was rolled back or never locked its primary key.
+
+    Raises CallFailed if the primary key is still locked.
+    """
     from drillyard.wire import kvrpcpb
 
     primary = _keys(undo)[0]
     request = kvrpcpb.CheckTxnStatusRequest(primary_key=primary, lock_ts=undo["start"], rollback_if_not_exist=True)
     (answer,) = await _ask_each(client, "check_txn_status", [(primary, request)])
     if answer.lock_ttl or answer.HasField("error"):
-        raise CallFailed(calls.STATUS, f"transaction {undo['start']} has not ended yet")
+        raise CallFailed(calls.STATUS, f"transaction {undo['start']} is still in progress")
     return int(answer.commit_version)
 
 
@@ -240,19 +256,29 @@ def _resources(cluster: ClusterAccess, fault: Fault) -> tuple[str, ...]:
     return (f"the locks on {fault.target}",)
 
 
-_TARGET = "a prefix of keys, as a text or as 0x and hexadecimal digits"
+_TARGET = "a key prefix, as text or as hex starting with 0x"
 _OPTIONS = (
-    FaultOption("keys", 10.0, "How many keys, those that exist first.", least=1.0),
-    FaultOption("ttl_s", 3600.0, "How long the locks keep others from rolling it back.", least=1.0),
-    FaultOption("job", USUAL_JOB, "The name of the application that it belongs to."),
+    FaultOption(
+        "keys",
+        10.0,
+        f"Number of keys to lock (at most {MOST_KEYS}). Existing keys with the prefix are locked first.",
+        least=1.0,
+    ),
+    FaultOption(
+        "ttl_s",
+        3600.0,
+        "Lock TTL in seconds. Other clients wait this long before they roll the transaction back.",
+        least=1.0,
+    ),
+    FaultOption("job", USUAL_JOB, "Name of the simulated application that owns the transaction."),
 )
 KINDS = (
     FaultKind(
         name=LEFT,
-        about="Leave the locks of a client that died in a transaction.",
+        about="Leave keys locked, as if a client had crashed in the middle of a transaction.",
         target=_TARGET,
-        seen="Transactions that read or write these keys hang; the stores and PD are healthy.",
-        undone_by="The transaction is rolled back, by the undo or by whoever resolves its locks.",
+        seen="Transactions that read or write the locked keys hang, although the stores and PD are healthy.",
+        undone_by="The transaction is rolled back. Resolving its locks yourself also ends the fault.",
         plan=_plan,
         inject=_inject,
         effect=_effect,
@@ -264,10 +290,11 @@ KINDS = (
     ),
     FaultKind(
         name=BATCH,
-        about="Lock keys in a long transaction of a job that runs. No value changes.",
+        about="Lock keys in a batch job's long-running transaction, without changing their values.",
         target=_TARGET,
-        seen="As with `lock-left`, but the time to live of the transaction grows every second.",
-        undone_by="The transaction is committed. Whoever rolls it back before that ends the fault too.",
+        seen="Transactions that read or write the locked keys hang. Unlike with `lock-left`, the client is alive "
+        "and extends the lock TTL every second.",
+        undone_by="The transaction is committed. Rolling it back before then also ends the fault.",
         plan=_plan,
         inject=_inject,
         effect=_effect,

@@ -1,7 +1,7 @@
-"""A limit on a store's memory: above it the store is killed, as by the kernel.
+"""The `memory-limit` fault: kills a store that exceeds a memory limit, like the kernel's OOM killer.
 
-Only the block cache counts against the limit. The rest of a process varies by more than a small cluster's cache holds,
-so it is taken to stay as it was when the limit was set.
+Only block cache growth counts towards the limit. The rest of the process's memory fluctuates by more than a small
+cluster's entire cache, so it is assumed to stay at the level measured when the limit was set.
 """
 
 from __future__ import annotations
@@ -17,11 +17,11 @@ from drillyard.runtimes import oom_kills
 
 MEMORY_LIMIT = "memory-limit"
 CACHE, RESIDENT = "tikv_engine_block_cache_size_bytes", "process_resident_memory_bytes"
-USUAL_BYTES = 64 * MIB  # of a store that is no process
+USUAL_BYTES = 64 * MIB  # assumed memory use of a store that has no process of its own (in virtual time)
 
 
 async def _measure(cluster: ClusterAccess, member: DeployedMember) -> tuple[int, int]:
-    """The bytes of its cache, and of all the rest."""
+    """Return the store's block cache size and its remaining resident memory, in bytes."""
     page = (await cluster.ask(member, "GET", "/metrics", timeout_s=METRICS_S)).body.decode(errors="replace")
     cache, resident = (int(max(values_of(page, name), default=0)) for name in (CACHE, RESIDENT))
     return cache, resident - cache if resident else USUAL_BYTES
@@ -34,7 +34,7 @@ async def _plan(cluster: ClusterAccess, fault: Fault) -> Undo:
 
 
 async def _nothing(cluster: ClusterAccess, fault: Fault, undo: Undo) -> None:
-    """The limit is its `hold`."""
+    """Do nothing. The `hold` callback enforces the limit."""
 
 
 async def _enforce(cluster: ClusterAccess, fault: Fault, undo: Undo) -> bool:
@@ -49,16 +49,20 @@ async def _enforce(cluster: ClusterAccess, fault: Fault, undo: Undo) -> bool:
 async def _was_killed(cluster: ClusterAccess, fault: Fault, undo: Undo) -> str:
     member = cluster.member(fault.target)
     is_killed = member.is_down and member.exit is not None and member.exit.is_oom
-    return f"{member.name} used more than {undo['limit_bytes'] // MIB} MiB, and was killed" if is_killed else ""
+    return (
+        f"{member.name} exceeded its {undo['limit_bytes'] // MIB} MiB memory limit and was killed" if is_killed else ""
+    )
 
 
 KINDS = (
     FaultKind(
         name=MEMORY_LIMIT,
-        about="Limit a store's memory. It is killed whenever its block cache outgrows what is left.",
+        about="Limit a store's memory, so that it is OOM-killed whenever its block cache grows too large.",
         target="a TiKV member",
-        seen=f"`{CACHE}` climbs while clients read, until it is killed as out of memory. `host` shows the limit.",
-        undone_by="The limit is lifted, and the store is started. A small `storage.block-cache.capacity` helps too.",
+        seen=f"`{CACHE}` rises as clients read, until the store is OOM-killed. The `host` action shows the memory "
+        "limit.",
+        undone_by="The limit is removed and the store is started. Lowering `storage.block-cache.capacity` also "
+        "prevents further kills.",
         plan=_plan,
         inject=_nothing,
         effect=_was_killed,
@@ -68,7 +72,7 @@ KINDS = (
         hold=_enforce,
         hold_every_s=2.0,
         unavailable=lambda cluster, fault: (fault.target,),
-        options=(FaultOption("left_mb", 2.0, "How much its block cache may hold, in MiB."),),
+        options=(FaultOption("left_mb", 2.0, "Memory available for the block cache, in MiB."),),
         effect_within_s=90.0,
         needs=frozenset({Ability.HOST}),
     ),

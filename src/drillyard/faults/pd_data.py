@@ -1,7 +1,7 @@
-"""PD members that start without their data: all of them, or all but one.
+"""The `wipe-pd` fault: restarts all PD members, or all but one, with empty data directories.
 
-Rules: the old data comes back unless PD was recovered: beside a recovered group, old members could form a second one.
-It is never deleted.
+The undo restores the old data unless PD has been recovered in the meantime, because the old members could then form a
+second Raft group alongside the recovered one. The old data is never deleted.
 """
 
 from __future__ import annotations
@@ -31,9 +31,12 @@ def _lost(cluster: ClusterAccess, fault: Fault) -> tuple[str, ...]:
 async def _plan(cluster: ClusterAccess, fault: Fault) -> Undo:
     pds, keeps = cluster.deployment.of_role(Role.PD), fault.options["keeps"]
     if fault.target != Role.PD.value or keeps not in ("", *(pd.name for pd in pds)):
-        raise FaultRefused(f"{fault.kind} takes the target pd", "name in `keeps` the one PD that keeps its data")
+        raise FaultRefused(
+            f"invalid target or `keeps` option for {fault.kind}",
+            "use the target `pd`, and optionally set `keeps` to the PD member that should keep its data",
+        )
     if not all(pd.running for pd in pds):
-        raise FaultRefused(f"{fault.kind} needs all PD running", "see `drillyard status`")
+        raise FaultRefused(f"{fault.kind} requires all PD members to be running", "see `drillyard status`")
     starts = {name: cluster.member(name).starts for name in _lost(cluster, fault)}
     cluster_id, members = await _group(cluster)
     if not cluster_id:
@@ -57,7 +60,7 @@ async def _start(cluster: ClusterAccess, names: list[str]) -> None:
 
 
 async def _inject(cluster: ClusterAccess, fault: Fault, undo: Undo) -> None:
-    """An earlier guard may have started some."""
+    """Move the members' data aside and restart them, skipping members that a previous guard has restarted."""
     due = [name for name, starts in undo["starts"].items() if cluster.member(name).starts == starts]
     await _kill(cluster, due)
     for name in due:
@@ -69,7 +72,7 @@ async def _inject(cluster: ClusterAccess, fault: Fault, undo: Undo) -> None:
 
 
 async def _group(cluster: ClusterAccess) -> tuple[int, set[int]]:
-    """The id of the cluster, and those of PD's members; 0 and none while no PD leads."""
+    """Return the cluster ID and the PD member IDs, or 0 and an empty set if PD has no leader."""
     with suppress(CallFailed, TimeoutError):
         async with asyncio.timeout(ANSWER_S):
             if (listed := await cluster.pd.read_quickly("/members")).get("leader"):
@@ -80,19 +83,26 @@ async def _group(cluster: ClusterAccess) -> tuple[int, set[int]]:
 async def _effect(cluster: ClusterAccess, fault: Fault, undo: Undo) -> str:
     members = [cluster.member(name) for name in undo["starts"]]
     if fault.options["keeps"]:
-        return "" if any(one.running for one in members) else f"{len(members)} PD started without data, and ended"
+        return (
+            ""
+            if any(one.running for one in members)
+            else f"{len(members)} PD member{'s' * (len(members) != 1)} started without data and exited"
+        )
     found, _ = await _group(cluster)
-    return f"PD leads a new cluster, {found}" if found not in (0, undo["cluster_id"]) else ""
+    return f"PD formed a new cluster with ID {found}" if found not in (0, undo["cluster_id"]) else ""
 
 
 def _waiting(cluster: ClusterAccess, undo: Undo) -> list[str]:
-    """Those whose old data is to come back."""
+    """Return the names of the members whose old data has yet to be restored."""
     return [name for name in undo["starts"] if _aside(cluster, undo, name).exists()]
 
 
 async def _is_recovered(cluster: ClusterAccess, undo: Undo) -> bool:
-    """A survivor also leads for a moment after the others have ended, but then it still lists them. Once a recovery was
-    seen it stays so, also while PD is restarted."""
+    """Return True if an operator has recovered PD, and in that case mark the old data as retired.
+
+    Having a leader does not prove recovery. A surviving member stays leader briefly after the others exit, so its
+    member list must have changed too. The retired marker keeps the result True even while PD is restarting.
+    """
     if any(_aside(cluster, undo, name).with_suffix(RETIRED).exists() for name in undo["starts"]):
         is_so = True
     else:
@@ -107,7 +117,7 @@ async def _is_recovered(cluster: ClusterAccess, undo: Undo) -> bool:
 async def _undo(cluster: ClusterAccess, undo: Undo) -> None:
     if cluster.cluster_id not in (0, undo["cluster_id"]) or await _is_recovered(cluster, undo):
         return
-    with cluster.runtime.resizing(cluster.name).alone():  # not during a recovery
+    with cluster.runtime.resizing(cluster.name).alone():  # must not run concurrently with a PD recovery
         await _kill(cluster, names := _waiting(cluster, undo))
         for name in names:
             await asyncio.to_thread(shutil.rmtree, cluster.member(name).data_dir, ignore_errors=True)
@@ -123,12 +133,12 @@ async def _is_undone(cluster: ClusterAccess, undo: Undo) -> bool:
 KINDS = (
     FaultKind(
         name="wipe-pd",
-        about="Start all PD, or all but one, with empty data directories.",
-        target="the word pd",
-        seen="Beside one that keeps its data, the others exit at each start. Otherwise they form a new cluster, and "
-        "the stores exit because its id is not theirs.",
-        undone_by="They get their data back. The actions `force-new-cluster` and `pd-recover` end the fault too. "
-        "The old data stays in `aside/` then.",
+        about="Restart all PD members, or all but one, with empty data directories.",
+        target="always `pd`",
+        seen="If one member keeps its data, the others exit on every start. If none does, PD forms a new cluster "
+        "and the stores exit with a cluster ID mismatch.",
+        undone_by="The members' data is restored. The `force-new-cluster` and `pd-recover` actions also end the "
+        "fault, in which case the old data stays in the cluster's `aside/` directory.",
         plan=_plan,
         inject=_inject,
         effect=_effect,
@@ -138,7 +148,11 @@ KINDS = (
         hold=lambda cluster, fault, undo: _is_recovered(cluster, undo),
         hold_every_s=0.5,
         unavailable=_lost,
-        options=(FaultOption("keeps", "", "The PD that keeps its data; none if it is empty."),),
+        options=(
+            FaultOption(
+                "keeps", "", "Name of the PD member that keeps its data. By default, all PD members are wiped."
+            ),
+        ),
         effect_within_s=60.0,
         is_in_data=True,
         of_role=Role.PD.value,

@@ -1,7 +1,7 @@
-"""Faults of a member's process: killed (once or whenever it runs again), paused, or stopped many times a second.
+"""Faults that signal a member's process: `kill`, `pause` and `stutter`.
 
-Signals go straight to the run that they are for: a request that waits at the keeper could be carried out after
-the undo.
+Signals are sent directly to the process, not through the keeper (the cluster's supervisor process). A request queued
+at the keeper could otherwise be carried out after the fault has been undone.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from drillyard.runtimes.contract import Run, RunState
 from drillyard.system.waiting import Deadline, until
 
 END_S = 10.0
-MOST_STOP_MS = 200.0  # a process that is stopped for longer is shown as paused
+MOST_STOP_MS = 200.0  # a process that is suspended for longer than this is reported as paused
 
 
 def _is(cluster: ClusterAccess, run: Run, state: RunState) -> bool:
@@ -26,7 +26,7 @@ async def _send(cluster: ClusterAccess, run: Run, operation: Operation) -> bool:
 
 
 async def end_run(cluster: ClusterAccess, run: Run) -> None:
-    """Kill this run, and wait until the runtime has seen its end."""
+    """Kill the process identified by `run` and wait until the runtime has noticed its exit."""
 
     async def has_ended() -> bool | None:
         member = (await cluster.refresh()).member(run["member"])
@@ -34,15 +34,15 @@ async def end_run(cluster: ClusterAccess, run: Run) -> None:
 
     await cluster.runs.send(cluster.deployment, run, Operation.KILL)
     if not await until(has_ended, Deadline.after(cluster.clock, END_S)):
-        raise FaultFailed(f"{run['member']} does not end", "see `drillyard status`")
+        raise FaultFailed(f"{run['member']} did not exit after being killed", "see `drillyard status`")
 
 
 def _running(cluster: ClusterAccess, fault: Fault) -> DeployedMember:
     member, option = cluster.member(fault.target), name_option(cluster.name)
     if not member.running:
-        raise FaultRefused(f"{member.name} does not run", f"start it first (`drillyard start {member.name}{option}`)")
+        raise FaultRefused(f"{member.name} is not running", f"start it first (`drillyard start {member.name}{option}`)")
     if member.paused:
-        raise FaultRefused(f"{member.name} is paused", f"let it go on first (`drillyard resume {member.name}{option}`)")
+        raise FaultRefused(f"{member.name} is paused", f"resume it first (`drillyard resume {member.name}{option}`)")
     return member
 
 
@@ -66,7 +66,7 @@ async def kill_run(cluster: ClusterAccess, fault: Fault, undo: Undo) -> None:
 
 
 async def is_killed(cluster: ClusterAccess, fault: Fault, undo: Undo) -> str:
-    return f"{cluster.runs.title(undo)} ended" if _is(cluster, undo, RunState.OVER) else ""
+    return f"{cluster.runs.title(undo)} was killed" if _is(cluster, undo, RunState.OVER) else ""
 
 
 async def _kill_again(cluster: ClusterAccess, fault: Fault, undo: Undo) -> bool:
@@ -94,7 +94,7 @@ async def runs_again(cluster: ClusterAccess, undo: Undo) -> bool:
 
 
 def is_wanted_down(cluster: ClusterAccess, member: DeployedMember) -> bool:
-    """Whether it is down because somebody stopped it, or the whole deployment."""
+    """True if the member, or the whole cluster, was stopped deliberately."""
     return (
         not cluster.deployment.can_start_members
         or cluster.deployment.is_stopping
@@ -107,11 +107,11 @@ def is_wanted_down(cluster: ClusterAccess, member: DeployedMember) -> bool:
 
 async def _pause(cluster: ClusterAccess, fault: Fault, undo: Undo) -> None:
     if not await _send(cluster, undo, Operation.PAUSE):
-        raise FaultFailed(f"{fault.target} ended before it could be paused", "see `drillyard status`")
+        raise FaultFailed(f"{fault.target} exited before it could be paused", "see `drillyard status`")
 
 
 async def _is_paused(cluster: ClusterAccess, fault: Fault, undo: Undo) -> str:
-    return f"{cluster.runs.title(undo)} is stopped" if _is(cluster, undo, RunState.PAUSED) else ""
+    return f"{cluster.runs.title(undo)} is suspended" if _is(cluster, undo, RunState.PAUSED) else ""
 
 
 async def _continue(cluster: ClusterAccess, undo: Undo) -> None:
@@ -127,16 +127,19 @@ async def _goes_on(cluster: ClusterAccess, undo: Undo) -> bool:
 
 async def _member(cluster: ClusterAccess, fault: Fault) -> Undo:
     if float(fault.options["stop_ms"]) > MOST_STOP_MS:
-        raise FaultRefused(f"stutter stops a process for at most {MOST_STOP_MS:g} ms", "use `pause` for longer")
+        raise FaultRefused(
+            f"stutter can suspend a process for at most {MOST_STOP_MS:g} ms at a time",
+            "lower stop_ms, or use the `pause` fault",
+        )
     return {"member": _running(cluster, fault).name}
 
 
 async def _nothing(cluster: ClusterAccess, fault: Fault, undo: Undo) -> None:
-    """`_stutter` begins at once."""
+    """Do nothing. The `hold` callback starts the stutter immediately."""
 
 
 async def _stutter(cluster: ClusterAccess, fault: Fault, undo: Undo) -> bool:
-    """The member's process of the moment: a slow disk does not get faster by a restart."""
+    """Apply the stutter to the member's current process, so that it persists across restarts like slow hardware."""
     member = cluster.member(fault.target)
     stop_s, run_s = (float(fault.options[name]) / 1000 for name in ("stop_ms", "run_ms"))
     if member.running:
@@ -147,7 +150,7 @@ async def _stutter(cluster: ClusterAccess, fault: Fault, undo: Undo) -> bool:
 async def _is_slow(cluster: ClusterAccess, fault: Fault, undo: Undo) -> str:
     run = cluster.runs.of(cluster.member(fault.target))
     share = await cluster.runs.stopped_share(run)
-    return f"{cluster.runs.title(run)} is stopped {100 * share:.0f} % of the time" if share else ""
+    return f"{cluster.runs.title(run)} is suspended {100 * share:.0f} % of the time" if share else ""
 
 
 async def _continue_member(cluster: ClusterAccess, undo: Undo) -> None:
@@ -164,10 +167,10 @@ async def _member_goes_on(cluster: ClusterAccess, undo: Undo) -> bool:
 KINDS = (
     FaultKind(
         name="kill",
-        about="End a member's process at once, as a crash does (SIGKILL).",
-        target="a member",
-        seen="The member does not run. `status` shows an unexpected exit by signal 9.",
-        undone_by="The member is started again. Starting it yourself ends the fault too, unless it is repeated.",
+        about="Kill a member's process with SIGKILL, simulating a crash.",
+        target="any member",
+        seen="The member is down, and `drillyard status` shows that it was killed by signal 9.",
+        undone_by="The member is restarted. Starting it yourself also ends the fault, unless `--every-s` is set.",
         plan=plan_run,
         inject=kill_run,
         effect=is_killed,
@@ -178,14 +181,20 @@ KINDS = (
         hold_every_s=0.2,
         is_undone_by_start=True,
         unavailable=_target,
-        options=(FaultOption("every_s", 0.0, "Kill it again whenever it has run this long; 0: only once."),),
+        options=(
+            FaultOption(
+                "every_s",
+                0.0,
+                "Kill the member again whenever it has been running for this many seconds. Use 0 to kill it only once.",
+            ),
+        ),
     ),
     FaultKind(
         name="pause",
-        about="Stop a member's process (SIGSTOP): it keeps its connections and answers nothing.",
-        target="a member",
-        seen="The member is shown as paused, and does not answer.",
-        undone_by="The process goes on. `drillyard resume`, or a restart of the member, ends the fault too.",
+        about="Freeze a member's process with SIGSTOP.",
+        target="any member",
+        seen="The member is reported as paused. Its connections stay open, but it does not respond.",
+        undone_by="The process is resumed. Running `drillyard resume` or restarting the member also ends the fault.",
         plan=plan_run,
         inject=_pause,
         effect=_is_paused,
@@ -196,10 +205,10 @@ KINDS = (
     ),
     FaultKind(
         name="stutter",
-        about="Stop and continue a member's process many times a second: a slow disk, or too little CPU.",
-        target="a member",
-        seen="The member runs and answers, but slowly; its log complains of late ticks and slow writes.",
-        undone_by="The process goes on. A restart does not help: the new process is as slow.",
+        about="Suspend and resume a member many times per second, simulating CPU starvation or a slow disk.",
+        target="any member",
+        seen="The member responds slowly, and logs warnings about late ticks and slow writes.",
+        undone_by="The process runs normally again. Restarting the member does not end the fault.",
         plan=_member,
         inject=_nothing,
         effect=_is_slow,
@@ -211,8 +220,13 @@ KINDS = (
         effect_within_s=15.0,
         needs=frozenset({Ability.STUTTER}),
         options=(
-            FaultOption("stop_ms", 90.0, "How long it is stopped each time.", least=1.0),
-            FaultOption("run_ms", 10.0, "How long it runs in between.", least=1.0),
+            FaultOption(
+                "stop_ms",
+                90.0,
+                f"How long the process is suspended in each cycle, in milliseconds (at most {MOST_STOP_MS:g}).",
+                least=1.0,
+            ),
+            FaultOption("run_ms", 10.0, "How long the process runs in each cycle, in milliseconds.", least=1.0),
         ),
     ),
 )

@@ -1,4 +1,4 @@
-"""Whether a cluster survives a fault: asked before it is brought about."""
+"""Check, before injecting a fault, that the cluster would keep its quorum."""
 
 from __future__ import annotations
 
@@ -8,11 +8,11 @@ from drillyard.faults.kinds import KINDS
 from drillyard.health.survivability import survivability_of
 from drillyard.model.topology import Role
 
-FORCE = "heal or repair that first, or insist (`--force`)"
+FORCE = "repair the cluster first, or use `--force` to inject the fault anyway"
 
 
 async def check_quorum(cluster: ClusterAccess, kind: FaultKind, fault: Fault) -> None:
-    """Raises FaultRefused when a quorum would be lost, or is already, or nobody can tell."""
+    """Raise FaultRefused if the fault would break a quorum, a quorum is already lost, or the effect is unknown."""
     lost = kind.unavailable(cluster, fault)
     if not lost:
         return
@@ -23,13 +23,17 @@ async def check_quorum(cluster: ClusterAccess, kind: FaultKind, fault: Fault) ->
         whose = "PD" if margin.role is Role.PD else "regions"
         if margin.lost.count or margin.short.count:
             because = margin.lost.because or margin.short.because
-            lack = "PD lacks" if margin.role is Role.PD else "regions lack"
-            raise FaultRefused(f"{lack} a quorum already ({because})", FORCE)
+            lack = "PD has" if margin.role is Role.PD else "some regions have"
+            raise FaultRefused(f"{lack} already lost quorum ({because})", FORCE)
         loss = next((one for one in margin.critical if one.member == name), None)
         if loss is not None:
-            raise FaultRefused(f"{fault.kind} of {name} would take the quorum of {whose}: {loss.breaks.because}", FORCE)
+            raise FaultRefused(
+                f"{fault.kind} on {name} would cause {whose} to lose quorum: {loss.breaks.because}", FORCE
+            )
         if len(lost) > max(1, margin.spare or 0):
-            raise FaultRefused(f"{fault.kind} would take the quorum of {whose}", "insist (`--force`)")
+            raise FaultRefused(
+                f"{fault.kind} would cause {whose} to lose quorum", "use `--force` to inject the fault anyway"
+            )
         if not found.is_known(margin.role):
-            why = "; ".join(margin.unknown) or "PD does not say"
-            raise FaultRefused(f"it is not known whether {whose} can do without {name}: {why}", FORCE)
+            why = "; ".join(margin.unknown) or "no information from PD"
+            raise FaultRefused(f"cannot determine whether {whose} would keep quorum without {name}: {why}", FORCE)

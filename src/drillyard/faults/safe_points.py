@@ -1,5 +1,8 @@
-"""A service, such as a change feed, whose safe point in PD keeps old versions from being collected. It lives and renews
-that safe point, or it is gone. Nothing else tells the two apart."""
+"""The `safe-point` fault: a service safe point in PD blocks the garbage collection of old MVCC versions.
+
+The fault simulates a service such as a changefeed. A live service differs from an abandoned one only in that it keeps
+renewing its safe point.
+"""
 
 from __future__ import annotations
 
@@ -17,9 +20,11 @@ async def _plan(cluster: ClusterAccess, fault: Fault) -> Undo:
     from drillyard.clients.collecting import COLLECTOR, timestamp_before
 
     if job_name(fault.target) == COLLECTOR:
-        raise FaultRefused(f"{COLLECTOR} is the collector itself", "give the service another name")
+        raise FaultRefused(
+            f"the name {COLLECTOR} is reserved for the garbage collector", "use a different service name"
+        )
     if await _entry(cluster, {"service": fault.target}):
-        raise FaultRefused(f"{fault.target} has a safe point already", "give the service another name")
+        raise FaultRefused(f"{fault.target} already has a safe point", "use a different service name")
     async with cluster.transactions() as client:
         at = await timestamp_before(client, float(fault.options["behind_s"]))
     return {"service": fault.target, "at": at, "cluster_id": await cluster.pd.cluster_id()}
@@ -43,7 +48,7 @@ async def _entry(cluster: ClusterAccess, undo: Undo) -> Any:
 
 
 async def _effect(cluster: ClusterAccess, fault: Fault, undo: Undo) -> str:
-    return f"PD keeps the versions from {undo['at']} on" if await _entry(cluster, undo) else ""
+    return f"garbage collection cannot advance past timestamp {undo['at']}" if await _entry(cluster, undo) else ""
 
 
 async def _is_undone(cluster: ClusterAccess, undo: Undo) -> bool:
@@ -51,7 +56,10 @@ async def _is_undone(cluster: ClusterAccess, undo: Undo) -> bool:
 
 
 async def _hold(cluster: ClusterAccess, fault: Fault, undo: Undo) -> bool:
-    """A service that lives puts a deleted safe point back, unless the collector has passed it meanwhile."""
+    """Renew the safe point if the service is alive, and return True if the safe point is gone.
+
+    Renewing also recreates a deleted safe point, unless garbage collection has already advanced past it.
+    """
     if fault.options["renews"]:
         await _inject(cluster, fault, undo)
     return await _is_undone(cluster, undo)
@@ -60,10 +68,11 @@ async def _hold(cluster: ClusterAccess, fault: Fault, undo: Undo) -> bool:
 KINDS = (
     FaultKind(
         name=SAFE_POINT,
-        about="Hold garbage collection back with the safe point of a service.",
+        about="Block garbage collection by registering a service safe point in PD.",
         target="a name for the service",
-        seen="`pd-get /gc/safepoint` lists it. If the service lives, its `expired_at` moves.",
-        undone_by="The safe point is deleted. Whoever deletes it ends the fault too, unless it is renewed.",
+        seen="The action `pd-get /gc/safepoint` lists the service. If the safe point is being renewed, its "
+        "`expired_at` time keeps advancing.",
+        undone_by="The safe point is deleted. Deleting it yourself also ends the fault, unless the service renews it.",
         plan=_plan,
         inject=_inject,
         effect=_effect,
@@ -73,9 +82,15 @@ KINDS = (
         hold=_hold,
         hold_every_s=3.0,
         options=(
-            FaultOption("behind_s", 0.0, "How old it is. PD takes none that is older than the collector's."),
-            FaultOption("ttl_s", 86_400.0, "How long it stays without a renewal.", least=1.0),
-            FaultOption("renews", False, "Whether the service lives."),
+            FaultOption(
+                "behind_s",
+                0.0,
+                "Age of the safe point, in seconds. PD rejects a safe point older than the garbage collector's own.",
+            ),
+            FaultOption("ttl_s", 86_400.0, "Seconds until the safe point expires if it is not renewed.", least=1.0),
+            FaultOption(
+                "renews", False, "Whether to keep renewing the safe point, as a live service would (true or false)."
+            ),
         ),
         is_in_data=True,
     ),

@@ -1,4 +1,4 @@
-"""A member whose disk syncs slowly. How that is done is up to the runtime."""
+"""The `slow-disk` fault: delays a member's fsync calls. The runtime implements the delay."""
 
 from __future__ import annotations
 
@@ -6,13 +6,13 @@ from drillyard.access import ClusterAccess
 from drillyard.faults.fault import Fault, FaultKind, FaultOption, FaultRefused, Undo
 from drillyard.model.member import Ability
 
-LONG_MS = 2000.0  # the end of a sync that takes longer is not waited for
+LONG_MS = 2000.0  # report the effect once an fsync has taken this long, without waiting for it to finish
 
 
 async def _plan(cluster: ClusterAccess, fault: Fault) -> Undo:
     member = cluster.member(fault.target)
     if not member.running or member.paused:
-        raise FaultRefused(f"{member.name} does not run, or is paused", "see `drillyard status`")
+        raise FaultRefused(f"{member.name} is down or paused", "see `drillyard status`")
     return {"member": member.name}
 
 
@@ -33,11 +33,11 @@ async def _hold(cluster: ClusterAccess, fault: Fault, undo: Undo) -> bool:
 async def _effect(cluster: ClusterAccess, fault: Fault, undo: Undo) -> str:
     took_ms = await _delay(cluster, fault)
     is_slow = took_ms >= min(float(fault.options["delay_ms"]), LONG_MS)
-    return f"a sync of {fault.target} took at least {int(took_ms)} ms" if is_slow else ""
+    return f"an fsync on {fault.target} took at least {int(took_ms)} ms" if is_slow else ""
 
 
 async def _undo(cluster: ClusterAccess, undo: Undo) -> None:
-    """`_is_undone` does it, and learns whether it arrived."""
+    """Do nothing. `_is_undone` removes the delay and reports whether that succeeded."""
 
 
 async def _is_undone(cluster: ClusterAccess, undo: Undo) -> bool:
@@ -47,11 +47,12 @@ async def _is_undone(cluster: ClusterAccess, undo: Undo) -> bool:
 KINDS = (
     FaultKind(
         name="slow-disk",
-        about="Make each sync of a member's disk take longer.",
-        target="a member",
-        seen="Writes that the member leads are slow. A store's `tikv_raftstore_append_log_duration_seconds` is high, "
-        "and its slow score rises while it gets writes. At 100, PD's `evict-slow-store-scheduler` evicts its leaders.",
-        undone_by="Syncs are fast again. Neither a restart nor `replace` helps.",
+        about="Delay every fsync on a member's disk.",
+        target="any member",
+        seen="Writes are slow wherever the member is the leader. On a store, "
+        "`tikv_raftstore_append_log_duration_seconds` is high and the slow score rises under write load. "
+        "When the score reaches 100, PD's `evict-slow-store-scheduler` evicts the store's leaders.",
+        undone_by="The delay is removed. Restarting or replacing the member does not end the fault.",
         plan=_plan,
         inject=_inject,
         effect=_effect,
@@ -60,6 +61,6 @@ KINDS = (
         resources=lambda cluster, fault: (f"the syncs of {fault.target}",),
         hold=_hold,
         needs=frozenset({Ability.SYNC_DELAY}),
-        options=(FaultOption("delay_ms", 500.0, "How much longer each sync takes.", least=1.0),),
+        options=(FaultOption("delay_ms", 500.0, "Delay added to each fsync, in milliseconds.", least=1.0),),
     ),
 )

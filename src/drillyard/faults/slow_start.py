@@ -1,4 +1,4 @@
-"""A store that crashes, and takes long to read its Raft logs when it starts again."""
+"""The `slow-start` fault: a store crashes and then takes a long time to read its Raft logs on restart."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ async def _effect(cluster: ClusterAccess, fault: Fault, undo: Undo) -> str:
     member = cluster.member(fault.target)
     age_s = cluster.clock.now() - member.began_at
     is_slow = member.running and age_s >= USUAL_START_S and not await _serves(cluster, fault, undo)
-    return f"{member.name} was started {age_s:.0f} s ago, and does not listen yet" if is_slow else ""
+    return f"{member.name} started {age_s:.0f} s ago and is not listening yet" if is_slow else ""
 
 
 async def _undo(cluster: ClusterAccess, undo: Undo) -> None:
@@ -54,10 +54,11 @@ async def _undo(cluster: ClusterAccess, undo: Undo) -> None:
 KINDS = (
     FaultKind(
         name=SLOW_START,
-        about="Kill a store, and start it on a disk that reads the Raft log of each region slowly.",
+        about="Kill a store and make it read each region's Raft log slowly when it restarts.",
         target="a TiKV member",
-        seen='The store runs and does not listen. It logs "create peer" for one region after the other.',
-        undone_by="It ends when the store serves. A restart before that begins anew. An undo helps the next start.",
+        seen='The store is running but not listening on its ports. It logs "create peer" for one region at a time.',
+        undone_by="The fault ends by itself once the store is serving. Restarting the store before then repeats the "
+        "slow start from the beginning. Healing the fault only speeds up the next start.",
         plan=_plan,
         inject=_inject,
         effect=_effect,
@@ -66,7 +67,9 @@ KINDS = (
         resources=lambda cluster, fault: (f"the process of {fault.target}",),
         hold=_serves,
         unavailable=lambda cluster, fault: (fault.target,),
-        options=(FaultOption("region_ms", 4000.0, "How long the log of each region takes.", least=1.0),),
+        options=(
+            FaultOption("region_ms", 4000.0, "Time taken to read each region's Raft log, in milliseconds.", least=1.0),
+        ),
         effect_within_s=2 * USUAL_START_S,
         needs=frozenset({Ability.SYNC_DELAY}),
     ),

@@ -1,4 +1,4 @@
-"""A store whose disk is nearly full, without filling the user's. How that is done is up to the runtime."""
+"""The `low-space` fault: makes a store's disk appear nearly full. The runtime does this without using real space."""
 
 from __future__ import annotations
 
@@ -12,18 +12,20 @@ from drillyard.model.topology import Role
 
 LOW_SPACE = "low-space"
 MIB = 1 << 20
-SLACK_BYTES = MIB // 2  # a store's files also shrink
+SLACK_BYTES = MIB // 2  # tolerance when checking the free space, since a store's files can also shrink
 METRICS_S = 10.0
 _SIZE = re.compile(rb'^tikv_store_size_bytes\{type="(\w+)"\} (\d+(?:\.\d+)?(?:e\+?\d\d?)?)$', re.MULTILINE)
 
 
 def running_store(cluster: ClusterAccess, fault: Fault) -> DeployedMember:
-    """The target. Raises FaultRefused."""
+    """Return the fault's target, or raise FaultRefused unless it is a running, unpaused store."""
     member = cluster.member(fault.target)
     if member.role is not Role.TIKV:
-        raise FaultRefused(f"{member.name} is a PD", f"{fault.kind} is for stores: name a TiKV member")
+        raise FaultRefused(
+            f"{member.name} is a PD member", f"{fault.kind} only applies to stores, so choose a TiKV member"
+        )
     if not member.running or member.paused:
-        raise FaultRefused(f"{member.name} does not run, or is paused", "see `drillyard status`")
+        raise FaultRefused(f"{member.name} is down or paused", "see `drillyard status`")
     return member
 
 
@@ -32,13 +34,16 @@ async def plan_limit(cluster: ClusterAccess, fault: Fault) -> Undo:
     metrics = (await cluster.ask(member, "GET", "/metrics", timeout_s=METRICS_S)).body
     sizes = Counter({name.decode(): int(float(size)) for name, size in _SIZE.findall(metrics)})
     if not sizes["capacity"]:
-        raise FaultRefused(f"{member.name} has not measured its disk yet", "wait for it: `drillyard verify --wait`")
-    # A real store's figures are one heartbeat old. Among its snapshots they may count a placeholder that is gone.
+        raise FaultRefused(
+            f"{member.name} has not reported its disk capacity yet", "run `drillyard verify --wait` and try again"
+        )
+    # Ignore the snapshot size. Real TiKV's metrics lag by one heartbeat, so that size may still include the deleted
+    # placeholder file from a previous low-space fault.
     used, available = sizes["used"] - sizes["snap_size"], sizes["available"] + sizes["snap_size"]
     left = int(float(fault.options["left_mb"]) * MIB)
     if available <= left:
         there = f"{available // MIB} MiB"
-        raise FaultRefused(f"{member.name} has no more than {there} left already", "leave it less (left_mb)")
+        raise FaultRefused(f"{member.name} already has only {there} free", "use a smaller left_mb")
     return {"member": member.name, "limit_bytes": used + left, "capacity_bytes": sizes["capacity"]}
 
 
@@ -51,7 +56,7 @@ async def _hold(cluster: ClusterAccess, fault: Fault, undo: Undo) -> bool:
 
 
 async def _effect(cluster: ClusterAccess, fault: Fault, undo: Undo) -> str:
-    """As reported to PD."""
+    """Describe the store's free space as reported by PD, once it has dropped to the limit."""
     store = await cluster.store_of(undo["member"])
     if not store.capacity or store.available > float(fault.options["left_mb"]) * MIB + SLACK_BYTES:
         return ""
@@ -59,7 +64,7 @@ async def _effect(cluster: ClusterAccess, fault: Fault, undo: Undo) -> str:
 
 
 async def _undo(cluster: ClusterAccess, undo: Undo) -> None:
-    """`_is_undone` does it, and learns whether it arrived."""
+    """Do nothing. `_is_undone` removes the space limit and reports whether that succeeded."""
 
 
 async def _is_undone(cluster: ClusterAccess, undo: Undo) -> bool:
@@ -69,10 +74,12 @@ async def _is_undone(cluster: ClusterAccess, undo: Undo) -> bool:
 KINDS = (
     FaultKind(
         name=LOW_SPACE,
-        about="Leave a store only a little space on its disk.",
+        about="Make a store's disk appear nearly full. No real disk space is used.",
         target="a TiKV member",
-        seen="PD reports the store as low on space and moves replicas away; within its reserve it refuses writes.",
-        undone_by="The store has the whole disk again. The action `grow-disk` does that, too. A restart does not help.",
+        seen="PD reports that the store is low on space and moves replicas off it. The store rejects writes once "
+        "its free space drops below `storage.reserve-space`.",
+        undone_by="The free space is restored. The `grow-disk` action has the same effect. Restarting the store does "
+        "not end the fault.",
         plan=plan_limit,
         inject=_inject,
         effect=_effect,
@@ -82,8 +89,9 @@ KINDS = (
         hold=_hold,
         hold_every_s=1.0,
         needs=frozenset({Ability.SPACE_LIMIT}),
-        options=(FaultOption("left_mb", 512.0, "How much the store finds free, in MiB."),),
+        options=(FaultOption("left_mb", 512.0, "Free space to leave on the store's disk, in MiB."),),
         effect_within_s=25.0,
-        store_config={"raftstore.capacity": "1280MB", "storage.reserve-space": "64MB"},  # it reserves at least 5 %
+        # Keep the capacity small, because real TiKV reserves at least 5 % of it.
+        store_config={"raftstore.capacity": "1280MB", "storage.reserve-space": "64MB"},
     ),
 )

@@ -127,7 +127,7 @@ def test_replace_ends_the_fault_and_the_new_store_stays(faults: Faults, kind: st
 def test_what_is_refused(faults: Faults) -> None:
     with pytest.raises(FaultRefused, match="is a PD"):
         faults.add("wipe", "pd0")
-    with pytest.raises(FaultRefused, match="a job cannot be named"):
+    with pytest.raises(FaultRefused, match="is not a valid job name"):
         faults.add("batch", "user", job="two words")
 
 
@@ -266,7 +266,7 @@ def test_a_leader_with_a_blocked_client_port_stays_the_leader(faults: Faults) ->
         return faults.at.cluster.verify(60).pd_leader == leader
 
     assert any(stays() for _ in range(3))
-    with pytest.raises(FaultRefused, match="is a store"):
+    with pytest.raises(FaultRefused, match="is a TiKV store"):
         faults.add("block-port", "tikv0")
 
 

@@ -60,7 +60,7 @@ def test_a_fault_of_the_command_line_stays_until_it_is_healed(faults: Faults, sh
     wanted = ("fault", "add", "latency", "tikv1", "--delay-ms", "150", "--name", faults.name, "--json")
     (added,) = shell(*wanted).document["faults"]
     assert (added["state"], added["options"]["delay_ms"]) == ("in effect", 150.0)
-    assert "tikv1 answers clients after" in added["effect"]
+    assert "tikv1 responds to clients in" in added["effect"]
     again = shell(*wanted)
     assert again.code == 2
     assert f"drillyard fault heal {added['id']}" in again.document["error"]["mend"]
@@ -73,11 +73,11 @@ def test_a_fault_of_the_command_line_stays_until_it_is_healed(faults: Faults, sh
 @pytest.mark.parametrize(
     ("words", "wrong"),
     [
-        (("explode", "tikv1"), "there is no fault 'explode'"),
+        (("explode", "tikv1"), "unknown fault kind 'explode'"),
         (("kill", "tikv9"), "has no member 'tikv9'"),
         (("latency", "tikv1", "--delay-ms", "x"), "delay_ms cannot be 'x'"),
         (("latency", "tikv1", "--speed", "1"), "has no option 'speed'"),
-        (("cut", "tikv1", "--peer", "tikv1"), "no link to itself"),
+        (("cut", "tikv1", "--peer", "tikv1"), "both the target and the peer"),
         (("low-space", "pd0"), "pd0 is a PD"),
         (("pause", "tikv1", "--for", "soon"), "'soon' is not a duration"),
     ],
@@ -93,7 +93,7 @@ def test_a_second_member_is_not_taken_unless_forced(faults: Faults, shell: Shell
     faults.add("pause", "tikv0")
     ran = shell("fault", "add", "pause", "tikv1", "--name", faults.name)
     assert ran.code == 2
-    assert "would take the quorum of regions: tikv0 is paused" in ran.err
+    assert "would cause regions to lose quorum: tikv0 is paused" in ran.err
     assert shell("fault", "add", "pause", "tikv1", "--name", faults.name, "--force", "--for", "1").code == 0
     until(lambda: len(faults.active()) == 1, "the time of the second fault is over")
     faults.heal_all()

@@ -42,7 +42,7 @@ def test_a_guard_that_does_nothing_is_not_waited_for(yard: Shell, monkeypatch: p
     scope, path = Scope.of(yard.home), yard.home / guard_link.LOCK_FILE
     with locks.holding(path), path.open("w") as lock:
         guard_link.announce(lock.fileno())
-        with pytest.raises(FaultFailed, match="did not add it within"):
+        with pytest.raises(FaultFailed, match="did not inject the fault within"):
             asyncio.run(inject.add(scope.access("a"), PAUSE, force=True))
         lock.truncate(0)
     assert [(one.state, one.by) for one in asyncio.run(inject.recover(scope))] == [(FaultState.UNDONE, UndoneBy.FAILED)]

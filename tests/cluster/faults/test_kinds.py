@@ -93,7 +93,7 @@ def test_latency_to_clients(faults: Faults) -> None:
 
 def test_packet_loss(faults: Faults) -> None:
     fault = faults.add("packet-loss", "tikv1", percent=30, peer="clients")
-    assert "packets were lost" in fault.effect
+    assert "packets lost: " in fault.effect
 
     def is_late() -> bool:
         began = time.monotonic()

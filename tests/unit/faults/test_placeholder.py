@@ -26,6 +26,6 @@ def test_a_file_system_that_would_allocate_it_is_refused(tmp_path, monkeypatch):
             self.st_blocks = self.st_size // 512
 
     monkeypatch.setattr(Path, "stat", lambda path, **_: Allocated(path))
-    with pytest.raises(OSError, match="no sparse files"):
+    with pytest.raises(OSError, match="does not support sparse files"):
         placeholder.resize(tmp_path, SIZE)
     assert not list((tmp_path / "snap").iterdir())
