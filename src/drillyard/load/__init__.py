@@ -1,7 +1,7 @@
-"""Load on a cluster, and a verdict on its data: YCSB's workloads, and a bank for transactions.
+"""Load generator: runs YCSB workloads or bank transfers against a cluster, then checks for lost or wrong data.
 
-plan.py: what is wanted   process.py: its process   control.py: the same from Python
-properties, operations, distributions, records: PURE, YCSB   bank, registers: PURE, who judges   history, verdict: files
+Describe the load with a `LoadPlan` and start it with `running`. The load runs in a subprocess and records every
+operation in a history file, which is checked for consistency at the end.
 """
 
 from drillyard import released

@@ -1,10 +1,12 @@
-"""A bank in TiKV: transfers between accounts, and readers who add all of them up. PURE.
+"""Data model and consistency checker for the bank workload.
 
-Rules: an account's value is its balance and the number of the write that left it, so that no two writes are the same.
-A transfer reads two accounts and writes both. A history is right if all committed transfers, and all sums, fit one
-order in which each read what those before it left, and none comes before one that had ended when it began (strict
-serializability). Because each value names its write, the order of writes on each account is known, and one pass finds
-out whether an order of all exists. `consistency.serializability` decides the same for any history, in exponential time.
+A transfer reads two accounts and writes both. A read-only transaction sums all accounts. Each account value holds the
+balance and a write sequence number, which makes every write unique.
+
+A history is valid if it is strictly serializable: there is a single order of the committed transactions in which
+every read sees the latest preceding write, and which respects real-time order. Because each value identifies its
+write, the order of the writes to each account is known, and a single pass decides whether a global order exists.
+`consistency.serializability` checks the same property for arbitrary histories, but takes exponential time.
 """
 
 from __future__ import annotations
@@ -17,7 +19,7 @@ from drillyard.load import history
 from drillyard.load.history import Entry
 from drillyard.load.verdict import LoadVerdict
 
-OPENING = 1000  # the balance of each account
+OPENING = 1000  # initial balance of each account
 _WRITE_BITS = 40
 _NEVER = 1 << 64
 
@@ -35,7 +37,7 @@ def balance_of(value: int) -> int:
 
 
 def to_bytes(value: int) -> bytes:
-    """As an account is stored: text, so that people can read it."""
+    """Encode an account value for storage, as the human-readable text "BALANCE WRITE_NUMBER"."""
     return b"%d %d" % (balance_of(value), value & ((1 << _WRITE_BITS) - 1))
 
 
@@ -46,7 +48,10 @@ def from_bytes(stored: bytes) -> int:
 
 @dataclass(slots=True)
 class Transfer:
-    """A transaction; one that writes nothing is a reader's sum. `returned` is infinite for an unknown outcome."""
+    """A transaction from the history: a transfer, or a read of all accounts if it has no writes.
+
+    If the outcome is unknown, `returned` is effectively infinite.
+    """
 
     called: int
     returned: int
@@ -57,7 +62,7 @@ class Transfer:
 
 
 def transfers(entries: Iterable[Entry]) -> Iterator[Transfer]:
-    """The transactions of a history."""
+    """Group history entries into transactions."""
     current: Transfer | None = None
     left = 0
     for kind, called, returned, key, value in entries:
@@ -74,7 +79,10 @@ def transfers(entries: Iterable[Entry]) -> Iterator[Transfer]:
 
 
 def judge(entries: Iterable[Entry]) -> LoadVerdict:
-    """The history's first transaction is a reader's sum, from before the first transfer."""
+    """Check a bank history for lost transfers, wrong totals and serializability violations.
+
+    The first transaction must be a read of all accounts, made before any transfer.
+    """
     found = list(transfers(entries))
     if not found:
         return LoadVerdict()
@@ -86,15 +94,17 @@ def judge(entries: Iterable[Entry]) -> LoadVerdict:
     explanations = [_sum_words(each, total) for each in wrong[:3]]
     lost = _lost(happened, opening)
     if lost:
-        explanations.append(f"{lost} acknowledged transfers are not in the accounts at the end")
+        explanations.append(f"the final balances are missing {lost} acknowledged transfer{'s' * (lost != 1)}")
     stuck = _stuck(happened, opening)
     if stuck and not (wrong or lost):
-        explanations.append("no order fits what these transactions read:\n" + "\n".join(map(_words, stuck[:8])))
+        explanations.append(
+            "no serial order explains what these transactions read:\n" + "\n".join(map(_words, stuck[:8]))
+        )
     return LoadVerdict(lost, len(wrong) or int(bool(stuck) and not lost), tuple(explanations))
 
 
 def _happened(found: Sequence[Transfer]) -> list[Transfer]:
-    """The transactions that took effect: of those with an unknown outcome, the ones whose writes somebody read."""
+    """Return the transactions that took effect. An undetermined transaction counts if its writes were read."""
     writers = {(account, value): each for each in found for account, value in each.writes.items()}
     happened = {id(each): each for each in found if each.is_certain}
     left = list(happened.values())
@@ -108,7 +118,7 @@ def _happened(found: Sequence[Transfer]) -> list[Transfer]:
 
 
 def _lost(happened: Sequence[Transfer], opening: Mapping[int, int]) -> int:
-    """How many acknowledged transfers did not lead to the accounts as they are at the end."""
+    """Count the acknowledged transfers that are not reflected in the final account values."""
     last = next((each for each in reversed(happened) if each.is_last), None)
     if last is None:
         return 0
@@ -124,11 +134,11 @@ def _lost(happened: Sequence[Transfer], opening: Mapping[int, int]) -> int:
 
 
 def _stuck(happened: Sequence[Transfer], opening: Mapping[int, int]) -> list[Transfer]:
-    """Put the transactions into an order; those of which one would have to come next if there is none.
+    """Look for a serial order. Return an empty list on success, or else the transactions where the search got stuck.
 
-    A transaction may come next if it read what is there, nobody else has still to read what it replaces, and nothing
-    that had ended before it began is left. Whichever of those is taken, the others stay possible, so there is no need
-    to try again.
+    A transaction can be placed next if its reads match the current state, no other unplaced transaction reads a value
+    that it overwrites, and every transaction that finished before it began is already placed. Placing one eligible
+    transaction never rules out another, so no backtracking is needed.
     """
     state = dict(opening)
     readers = Counter(part for each in happened for part in each.reads.items())
@@ -160,7 +170,7 @@ def _stuck(happened: Sequence[Transfer], opening: Mapping[int, int]) -> list[Tra
 
 def _sum_words(each: Transfer, total: int) -> str:
     found = sum(map(balance_of, each.reads.values()))
-    return f"at {each.called / 1e9:.3f} s all accounts together held {found}, not {total}"
+    return f"at {each.called / 1e9:.3f} s the total balance was {found}, not {total}"
 
 
 def _words(each: Transfer) -> str:

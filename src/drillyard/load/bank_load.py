@@ -1,8 +1,8 @@
-"""The bank's transactions on TiKV, each with its entry in the history.
+"""Runs the bank workload against TiKV and records each transaction in the history.
 
-Rules: half of the transfers are optimistic, half pessimistic. One that certainly did not happen, because another one
-was faster or a leader was changing, is tried again until the operation's time is over, as programs do; one that may
-have happened never is. A reader adds up all accounts as of one timestamp.
+Half of the transfers are optimistic and half are pessimistic. A transfer that definitely failed, for example on a
+write conflict or a leader change, is retried until the operation times out, as in a real application. A transfer with
+an unknown outcome is never retried. A read operation fetches all accounts from a single snapshot.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ from drillyard.load.verdict import LoadVerdict
 from drillyard.model.topology import TopologyProblem
 from drillyard.system.waiting import CLOCK, Clock
 
-AT_ONCE = 200  # accounts opened in one transaction
+AT_ONCE = 200  # accounts created per transaction
 
 
 class BankLoad:
@@ -51,7 +51,7 @@ class BankLoad:
         self._log = log
         self._clock = clock
         self._timeout_s = timeout_s
-        self._keys: dict[int, bytes] = {}  # known after `connect`
+        self._keys: dict[int, bytes] = {}  # filled in by `connect`
         self._accounts: dict[bytes, int] = {}
         self._writes = 0
 
@@ -67,20 +67,20 @@ class BankLoad:
         except CallFailed as failure:
             if failure.kind != NO_TRANSACTIONS:
                 raise
-            fix = "use a workload from a to f, or a cluster without TTL or of API version 2"
+            fix = "use one of the workloads a to f, or a cluster that has TTL disabled or uses API version 2"
             raise BadPlan([TopologyProblem("workload", failure.text, fix)]) from None
         accounts = range(self._core.first, self._core.first + self._core.count)
         self._keys = {account: prefix + account_key(self._core.table, account) for account in accounts}
         self._accounts = {key: account for account, key in self._keys.items()}
 
     async def fill(self, patience_s: float) -> None:
-        """Open all accounts. Raises `CallFailed` when some cannot be opened for so long."""
+        """Create all accounts. Raises `CallFailed` if a batch keeps failing for `patience_s` seconds."""
         accounts = list(self._keys)
         for start in range(0, len(accounts), AT_ONCE):
             pauses = Pauses(asyncio.get_running_loop().time() + patience_s)
             while (outcome := await self._open(accounts[start : start + AT_ONCE])).result is not AttemptResult.OK:
                 if not await pauses.rest():
-                    raise CallFailed(outcome.result.value, f"the accounts could not be opened: {outcome.reason}")
+                    raise CallFailed(outcome.result.value, f"the bank accounts could not be created: {outcome.reason}")
 
     async def _open(self, accounts: Iterable[int]) -> CommitOutcome:
         try:
@@ -92,7 +92,7 @@ class BankLoad:
         return await transaction.commit()
 
     async def begin(self, until: float) -> None:
-        """The sum before the first transfer, with which every other is compared."""
+        """Record the balances before the first transfer. All later totals are compared with this baseline."""
         pauses = Pauses(until)
         while True:
             try:
@@ -103,7 +103,7 @@ class BankLoad:
                     raise
 
     async def read_all(self, until: float) -> None:
-        """The last sum. `undecided` is left if the accounts cannot be read in time."""
+        """Record the final balances. `undecided` stays non-zero if they cannot be read by the deadline."""
         self.undecided = len(self._keys)
         pauses = Pauses(until)
         while self.undecided:
@@ -136,9 +136,9 @@ class BankLoad:
                 return outcome, account_key(self._core.table, giver)
 
     async def _try(self, giver: int, taker: int, is_pessimistic: bool) -> CommitOutcome:
-        """One transaction. What it has read counts only if it is committed."""
+        """Attempt a transfer once, and record it in the history unless it definitely failed."""
         called = self._clock.monotonic()
-        keys = sorted((self._keys[giver], self._keys[taker]))  # in one order, so that no two wait for each other
+        keys = sorted((self._keys[giver], self._keys[taker]))  # a consistent lock order avoids deadlocks
         transaction: Transaction | None = None
         try:
             transaction = await self._client.begin(is_pessimistic=is_pessimistic)
@@ -168,14 +168,14 @@ class BankLoad:
         return outcome
 
     async def _add_up(self, kind: bytes) -> bool:
-        """Read all accounts. True if some are not there."""
+        """Read all accounts and record them in the history. Return True if any are missing."""
         called = self._clock.monotonic()
         found = await (await self._client.snapshot()).batch_get(self._accounts)
         self._add(kind, called, self._values(found, self._accounts), {})
         return len(found) < len(self._accounts)
 
     def _values(self, found: Mapping[bytes, bytes], wanted: Iterable[bytes]) -> dict[int, int]:
-        """Accounts that are not there, or hold something else, have the value 0, which no write leaves."""
+        """Decode account values. A missing or malformed account becomes 0, a value that no write produces."""
         values = {}
         for key in wanted:
             try:

@@ -1,4 +1,4 @@
-"""A load's calls to members, counted by address. One operation makes several calls, and repeats those that fail."""
+"""RPC statistics for a load, by server address. One load operation can make several RPCs, including retries."""
 
 from __future__ import annotations
 
@@ -11,13 +11,13 @@ from drillyard.clients.calls import CallFailed
 
 @dataclass(slots=True)
 class _Counts:
-    """Times are of the calls that succeeded."""
+    """RPC statistics for one address. The durations cover successful calls only."""
 
     succeeded: int = 0
     total_s: float = 0.0
     longest_s: float = 0.0
-    failures: dict[str, int] = field(default_factory=dict)  # by kind
-    why: str = ""  # of the last failure
+    failures: dict[str, int] = field(default_factory=dict)  # failure kind -> count
+    why: str = ""  # error message from the latest failure
 
 
 class CallCounts:
@@ -35,7 +35,7 @@ class CallCounts:
             counts.why = failure.text
 
     def take(self) -> dict[str, dict[str, Any]]:
-        """Those since they were taken last."""
+        """Return the statistics by address and reset them."""
         taken = {address: asdict(counts) for address, counts in self._counts.items()}
         self._counts.clear()
         return taken

@@ -1,4 +1,4 @@
-"""A load beside your program, in a process of its own.
+"""Start and control a load that runs in a subprocess alongside your program.
 
     async with load.running(cluster.pd_endpoints, LoadPlan(rate=400)) as running:
         ...                                  # break something
@@ -6,9 +6,11 @@
         end = await running.stop()
     assert end.is_good, end
 
-The lines of the process are those of `drillyard.load.process`. `follow` gives each as it comes, but for `calls`.
-When the block ends the process has ended too: with its verdict, or killed if the block was left by an exception. It
-also ends when this program is gone, however it went.
+The subprocess reports its progress as JSON lines, which are documented in `drillyard.load.process`. `follow` yields
+them as they arrive, except for `calls` lines.
+
+Leaving the block stops the load and waits for its result, or kills the load if the block raised an exception. The
+subprocess also exits if your program exits or is killed.
 """
 
 from __future__ import annotations
@@ -41,18 +43,25 @@ if TYPE_CHECKING:
 Line = Mapping[str, Any]
 
 LINE_BYTES = 16 << 20
-VERDICT_S = 180.0  # after a stop; a load gets as much longer as it ran, because its history is judged
+# timeout for the result after a stop, extended by the load's run time to allow for checking the history
+VERDICT_S = 180.0
 
 
 class LoadFailed(DrillyardError):
-    """The load could not begin, or its process ended without a verdict."""
+    """The load could not start, or its process exited without a result."""
 
 
 @dataclass(frozen=True, slots=True)
 class LoadResult:
-    """The result of a load. Writes: `acknowledged`, `unknown` (they may have been applied), `lost` (acknowledged, and
-    gone). Records: `wrong` (what was read fits no order), `undecided` (could not be read at the end). Reads:
-    `not_found` (they succeeded, and the record was not there)."""
+    """The statistics and consistency check results of a finished load.
+
+    - `acknowledged`: writes that the cluster confirmed.
+    - `unknown`: writes that may or may not have been applied.
+    - `lost`: acknowledged writes that were missing at the end.
+    - `wrong`: records whose reads are inconsistent with every possible order of operations.
+    - `undecided`: records that could not be read at the end, and so were not checked.
+    - `not_found`: successful reads that found no record.
+    """
 
     operations: int
     failed: int
@@ -71,12 +80,12 @@ class LoadResult:
 
     @property
     def is_good(self) -> bool:
-        """Nothing is lost or wrong, and all of it was checked."""
+        """True if all data was checked and none of it was lost or wrong."""
         return not (self.lost or self.wrong or self.undecided)
 
 
 class RunningLoad:
-    """A load that runs in its process; `lines` are those that it has written so far."""
+    """A handle to a running load. `lines` holds the progress lines received so far."""
 
     def __init__(self, process: Process | LoadTask, copy: BinaryIO | None = None, clock: Clock = CLOCK) -> None:
         self._clock = clock
@@ -85,7 +94,7 @@ class RunningLoad:
         self._copy = copy
         self._began = self._clock.monotonic()
         self._news = asyncio.Event()
-        self._is_ending = False  # by itself: a signal would come too late
+        self._is_ending = False  # True once the process is exiting by itself and must not be signalled
         self._is_over = False
         self.is_killed = False
         self._abort_reason: Exception | None = None
@@ -93,7 +102,7 @@ class RunningLoad:
 
     @property
     def latest(self) -> Line | None:
-        """The line of the last second; None before there was one."""
+        """The most recent per-second statistics, or None if there are none yet."""
         return next((line for line in reversed(self.lines) if line["kind"] == "second"), None)
 
     @property
@@ -101,7 +110,7 @@ class RunningLoad:
         return not self.is_killed and (self._process.returncode or 0) < 0
 
     async def follow(self) -> AsyncIterator[Line]:
-        """Every line from the first on, as they come, until the process has ended."""
+        """Yield all progress lines from the beginning, and then new ones as they arrive, until the load exits."""
         at = 0
         while True:
             news = self._news
@@ -113,56 +122,56 @@ class RunningLoad:
             await news.wait()
 
     async def seconds(self) -> AsyncIterator[Line]:
-        """The lines of the seconds alone."""
+        """Like `follow`, but yield only the per-second statistics."""
         async for line in self.follow():
             if line["kind"] == "second":
                 yield line
 
     async def ready(self) -> None:
-        """Wait until the records are written and the load has begun. Raises `BadPlan` or `LoadFailed`."""
+        """Wait until the initial records are written and the workload starts. Raises `BadPlan` or `LoadFailed`."""
         async for line in self.follow():
             if line["kind"] == "ready":
                 return
             _raise_if_refused(line)
         raise self._abort_reason or LoadFailed(
-            "the load's process ended before it was ready; its standard error says why"
+            "the load process exited before it was ready; see its stderr output for the reason"
         )
 
     async def end(self) -> LoadResult:
-        """Wait until the load ends by itself, and take its verdict."""
+        """Wait for the load to finish by itself and return its result."""
         async for line in self.follow():
             _raise_if_refused(line)
             if line["kind"] == "end":
                 return LoadResult(**{field.name: line[field.name] for field in fields(LoadResult)})
         raise self._abort_reason or LoadFailed(
-            "the load's process ended without a verdict; its standard error says why"
+            "the load process exited without a result; see its stderr output for the reason"
         )
 
     async def stop(self) -> LoadResult:
-        """End the load now, and take its verdict."""
+        """Stop the load now and return its result."""
         patience_s = VERDICT_S + self._clock.monotonic() - self._began
         try:
             async with asyncio.timeout(patience_s):
-                async for _ in self.follow():  # a process that has said nothing yet would not understand the signal
+                async for _ in self.follow():  # the first line shows that the signal handlers are installed
                     break
                 self.interrupt()
                 return await self.end()
         except TimeoutError:
             await self.kill()
-            raise LoadFailed(f"the load gave no verdict within {patience_s:.0f} s, and was killed") from None
+            raise LoadFailed(f"the load produced no result within {patience_s:.0f} s and was killed") from None
 
     def interrupt(self) -> None:
-        """Have the load end; called again, do not wait for data that cannot be read."""
+        """Tell the load to stop. A second call makes it give up on data that it cannot read for the final check."""
         self._signal(self._process.terminate)
 
     def redial(self, dials: Mapping[str, str]) -> None:
-        """The members are reached elsewhere now: `dials` as for `running`."""
+        """Update the addresses used to reach the members. `dials` has the same format as in `running`."""
         assert self._process.stdin is not None
         if not self._process.stdin.is_closing():
             self._process.stdin.write(json.dumps(dict(dials)).encode() + b"\n")
 
     async def kill(self) -> None:
-        """End the process without a verdict."""
+        """Kill the process without waiting for a result."""
         self.is_killed = True
         self._signal(self._process.kill)
         await self._reading
@@ -206,9 +215,12 @@ async def running(
     cluster_id: int = 0,
     copy: BinaryIO | None = None,
 ) -> AsyncIterator[RunningLoad]:
-    """The load for the block; it begins by itself. `dials` says where addresses are reached that this machine cannot
-    resolve; empty for a member that does not run. Another cluster than that of `cluster_id` is left alone; 0: the first
-    that answers. `copy` gets each line as it comes. Raises `BadPlan`."""
+    """Run a load for the duration of the `async with` block. Raises `BadPlan` if the plan is invalid.
+
+    `dials` maps advertised member addresses to addresses that are reachable from this machine, or to an empty string
+    for a member that is down. The load only touches the cluster with the given `cluster_id`, or the first cluster
+    that responds if that is 0. Each progress line is also written to `copy`, if given.
+    """
     plan.core()
     running = RunningLoad(await _start(plan, {"pd": list(pd_endpoints), "cluster_id": cluster_id}, dials or {}), copy)
     try:
@@ -234,7 +246,7 @@ async def _start(plan: LoadPlan, job: dict[str, Any], dials: Mapping[str, str]) 
         stdin=asyncio.subprocess.PIPE,
         stdout=asyncio.subprocess.PIPE,
         limit=LINE_BYTES,
-        start_new_session=True,  # Ctrl-C is for this program, which decides what becomes of the load
+        start_new_session=True,  # Ctrl-C goes only to the parent, which decides how to stop the load
     )
 
 

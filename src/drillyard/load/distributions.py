@@ -1,12 +1,12 @@
-"""Which record is asked for next: YCSB's distributions. PURE.
+"""YCSB's request distributions, which choose the record for each operation.
 
-Each distribution draws record numbers with a `Chance`, which is all the randomness it has: the same seed gives the same
-numbers. `newest` is the highest record that is there, which grows while a load inserts.
+A distribution takes all of its randomness from the `Chance` passed to it, so the same seed produces the same records.
+`newest` is the highest existing record number, which grows as the load inserts records.
 
-Zipfian ranks follow Gray and others, "Quickly generating billion-record synthetic databases" (SIGMOD 1994), with YCSB's
-constant 0.99: rank 0 has probability 1 / zeta(n), rank 1 has 1 / (2 ** 0.99 * zeta(n)), all others come close to their
-definition. As in YCSB, `zipfian` requests are scrambled: a rank of ten billion is hashed onto the records, so that the
-popular ones are spread over the key space.
+Zipfian ranks follow Gray et al., "Quickly generating billion-record synthetic databases" (SIGMOD 1994), with YCSB's
+constant 0.99. Rank 0 has probability 1 / zeta(n), rank 1 has 1 / (2 ** 0.99 * zeta(n)), and the other ranks are
+approximated. As in YCSB, `zipfian` is scrambled: it draws one of ten billion ranks and hashes it to a record number,
+which spreads the popular records across the key space.
 """
 
 from __future__ import annotations
@@ -16,19 +16,19 @@ from collections.abc import Callable
 from typing import Literal, Protocol
 
 THETA = 0.99
-SCRAMBLED_RANKS = 10_000_000_001  # YCSB draws ranks from 0 to ten billion, both included
+SCRAMBLED_RANKS = 10_000_000_001  # YCSB draws ranks from 0 to ten billion inclusive
 
 _FNV_OFFSET = 0xCBF29CE484222325
 _FNV_PRIME = 1099511628211
 _MASK = (1 << 64) - 1
-_HEAD = 64  # terms of zeta that are added up; the rest is an integral with corrections
+_HEAD = 64  # number of zeta terms that are summed directly; the rest are approximated by an integral
 _HEAD_SUM = math.fsum(i**-THETA for i in range(1, _HEAD + 1))
 
-Draw = Callable[["Chance", int], int]  # a record's number, from chance and the newest record
+Draw = Callable[["Chance", int], int]  # (random source, newest record number) -> chosen record number
 
 
 class Chance(Protocol):
-    """The part of `random.Random` that is used."""
+    """The subset of `random.Random` that the load generator needs."""
 
     def random(self) -> float: ...
 
@@ -36,8 +36,11 @@ class Chance(Protocol):
 
 
 def zeta(count: int) -> float:
-    """The sum of 1 / i ** THETA for i from 1 to `count`. Beyond the first terms it comes from the formula of Euler and
-    Maclaurin, which is exact to nine digits here, and as fast for ten billion as for a hundred."""
+    """Return the sum of 1 / i ** THETA for i from 1 to `count`.
+
+    The tail is computed with the Euler-Maclaurin formula, which takes constant time and is accurate to nine digits
+    here.
+    """
     if count <= _HEAD:
         return math.fsum(i**-THETA for i in range(1, count + 1))
     integral: float = (count ** (1 - THETA) - _HEAD ** (1 - THETA)) / (1 - THETA)
@@ -47,7 +50,7 @@ def zeta(count: int) -> float:
 
 
 def fnv64(number: int, order: Literal["little", "big"] = "little") -> int:
-    """YCSB's hash of a number: FNV-1a over its eight bytes, without its sign. go-ycsb's order is `big`."""
+    """Hash a number as YCSB does: the absolute value of FNV-1a over its eight bytes. go-ycsb uses big-endian order."""
     hashed = _FNV_OFFSET
     for octet in number.to_bytes(8, order):
         hashed = (hashed ^ octet) * _FNV_PRIME & _MASK
@@ -55,7 +58,7 @@ def fnv64(number: int, order: Literal["little", "big"] = "little") -> int:
 
 
 class Zipfian:
-    """Ranks from 0, the most popular, to `count` - 1."""
+    """Draws Zipf-distributed ranks from 0 (the most popular) to `count` - 1."""
 
     def __init__(self, count: int) -> None:
         self._two = 1 + 0.5**THETA
@@ -81,14 +84,17 @@ def uniform(first: int, count: int) -> Draw:
 
 
 def zipfian(first: int, count: int) -> Draw:
-    """Popular records anywhere. `count` has room for records that a load inserts: more room later would make other
-    records popular."""
+    """Return a scrambled Zipfian distribution, whose popular records are spread across the key space.
+
+    `count` must include the records that the load will insert, because changing it would change which records are
+    popular.
+    """
     ranks = Zipfian(SCRAMBLED_RANKS)
     return lambda chance, newest: first + fnv64(ranks.draw(chance)) % count
 
 
 def latest(first: int) -> Draw:
-    """The newest record is the most popular."""
+    """Return a Zipfian distribution in which the newest record is the most popular."""
     ranks = Zipfian(1)
 
     def draw(chance: Chance, newest: int) -> int:
@@ -100,7 +106,7 @@ def latest(first: int) -> Draw:
 
 
 def hotspot(first: int, count: int, data_fraction: float, operation_fraction: float) -> Draw:
-    """`operation_fraction` of the requests go to the first `data_fraction` of the records."""
+    """Return a distribution that sends `operation_fraction` of requests to the first `data_fraction` of records."""
     hot = min(count, int(count * data_fraction))
 
     def draw(chance: Chance, newest: int) -> int:
@@ -112,7 +118,7 @@ def hotspot(first: int, count: int, data_fraction: float, operation_fraction: fl
 
 
 def sequential(first: int, count: int) -> Draw:
-    """One record after the other, again and again."""
+    """Return a distribution that cycles through the records in order."""
     asked = 0
 
     def draw(chance: Chance, newest: int) -> int:
@@ -124,7 +130,7 @@ def sequential(first: int, count: int) -> Draw:
 
 
 def exponential(first: int, count: int, percentile: float, fraction: float) -> Draw:
-    """`percentile` percent of the requests go to the newest `fraction` of the records."""
+    """Return a distribution that sends `percentile` percent of requests to the newest `fraction` of records."""
     rate = -math.log(1 - percentile / 100) / (count * fraction)
 
     def draw(chance: Chance, newest: int) -> int:

@@ -1,6 +1,6 @@
-"""The lines of loads as files under the home, so that other programs can follow a load while it runs.
+"""Progress files in the Drillyard home directory, which let other processes follow a running load.
 
-Each load of a deployment has a file of its own; `Feed` reads what all of them say together, second by second.
+Each load writes its JSON progress lines to its own file. `Feed` merges a cluster's files into per-second statistics.
 """
 
 from __future__ import annotations
@@ -18,18 +18,21 @@ from drillyard.health.cost import LoadSecond
 from drillyard.system.locks import is_held
 from drillyard.system.waiting import CLOCK, Clock
 
-KEPT = 10  # files of a kind, beside those in use
+KEPT = 10  # number of files kept per suffix, not counting files in use
 SUFFIX = ".lines"
-TAIL_BYTES = 4 << 20  # of a file: more than the lines of 20 minutes
+TAIL_BYTES = 4 << 20  # how much to read from the end of a file; covers more than 20 minutes of progress lines
 
 
 def folder_of(home: Path) -> Path:
-    """Where loads keep their files."""
+    """Return the directory for load progress and history files."""
     return home / "loads"
 
 
 def new_file(folder: Path, prefix: str, suffix: str) -> Path:
-    """An empty file that only the user can read; the oldest of its kind are removed. Lock it while it is in use."""
+    """Create an empty file readable only by its owner, and delete the oldest unused files with the same suffix.
+
+    The caller must lock the file while using it, so that other loads do not delete it.
+    """
     folder.mkdir(mode=0o700, parents=True, exist_ok=True)
     for old in _unused(folder, suffix)[: -KEPT + 1]:
         old.unlink(missing_ok=True)
@@ -39,28 +42,28 @@ def new_file(folder: Path, prefix: str, suffix: str) -> Path:
 
 
 def _unused(folder: Path, suffix: str) -> list[Path]:
-    """The files of loads that have ended, oldest first."""
+    """Return the files of finished loads, oldest first."""
     found = []
     for path in folder.glob(f"*{suffix}"):
-        with suppress(FileNotFoundError, PermissionError):  # another load has removed it, or the user protects it
+        with suppress(FileNotFoundError, PermissionError):  # deleted by another load, or made unreadable
             if not is_held(path):
                 found.append((path.stat().st_mtime, path))
     return [path for _, path in sorted(found)]
 
 
 def prefix_of(deployment: str) -> str:
-    """A dot is in no deployment's name."""
+    """Return the file name prefix for a cluster. It is unambiguous because cluster names cannot contain a dot."""
     return f"{deployment}."
 
 
 def first_line(job: str, cluster_id: int, at: float) -> bytes:
-    """Says whose lines follow: a deployment's name is used again for other clusters."""
+    """Return the header line of a progress file. It includes the cluster ID because cluster names can be reused."""
     return json.dumps({"kind": "job", "at": at, "name": job, "cluster_id": cluster_id}).encode() + b"\n"
 
 
 @dataclass(frozen=True, slots=True)
 class LoadLines:
-    """One load, with its latest lines."""
+    """The name, state and recent progress lines of one load."""
 
     name: str
     began_at: float
@@ -69,22 +72,22 @@ class LoadLines:
 
 
 def loads_of(folder: Path, deployment: str, cluster_id: int) -> list[LoadLines]:
-    """The loads of this very cluster, oldest first."""
+    """Read the progress of every load on the cluster with this name and ID, oldest first."""
     found = []
     for path in folder.glob(f"{prefix_of(deployment)}*{SUFFIX}"):
-        with suppress(FileNotFoundError), path.open("rb") as file:  # a later load has removed it
+        with suppress(FileNotFoundError), path.open("rb") as file:  # a newer load may have deleted the file
             first = file.readline()
             job = json.loads(first) if first.endswith(b"\n") else {}
             if job.get("cluster_id") == cluster_id:
                 is_running = is_held(path)
                 file.seek(max(0, path.stat().st_size - TAIL_BYTES))
-                whole = file.read().split(b"\n")[1:-1]  # the first and the last may be parts of lines
+                whole = file.read().split(b"\n")[1:-1]  # the first and last lines may be incomplete
                 found.append(LoadLines(job["name"], job["at"], is_running, [json.loads(line) for line in whole]))
     return sorted(found, key=lambda load: load.began_at)
 
 
 class Feed:
-    """The reports of a deployment's loads: of the last `since_s` seconds, and each new one."""
+    """Tails a cluster's progress files and keeps the per-second statistics for the last `since_s` seconds."""
 
     def __init__(self, folder: Path, deployment: str, since_s: float, clock: Clock = CLOCK) -> None:
         self._clock = clock
@@ -105,8 +108,8 @@ class Feed:
         try:
             with path.open("rb") as file:
                 file.seek(self._read.get(path, 0))
-                whole, end, _ = file.read().rpartition(b"\n")  # the last line may be half written
-        except FileNotFoundError:  # a later load has removed it
+                whole, end, _ = file.read().rpartition(b"\n")  # the last line may be incomplete
+        except FileNotFoundError:  # a newer load has deleted the file
             return
         self._read[path] = self._read.get(path, 0) + len(whole + end)
         known += [line for line in map(json.loads, whole.splitlines()) if line["kind"] == "second"]
@@ -115,7 +118,7 @@ class Feed:
 
 
 def merged(lines: Iterable[Mapping[str, Any]]) -> tuple[LoadSecond, ...]:
-    """The lines of one second as one: counts are added up, of times the worst is taken."""
+    """Merge progress lines from the same second by summing their counts and taking the highest latencies."""
     by_second: dict[int, LoadSecond] = {}
     for line in lines:
         at = int(line["at"])

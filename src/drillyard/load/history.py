@@ -1,15 +1,22 @@
-"""The history of a load, in a file: what was asked, when, what came of it. Memory holds one block of it at most.
+"""The load history file, which records the timing and outcome of every operation.
 
-The file begins with the line `drillyard load history 1` and a line of JSON about the load. Then come entries of 33
-bytes, little-endian: a letter, two times in nanoseconds since the load began (called, returned), a key, and a value.
+The file is written and read one block at a time. It starts with the line `drillyard load history 1` and a JSON line
+that describes the load. The rest consists of 33-byte little-endian entries, in order of completion. Each entry has a
+type letter, the call and return times in nanoseconds since the load began, a key and a value.
 
-For records of YCSB the key is the number in the record's name, and the value its digest (0: not there):
+In YCSB workloads, the key is the numeric part of the record's key, and the value is a digest of the record (0 if the
+record is missing). The entry types are:
 
-    g  read      p  written      u  written, outcome unknown      f  certainly not written      e  read at the end
+    g  read
+    p  acknowledged write
+    u  write with an unknown outcome
+    f  write that definitely failed
+    e  final read, after the load
 
-For transactions of the bank, `t` (committed), `v` (outcome unknown) or `e` (read at the end) opens one; its key is how
-many entries of its own follow: `r` an account that it read, `w` one that it wrote. An account's value is its balance
-and the number of the write, as `balance * 2 ** 40 + write`. Entries are in the order in which their operations ended.
+In the bank workload, each transaction starts with an entry of type `t` (committed), `v` (unknown outcome) or `e`
+(final read). The key field of that entry holds the number of entries that follow: an `r` for each account read and a
+`w` for each account written. An account value combines the balance and a write sequence number as `balance * 2 ** 40
++ write`.
 """
 
 from __future__ import annotations
@@ -31,11 +38,11 @@ Entry = tuple[bytes, int, int, int, int]
 
 
 class HistoryLost(Exception):
-    """The file cannot be written any more."""
+    """Writing to the history file failed."""
 
 
 class History:
-    """Writes a history. Times are seconds of any one clock; `began` is that clock's time when the load began."""
+    """Writes a history file. All times are in seconds on the same clock as `began`, the load's start time."""
 
     def __init__(self, path: Path, about: Mapping[str, Any], began: float) -> None:
         self.path = path
@@ -57,7 +64,7 @@ class History:
             self._file.write(self._block)
             self._file.flush()
         except OSError as error:
-            raise HistoryLost(f"the history {self.path} cannot be written: {error.strerror}") from error
+            raise HistoryLost(f"the history file {self.path} cannot be written: {error.strerror}") from error
         self._block.clear()
 
     def close(self) -> None:
@@ -67,16 +74,16 @@ class History:
 
 
 def about(path: Path) -> dict[str, Any]:
-    """The description of the load in its history. Raises ValueError for a file of another kind."""
+    """Return the load description from a history file's header. Raises ValueError if it is not a history file."""
     with path.open("rb") as file:
         if file.readline() != MAGIC:
-            raise ValueError(f"{path} is not a load history of this version")
+            raise ValueError(f"{path} is not a load history file, or has an unsupported format version")
         found: dict[str, Any] = json.loads(file.readline())
         return found
 
 
 def entries(path: Path) -> Iterator[Entry]:
-    """All entries, in their order; one that was cut off at the end of the file is left out."""
+    """Yield the entries of a history file in order, ignoring a truncated entry at the end."""
     with path.open("rb") as file:
         file.readline()
         file.readline()

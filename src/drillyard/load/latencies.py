@@ -1,11 +1,11 @@
-"""How long operations took: a histogram with buckets of 1 %, as exact for microseconds as for minutes. PURE."""
+"""Latency histogram with logarithmic buckets, accurate to 1 % from microseconds to minutes."""
 
 from __future__ import annotations
 
 import math
 from collections import Counter
 
-_PER_E = 100  # buckets for each factor of e
+_PER_E = 100  # buckets per factor of e, which makes each bucket about 1 % wide
 _LEAST_S = 1e-6
 BOUNDS_MS = (25, 50, 100, 200, 400, 800, 1600, 3200)
 
@@ -24,7 +24,7 @@ class Latencies:
         self.count += other.count
 
     def percentile_ms(self, percent: float) -> float | None:
-        """The time within which so many percent were done; None when there was none."""
+        """Return the latency at the given percentile, or None if the histogram is empty."""
         left = self.count * percent / 100
         for bucket in sorted(self._buckets):
             left -= self._buckets[bucket]
@@ -33,7 +33,7 @@ class Latencies:
         return None
 
     def slower_than(self) -> dict[str, int]:
-        """How many took longer than each of `BOUNDS_MS`, where any did."""
+        """Count the operations slower than each threshold in `BOUNDS_MS`, omitting zero counts."""
         counts = {
             str(bound): sum(count for bucket, count in self._buckets.items() if _middle_ms(bucket) > bound)
             for bound in BOUNDS_MS

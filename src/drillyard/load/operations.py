@@ -1,7 +1,7 @@
-"""Which operation comes next in a YCSB workload. PURE.
+"""Generates the sequence of operations for a YCSB workload.
 
-The same seed and the same answers to `finished` give the same operations. One stream serves all clients: whichever is
-free takes the next.
+The sequence is deterministic, given the same seed and the same order of completed inserts. All clients share one
+generator, and take the next operation whenever they are idle.
 """
 
 from __future__ import annotations
@@ -29,11 +29,11 @@ class LoadOperationKind(Enum):
 class LoadOperation:
     act: LoadOperationKind
     record: int
-    length: int = 0  # of a scan, in records
+    length: int = 0  # number of records to scan
 
 
 class Operations:
-    """The operations of one load, without end."""
+    """An endless generator of operations for one load."""
 
     def __init__(self, core: WorkloadProperties, chance: Chance) -> None:
         self._core = core
@@ -50,8 +50,8 @@ class Operations:
         self._draw = _draw_of(core)
         self._length = _length_of(core)
         self._next_insert = core.recordcount
-        self._newest = core.recordcount - 1  # up to here each insert is finished
-        self._finished: set[int] = set()  # and these after it
+        self._newest = core.recordcount - 1  # all inserts up to this record number have completed
+        self._finished: set[int] = set()  # inserts above `_newest` that completed out of order
 
     def next(self) -> LoadOperation:
         act = self._acts[bisect_right(self._bounds, self._chance.random() * self._bounds[-1])]
@@ -61,14 +61,14 @@ class Operations:
         return LoadOperation(act, self.record(), self._length(self._chance) if act is LoadOperationKind.SCAN else 0)
 
     def record(self) -> int:
-        """A record that is there, by the distribution of the requests."""
+        """Choose an existing record according to the request distribution."""
         while True:
             record = self._draw(self._chance, self._newest)
-            if record <= self._newest:  # beyond it is room for records to come
+            if record <= self._newest:  # higher numbers are reserved for future inserts
                 return record
 
     def finished(self, record: int) -> None:
-        """The insert of this record has ended, in whatever way: from now on it may be asked for."""
+        """Mark an insert as finished, successfully or not, so that later operations can choose the record."""
         self._finished.add(record)
         while self._newest + 1 in self._finished:
             self._newest += 1

@@ -1,9 +1,11 @@
-"""When operations start, and how their times and ends are counted.
+"""Schedules load operations and collects their latencies and outcomes.
 
-At a fixed rate operation number n is to start n / rate seconds after the first, and its time counts from then, also if
-it started later because this process or the cluster was busy. So a stall of a second shows up as that many slow
-operations, not as one. Without a rate each client starts an operation when its last one has ended, and its time counts
-from its real start: what a stall kept from being started is not measured ("coordinated omission").
+At a fixed rate (open loop), operation n is scheduled n / rate seconds after the first. Its latency is measured from
+the scheduled time, even if it starts late because this process or the cluster is busy. A one-second stall therefore
+shows up as a second's worth of slow operations.
+
+Without a rate (closed loop), each client starts an operation when its previous one finishes, and latency is measured
+from the actual start. Operations that a stall prevented from starting are not measured ("coordinated omission").
 """
 
 from __future__ import annotations
@@ -24,7 +26,7 @@ MOST_AT_ONCE = 10_000
 
 @dataclass(frozen=True, slots=True)
 class OperationResult:
-    """The result of one operation."""
+    """The outcome of one load operation, with the key and the error message if it failed."""
 
     result: AttemptResult
     key: str = ""
@@ -32,7 +34,10 @@ class OperationResult:
 
 
 class Tally:
-    """Counts of operations; `report` gets the first failure after a success at once, and each second on request."""
+    """Collects operation counts and latencies, and passes progress lines to `report`.
+
+    The first failure after a success is reported immediately. Per-second statistics are reported on request.
+    """
 
     def __init__(self, report: Callable[[dict[str, Any]], None], clock: Clock = CLOCK) -> None:
         self.clock = clock
@@ -54,7 +59,7 @@ class Tally:
             self._report({"kind": "failure", "at": self.clock.now(), "key": ended.key, "why": ended.why})
 
     def second(self) -> None:
-        """The operations that ended since the last second did."""
+        """Report statistics for the operations that have finished since the previous call."""
         second, failed = self._take()
         counts = {"operations": second.count, "failed": failed, "slower_than": second.slower_than()}
         self._report({"kind": "second", "at": self.clock.now()} | counts | times(second))
@@ -72,14 +77,17 @@ class Tally:
 
 
 def times(latencies: Latencies) -> dict[str, float | None]:
-    """The times of operations that succeeded; None when there was none."""
+    """Return the p50, p95 and p99 latencies. The values are None if no operation succeeded."""
     return {f"p{percent}_ms": latencies.percentile_ms(percent) for percent in (50, 95, 99)}
 
 
 @dataclass(frozen=True, slots=True)
 class Pace:
-    """`rate` 0: as many as the clients can do; `clients` 0: as many as are needed; `operations` 0: without end.
-    `most_at_once` limits the operations under way unless `clients` is given."""
+    """Starts operations at a given rate and concurrency.
+
+    A `rate` of 0 means as fast as possible, and an `operations` count of 0 means no limit. If `clients` is 0, the
+    concurrency is chosen automatically, up to `most_at_once`.
+    """
 
     rate: float
     clients: int
@@ -90,7 +98,7 @@ class Pace:
     async def run(
         self, one: Callable[[], Awaitable[OperationResult]], tally: Tally, is_over: Callable[[], bool]
     ) -> None:
-        """Start operations until `is_over`, and wait until all have ended."""
+        """Start operations until the limit is reached or `is_over` returns True, then wait for them to finish."""
         await (self._at_a_rate if self.rate else self._by_clients)(one, tally, is_over)
 
     async def _by_clients(

@@ -1,4 +1,4 @@
-"""The wanted load, as a value that is sent to the load's process. PURE."""
+"""The load configuration, which is passed to the load subprocess as JSON."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from drillyard.load.properties import BANK, WORKLOADS, BadPlan, WorkloadProperti
 from drillyard.model.topology import TopologyProblem
 
 MOST_ACCOUNTS = 10_000
-_PROPERTIES = {  # the fields that are another way to give a property of YCSB
+_PROPERTIES = {  # LoadPlan field -> the YCSB property that it sets
     "keys": "recordcount",
     "rate": "target",
     "threads": "threadcount",
@@ -25,15 +25,15 @@ _PROPERTIES = {  # the fields that are another way to give a property of YCSB
 
 @dataclass(frozen=True, slots=True)
 class LoadPlan:
-    """A load: YCSB's workload `a` to `f`, or `bank`.
+    """Configuration for a load: one of the YCSB workloads `a` to `f`, or `bank`.
 
-    With `rate`, operations start at fixed times, and each is measured from the time at which it was to start, so a
-    cluster that stalls is seen to be slow for as long as it stalls. Without it, each of `threads` clients starts an
-    operation when its last one has ended. A stall then delays few operations, which hides its length ("coordinated
-    omission").
-    With both, at most `threads` operations are under way, and the others are late.
+    With `rate`, operations start on a fixed schedule and latency is measured from the scheduled time, so a stall is
+    visible for its whole duration. Without `rate`, each of the `threads` clients starts an operation when its
+    previous one finishes. A stall then delays only a few operations, which hides its length ("coordinated omission").
+    With both, at most `threads` operations are in flight and the rest start late.
 
-    Without a limit in time or operations the load runs until it is stopped. `keys` are records, or the bank's accounts.
+    Without `duration_s` or `operations`, the load runs until it is stopped. `keys` is the number of records or bank
+    accounts.
     """
 
     workload: str = "a"
@@ -45,13 +45,13 @@ class LoadPlan:
     value_bytes: Size | None = None
     distribution: str | None = None
     seed: int = 1
-    timeout_s: Duration = 5.0  # of one operation, its repetitions included
-    fill: bool = True  # write all records first; without it those that are there are used
-    properties: Mapping[str, str] = field(default_factory=dict)  # of YCSB, over those of the workload
-    history: str | None = None  # the file to keep the history in; a temporary one if left out
+    timeout_s: Duration = 5.0  # timeout for one operation, including retries
+    fill: bool = True  # write all records first; if False, use the existing records
+    properties: Mapping[str, str] = field(default_factory=dict)  # YCSB properties that override the workload's
+    history: str | None = None  # path of the history file; defaults to a temporary file
 
     def __post_init__(self) -> None:
-        """Texts with units become numbers."""
+        """Convert strings with units, such as "5s" or "1KB", to numbers."""
         for name, read in (("duration_s", seconds), ("timeout_s", timeout), ("value_bytes", byte_count)):
             if not isinstance(given := getattr(self, name), int | float | None):
                 try:
@@ -60,16 +60,18 @@ class LoadPlan:
                     raise BadPlan([TopologyProblem(name, error.problem, error.fix)]) from None
 
     def core(self) -> tuple[WorkloadProperties, tuple[str, ...]]:
-        """YCSB's properties of this plan, and the names of those without effect. Raises `BadPlan`."""
+        """Return the plan's YCSB properties and the names of ignored properties. Raises `BadPlan` if invalid."""
         problems = []
         if self.workload not in WORKLOADS:
             problems.append(
                 TopologyProblem(
-                    "workload", f"there is no workload {self.workload!r}", "use a to f, bank, or a property file"
+                    "workload",
+                    f"unknown workload {self.workload!r}",
+                    "use a letter from a to f, bank, or a YCSB property file",
                 )
             )
         if not cast(float, self.timeout_s) > 0:
-            problems.append(TopologyProblem("timeout", "it is not above 0", "give seconds"))
+            problems.append(TopologyProblem("timeout", "must be greater than 0", "use a positive number of seconds"))
         if problems:
             raise BadPlan(problems)
         given = {name: getattr(self, name) for name in _PROPERTIES}
@@ -79,8 +81,16 @@ class LoadPlan:
             properties |= {"fieldcount": "1", "fieldlength": str(self.value_bytes)}
         found, idle = core(properties)
         if self.workload == BANK and not 2 <= found.count <= MOST_ACCOUNTS:
-            fix = f"use 2 to {MOST_ACCOUNTS}"
-            raise BadPlan([TopologyProblem("keys", f"a bank cannot have {found.count} accounts", fix)])
+            fix = f"use 2 to {MOST_ACCOUNTS} accounts"
+            raise BadPlan(
+                [
+                    TopologyProblem(
+                        "keys",
+                        f"the bank workload cannot run with {found.count} account{'s' * (found.count != 1)}",
+                        fix,
+                    )
+                ]
+            )
         return found, idle
 
     def to_json(self) -> str:
@@ -94,7 +104,7 @@ class LoadPlan:
         if unknown:
             raise BadPlan(
                 [
-                    TopologyProblem(name, "a plan has no such field", f"use {', '.join(sorted(known))}")
+                    TopologyProblem(name, "unknown load plan field", f"use one of: {', '.join(sorted(known))}")
                     for name in unknown
                 ]
             )

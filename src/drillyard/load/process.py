@@ -1,22 +1,22 @@
-"""The load's own process: a job as JSON in, lines of JSON out.
+"""The load subprocess, which takes a JSON job as its argument and prints its progress as JSON lines.
 
     python -m drillyard.load '{"pd": ["127.0.0.1:2379"], "plan": {"workload": "a", "rate": 400}}'
 
-The lines, each with its `kind` and with `at` in seconds since the epoch:
+Every line has a Unix timestamp `at` and one of these values for `kind`:
 
-    started  signals are understood from now on, and the records are being written
-    ready    the records are written, the load begins: `ignored` are properties without effect
-    second   `operations` that succeeded and that `failed` in the last second; `p50_ms`, `p95_ms`, `p99_ms` of the first
-    calls    of the same second, by address: to `stores`, and for `timestamps` (`call_counts`)
-    failure  the first failure after a success: `key`, `why`
-    end      totals and the verdict: of writes `acknowledged`, `unknown` (may have been applied) and `lost`; of records
-             `wrong` and `undecided` (could not be read at the end); of reads `not_found`; `explanations`, and the
-             path of the `history`
-    refused  the job cannot be done: `problems`, or `why`
+- `started`: signal handlers are installed and the initial records are being written.
+- `ready`: the records are written and the workload is starting. `ignored` lists the properties that have no effect.
+- `second`: the number of successful `operations` and of `failed` ones in the last second. `p50_ms`, `p95_ms` and
+  `p99_ms` cover the successful operations.
+- `calls`: RPC statistics by address for the same second, under `stores` and `timestamps` (see `call_counts`).
+- `failure`: the first failure after a success, with its `key` and the error message in `why`.
+- `end`: the totals and the consistency check results, with the fields of `LoadResult`.
+- `refused`: the job cannot run, for the reasons in `problems` or `why`.
 
-SIGINT and SIGTERM end the load, and with it the process, with its verdict; a second one gives up what could not be
-read until then. When the parent is gone, nobody wants a verdict: it ends at once. Exit codes: 0 no data lost or wrong,
-1 some is, 2 refused.
+SIGINT or SIGTERM stops the workload, after which the process checks the data, prints the result and exits. A second
+signal abandons any final reads that are still pending. If the parent process dies, the load exits without a result.
+
+The exit code is 0 if no data is lost or wrong, 1 if some is, and 2 if the job cannot run.
 """
 
 from __future__ import annotations
@@ -46,9 +46,9 @@ from drillyard.system.processes import STOP_SIGNALS
 from drillyard.system.waiting import CLOCK
 from drillyard.wire import tls
 
-SETTLE_S = 60.0  # for a cluster that still recovers when the load begins or ends
-BYTES_AT_ONCE = 32 << 20  # of the records of all operations under way, unless the plan names its clients
-SLOW_BYTES_PER_S = 100_000  # a read is repeated only after the time that its record takes at this speed
+SETTLE_S = 60.0  # how long to wait for a recovering cluster at the start and end of the load
+BYTES_AT_ONCE = 32 << 20  # limit on the total size of the records in flight, unless the plan sets the thread count
+SLOW_BYTES_PER_S = 100_000  # slowest expected transfer rate, used to lengthen the read timeout for large records
 NOTHING_LOST, LOST, REFUSED = 0, 1, 2
 
 Report = Callable[[Mapping[str, Any]], None]
@@ -89,7 +89,7 @@ def _runner() -> Callable[[Any], int]:
 
 
 class Workload(Protocol):
-    """A workload with its client."""
+    """The interface shared by the YCSB and bank workloads. Each workload owns its TiKV client."""
 
     acknowledged: int
     unknown: int
@@ -105,11 +105,14 @@ class Workload(Protocol):
     def close(self) -> None: ...
 
     def reconnect(self, address: str) -> None:
-        """The member of this address is reached elsewhere from now on."""
+        """Reconnect to the member with this advertised address, because the address to dial has changed."""
 
 
 class Load:
-    """`report` gets each line; `each_second` is called as long as it runs."""
+    """Runs a load from start to finish: writes the records, runs the workload and checks the data.
+
+    `report` receives each progress line. `each_second` is called once per second while the load runs.
+    """
 
     def __init__(
         self,
@@ -139,7 +142,7 @@ class Load:
         code = 0
         try:
             code = await self._run(ignored)
-        except* HistoryLost as group:  # many operations can meet it at once
+        except* HistoryLost as group:  # several concurrent operations can raise this error
             lost: BaseException = group
             while isinstance(lost, BaseExceptionGroup):
                 lost = lost.exceptions[0]
@@ -152,7 +155,7 @@ class Load:
         try:
             log = History(self._path(), {"at": CLOCK.now(), "plan": asdict(self._plan)}, CLOCK.monotonic())
         except OSError as error:
-            return _refused(self._report, f"the history cannot be written: {error}")
+            return _refused(self._report, f"the history file cannot be written: {error}")
         seconds = loop.create_task(self._every_second(log))
         work = self._work(log)
         redialling = loop.create_task(self._redial(work)) if self._dials else None
@@ -188,7 +191,7 @@ class Load:
         return NOTHING_LOST if verdict.is_good else LOST
 
     def _work(self, log: History) -> Workload:
-        """Only the modules of the wanted workload are loaded."""
+        """Create the plan's workload, importing only the modules that it needs."""
         chance = random.Random(self._plan.seed)  # noqa: S311 (a load, not a secret)
         if self._plan.workload == BANK:
             from drillyard.clients.txn import TxnClient
@@ -229,7 +232,7 @@ class Load:
         self._is_counting = False
 
     async def _read_all(self, work: Workload) -> None:
-        """The last read of the data. A further signal ends the wait for what cannot be read."""
+        """Read back all data for the final check. A second stop signal cancels the read."""
         loop = asyncio.get_running_loop()
         self._reading = loop.create_task(work.read_all(loop.time() + SETTLE_S))
         await _ended(self._reading)
@@ -254,7 +257,7 @@ class Load:
                 log.flush()
 
     async def _redial(self, work: Workload) -> None:
-        """Each line on standard input says where the members are reached from then on."""
+        """Read updated address maps from stdin, one per line, and reconnect to the members that have moved."""
         lines = asyncio.StreamReader()
         loop = asyncio.get_running_loop()
         await loop.connect_read_pipe(lambda: asyncio.StreamReaderProtocol(lines), sys.stdin)
@@ -267,7 +270,7 @@ class Load:
     def _dial(self, address: str) -> str:
         dial = self._dials.get(address, address)
         if not dial:
-            raise ConnectionRefusedError(f"{address} does not run")
+            raise ConnectionRefusedError(f"{address} is not running")
         return dial
 
     def _path(self) -> Path:
@@ -284,7 +287,7 @@ def _refused(report: Report, why: str, problems: Iterable[TopologyProblem] = ())
 
 
 async def _ended(task: asyncio.Task[None]) -> None:
-    """Wait until it has ended, also by a signal."""
+    """Wait for the task to finish or be cancelled, and re-raise its exception if it failed."""
     await asyncio.wait((task,))
     if not task.cancelled():
         task.result()

@@ -1,9 +1,9 @@
-"""YCSB's properties: their names and defaults, the files that hold them, and the six core workloads. PURE.
+"""YCSB workload properties: their defaults, the property file parser, validation and the six core workloads.
 
-A property has one of three fates. It is a field of `WorkloadProperties`: it has an effect. It is another name that YCSB or go-ycsb
-knows: accepted, without effect here, and listed for the user once. Anything else is refused, with the nearest name.
+The supported properties are the fields of `WorkloadProperties`. Other properties known to YCSB or go-ycsb are
+accepted but ignored, and are listed for the user once. Unknown names are rejected with a suggestion.
 
-What a property means is YCSB's documentation; what differs here is said at the field.
+See the YCSB documentation for the meaning of each property. Differences are noted next to the fields.
 """
 
 from __future__ import annotations
@@ -21,31 +21,31 @@ from drillyard.inputs.limits import PROBLEMS, SETTINGS, THREADS, quoted
 from drillyard.inputs.quantities import byte_count, seconds
 from drillyard.model.topology import ProblemsError, TopologyProblem
 
-LEAST_VALUE_BYTES = 12  # room for the mark that makes each write unique
-MOST_RECORD_BYTES = 128 << 20  # fits into one gRPC message
+LEAST_VALUE_BYTES = 12  # the size of the marker that makes each write unique
+MOST_RECORD_BYTES = 128 << 20  # a record must fit in one gRPC message
 
 
 class BadPlan(ProblemsError, Misuse):
-    """This load cannot be run."""
+    """The load plan is invalid, or cannot run on this cluster."""
 
 
 @dataclass(frozen=True, slots=True)
 class WorkloadProperties:
-    """The properties that have an effect, with YCSB's defaults. A dot in a name is an underscore here."""
+    """The supported YCSB properties, with YCSB's defaults. Dots in property names become underscores."""
 
     recordcount: int = 1000
-    operationcount: int = 0  # 0: no limit
+    operationcount: int = 0  # 0 means no limit
     insertstart: int = 0
-    insertcount: int = 0  # 0: from insertstart to recordcount
-    table: str = "usertable"  # the first part of each key, before a colon
-    keyprefix: str = "user"  # the second part, before the record's number
+    insertcount: int = 0  # 0 means all records from insertstart to recordcount
+    table: str = "usertable"  # keys have the form "{table}:{keyprefix}{number}"
+    keyprefix: str = "user"
     insertorder: str = "hashed"
     zeropadding: int = 1
     fieldcount: int = 10
-    fieldlength: int = 100  # values shorter than LEAST_VALUE_BYTES get that length
+    fieldlength: int = 100  # raised to `LEAST_VALUE_BYTES` if it is smaller
     minfieldlength: int = 1
     fieldlengthdistribution: str = "constant"
-    writeallfields: bool = False  # false: a record is read, one field of it is changed, and it is written back
+    writeallfields: bool = False  # if False, an update reads the record, changes one field and writes it back
     readproportion: float = 0.95
     updateproportion: float = 0.05
     insertproportion: float = 0.0
@@ -59,10 +59,10 @@ class WorkloadProperties:
     minscanlength: int = 1
     maxscanlength: int = 1000
     scanlengthdistribution: str = "uniform"
-    target: float = 0.0  # operations a second; 0: as many as the clients can do
-    threadcount: int = 0  # 0: as many as needed
-    maxexecutiontime: float = 0.0  # seconds; 0: no limit
-    dotransactions: bool = True  # false: write the records, and nothing else
+    target: float = 0.0  # operations per second; 0 means as fast as possible
+    threadcount: int = 0  # 0 chooses the number automatically
+    maxexecutiontime: float = 0.0  # in seconds; 0 means no limit
+    dotransactions: bool = True  # if False, only write the initial records
 
     @property
     def first(self) -> int:
@@ -70,22 +70,22 @@ class WorkloadProperties:
 
     @property
     def count(self) -> int:
-        """The records that are written first, and asked for."""
+        """The number of records that are written initially and then used by the workload."""
         return self.insertcount or self.recordcount - self.insertstart
 
     @property
     def record_bytes(self) -> int:
-        """The size of the largest value, with the newlines between its fields."""
+        """The maximum size of a record, including the newlines between its fields."""
         return self.fieldcount * (max(self.fieldlength, LEAST_VALUE_BYTES) + 1) - 1
 
     def fitting(self, room_bytes: int, most: int) -> int:
-        """How many records fit into this room: from 1 to `most`."""
+        """Return how many records fit in `room_bytes`, clamped to between 1 and `most`."""
         return max(1, min(most, room_bytes // self.record_bytes))
 
 
 BANK = "bank"
 WORKLOADS: Mapping[str, Mapping[str, str]] = {
-    "core": {},  # YCSB's defaults, for a property file
+    "core": {},  # YCSB's defaults, used as the base for property files
     "a": {"readproportion": "0.5", "updateproportion": "0.5", "requestdistribution": "zipfian"},
     "b": {"readproportion": "0.95", "updateproportion": "0.05", "requestdistribution": "zipfian"},
     "c": {"readproportion": "1", "updateproportion": "0", "requestdistribution": "zipfian"},
@@ -109,7 +109,8 @@ WORKLOADS: Mapping[str, Mapping[str, str]] = {
         "readmodifywriteproportion": "0.5",
         "requestdistribution": "zipfian",
     },
-    BANK: {"recordcount": "100", "readproportion": "0.1", "updateproportion": "0.9"},  # sums and transfers
+    # In the bank workload, a read sums all accounts and an update is a transfer.
+    BANK: {"recordcount": "100", "readproportion": "0.1", "updateproportion": "0.9"},
 }
 
 _CHOICES = {
@@ -128,7 +129,7 @@ _MOST = 1e15
 _SHARES = {"hotspotdatafraction", "hotspotopnfraction"}
 _CORE_WORKLOADS = {"core", "site.ycsb.workloads.CoreWorkload", "com.yahoo.ycsb.workloads.CoreWorkload"}
 
-_YCSB = (  # the other names of YCSB
+_YCSB = (  # YCSB properties that are accepted but ignored
     "columnfamily core_workload_insertion_keep_going_on_error core_workload_insertion_retry_interval "
     "core_workload_insertion_retry_limit dataintegrity db discardscannedrecord exporter exportfile "
     "fieldlengthhistogram fieldnameprefix label latencytrackederrors maxscanrate measurementtype readallfields "
@@ -137,7 +138,7 @@ _YCSB = (  # the other names of YCSB
 _GO_YCSB = "batch.size command debug.pprof dropdata outputstyle silence verbose warmuptime"
 _WITHOUT_EFFECT = frozenset(f"{_YCSB} {_GO_YCSB}".split())
 _OUTPUTS = "hdrhistogram histogram htrace measurement timeseries"
-_DATABASES = (  # go-ycsb's drivers: one file can have the settings of several
+_DATABASES = (  # go-ycsb driver names; a property file may contain settings for several drivers
     "aerospike badger basicdb bolt cassandra dynamodb es etcd fdb minio mongodb mysql pg redis rocksdb spanner sqlite "
     "tidb tikv"
 )
@@ -150,12 +151,15 @@ _CONTROLS = {"t": "\t", "n": "\n", "r": "\r", "f": "\f"}
 
 
 def parse(text: str) -> dict[str, str]:
-    """The names and values of a property file, in the format of Java: `name=value`, `name: value` or `name value`,
-    comments after `#` or `!`, lines that go on after a backslash."""
+    """Parse a Java property file.
+
+    Supports `name=value`, `name: value` and `name value`, comment lines that start with `#` or `!`, and backslash
+    line continuations.
+    """
     found = {}
     for line in _logical_lines(text):
         pair = _PAIR.fullmatch(line)
-        assert pair is not None  # it fits any line
+        assert pair is not None  # the pattern matches every line
         found[_unescaped(pair[1])] = _unescaped(pair[2]).rstrip()
     return found
 
@@ -185,14 +189,20 @@ def _unescaped(text: str) -> str:
 
 
 def core(properties: Mapping[str, str]) -> tuple[WorkloadProperties, tuple[str, ...]]:
-    """The workload that these properties describe, and the names of those that have no effect. Raises `BadPlan`."""
+    """Validate raw properties. Return the typed properties and the names of ignored ones, or raise `BadPlan`."""
     known = {field.name.replace("_", "."): field for field in fields(WorkloadProperties)}
     values: dict[str, Any] = {}
     idle: list[str] = []
     problems: list[TopologyProblem] = []
     if len(properties) > SETTINGS:
         raise BadPlan(
-            [TopologyProblem("properties", f"there are more than {SETTINGS}", "name a property file of YCSB")]
+            [
+                TopologyProblem(
+                    "properties",
+                    f"there are more than {SETTINGS} properties",
+                    "check that this is a YCSB property file",
+                )
+            ]
         )
     for name, text in properties.items():
         if len(problems) >= PROBLEMS:
@@ -208,9 +218,7 @@ def core(properties: Mapping[str, str]) -> tuple[WorkloadProperties, tuple[str, 
         else:
             near = difflib.get_close_matches(name[:60], [*known, *_WITHOUT_EFFECT], n=1)
             problems.append(
-                TopologyProblem(
-                    name[:60], "YCSB has no such property", f"did you mean {near[0]}?" if near else "drop it"
-                )
+                TopologyProblem(name[:60], "unknown YCSB property", f"did you mean {near[0]}?" if near else "remove it")
             )
     if not problems:
         problems = _contradictions(found := WorkloadProperties(**values))
@@ -220,7 +228,7 @@ def core(properties: Mapping[str, str]) -> tuple[WorkloadProperties, tuple[str, 
 
 
 def _value(name: str, kind: str, text: str) -> Any:
-    """The property's value; the error says what would be valid."""
+    """Parse a property value, or raise a ValueError that describes the valid values."""
     if kind == "bool":
         if text.lower() not in ("true", "false"):
             raise ValueError("use true or false")
@@ -233,7 +241,7 @@ def _value(name: str, kind: str, text: str) -> Any:
     least, most = int(name in _AT_LEAST_ONE), 1.0 if name in _SHARES else _MOST
     value = _number(_WITH_UNITS.get(name, int if kind == "int" else float), text)
     if value is None or not least <= value <= most:
-        bounds = "from 0 to 1" if name in _SHARES else f"from {least} on"
+        bounds = "from 0 to 1" if name in _SHARES else f"from {least} to {_MOST:g}"
         raise ValueError(f"use a {'whole ' if kind == 'int' else ''}number {bounds}")
     return value
 
@@ -246,12 +254,16 @@ def _number(kind: Callable[[str], float], text: str) -> float | None:
 
 
 def _refused_value(name: str, text: str) -> list[TopologyProblem]:
-    """Names without effect whose value asks for something that would be missed."""
+    """Report a problem if a normally ignored property requests behaviour that is not supported."""
     if name == "workload" and text not in _CORE_WORKLOADS:
-        return [TopologyProblem(name, f"{text} is not available", "only YCSB's core workload runs here")]
+        return [TopologyProblem(name, f"{text} is not supported", "use YCSB's core workload")]
     if name == "tikv.type" and text != "raw":
         return [
-            TopologyProblem(name, f"the core workload does not run in transactions ({text})", "use the workload bank")
+            TopologyProblem(
+                name,
+                f"YCSB workloads only support the raw API, not {text}",
+                "use the bank workload to test transactions",
+            )
         ]
     return []
 
@@ -260,22 +272,26 @@ def _contradictions(core: WorkloadProperties) -> list[TopologyProblem]:
     problems = []
     if core.insertstart + core.insertcount > core.recordcount or core.insertstart >= core.recordcount:
         problems.append(
-            TopologyProblem(
-                "recordcount", "it is smaller than insertstart and insertcount together", "give a larger one"
-            )
+            TopologyProblem("recordcount", "too small for insertstart and insertcount", "increase recordcount")
         )
     if core.record_bytes + core.zeropadding > MOST_RECORD_BYTES:
-        wrong = f"a record would have more than {MOST_RECORD_BYTES >> 20} MiB"
+        wrong = f"a record would be larger than {MOST_RECORD_BYTES >> 20} MiB"
         problems.append(
             TopologyProblem("fieldlength", wrong, "lower --value-bytes, fieldlength, fieldcount or zeropadding")
         )
     if core.threadcount > THREADS:
-        problems.append(TopologyProblem("threadcount", f"it is above the limit of {THREADS}", "give fewer threads"))
+        problems.append(TopologyProblem("threadcount", f"exceeds the limit of {THREADS}", "use fewer threads"))
     if core.minscanlength > core.maxscanlength:
-        problems.append(TopologyProblem("maxscanlength", "it is smaller than minscanlength", "give a larger one"))
+        problems.append(
+            TopologyProblem("maxscanlength", "must not be smaller than minscanlength", "increase maxscanlength")
+        )
     if not 0 < core.exponential_percentile < 100 or not core.exponential_frac > 0:
         problems.append(
-            TopologyProblem("exponential.percentile", "it is not between 0 and 100", "YCSB's default is 95")
+            TopologyProblem(
+                "exponential.percentile",
+                "must be between 0 and 100, and exponential.frac must be greater than 0",
+                "YCSB's defaults are 95 and 0.857",
+            )
         )
     proportions = (
         core.readproportion,
@@ -285,7 +301,9 @@ def _contradictions(core: WorkloadProperties) -> list[TopologyProblem]:
         core.readmodifywriteproportion,
     )
     if not sum(proportions):
-        problems.append(TopologyProblem("readproportion", "all proportions are 0", "give one that is not"))
+        problems.append(
+            TopologyProblem("readproportion", "all operation proportions are 0", "set at least one of them above 0")
+        )
     return problems
 
 

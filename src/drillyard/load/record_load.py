@@ -1,9 +1,11 @@
-"""YCSB's operations on TiKV's raw keys, each with its entry in the history.
+"""Runs YCSB workloads against TiKV's raw API and records each operation in the history.
 
-Rules: a write that may have been applied is never sent again. One that certainly was not is, until the operation's time
-is over, as every client does: so a change of leaders is a slow operation, not a failed one. An update of one field
-reads the record, changes it and writes it back, because TiKV knows no fields; two such updates at once can undo each
-other, as in YCSB's other bindings for key-value stores. A scan is one read of each record that it returned.
+A write that may have been applied is never resent. A write that definitely failed is retried until the operation
+times out, as in any TiKV client, so a leader change makes an operation slow instead of failing it.
+
+TiKV has no concept of fields, so updating one field reads the record, changes it and writes it back. Concurrent
+updates can therefore overwrite each other, as in YCSB's other key-value bindings. A scan is recorded as one read per
+returned record.
 """
 
 from __future__ import annotations
@@ -30,10 +32,10 @@ from drillyard.model.topology import TopologyProblem
 from drillyard.system.waiting import CLOCK, Clock
 from drillyard.wire import kvrpcpb
 
-AT_ONCE = 64  # records in one request, when all are written or read
-CLIENTS = 8  # which do that
-REQUEST_BYTES = 1 << 20  # of the records in one request or response; a larger record goes alone
-SHARED_BYTES = 4 << 20  # with larger records, fewer clients write or read them all
+AT_ONCE = 64  # records per request during the initial write and the final read
+CLIENTS = 8  # concurrent clients during the initial write and the final read
+REQUEST_BYTES = 1 << 20  # maximum record data per request or response; a larger record is sent on its own
+SHARED_BYTES = 4 << 20  # use fewer bulk clients if one record per client would exceed this total
 
 
 class RecordLoad:
@@ -59,7 +61,7 @@ class RecordLoad:
         self._log = log
         self._clock = clock
         self._timeout_s = timeout_s
-        self._names: set[int] = set()  # of records that were written
+        self._names: set[int] = set()  # IDs of the records that were or may have been written
 
     def close(self) -> None:
         self._requests.close()
@@ -73,11 +75,14 @@ class RecordLoad:
     def _key(self, name: int) -> bytes:
         return self._keys.sent(self._records.key(name))
 
-    # --- all records -------------------------------------------------------------------------------------------------
+    # ---- Initial write and final read ----
 
     async def fill(self, patience_s: float) -> None:
-        """Write every record once. Raises `CallFailed` when some cannot be written for so long, and `BadPlan` when the
-        cluster takes no such record."""
+        """Write every record once.
+
+        Raises `CallFailed` if a batch keeps failing for `patience_s` seconds, and `BadPlan` if the cluster rejects
+        the keys or values as too large.
+        """
         numbers = range(self._core.first, self._core.first + self._core.count)
         await self._in_parts(map(self._records.name, numbers), lambda some: self._fill_some(some, patience_s))
 
@@ -90,11 +95,13 @@ class RecordLoad:
             elif failure.kind == ENTRY_TOO_LARGE:
                 fix = "lower --value-bytes or fieldlength, or raise raftstore.raft-entry-max-size"
                 raise BadPlan(
-                    [TopologyProblem("fieldlength", f"the cluster takes no record this large: {failure.text}", fix)]
+                    [TopologyProblem("fieldlength", f"the records are too large for this cluster: {failure.text}", fix)]
                 )
             elif failure.kind == KEY_TOO_LARGE:
                 fix = "shorten table, keyprefix or zeropadding, or raise storage.max-key-size"
-                raise BadPlan([TopologyProblem("table", f"the cluster takes no key this long: {failure.text}", fix)])
+                raise BadPlan(
+                    [TopologyProblem("table", f"the keys are too long for this cluster: {failure.text}", fix)]
+                )
             elif not await pauses.rest():
                 raise failure
 
@@ -111,17 +118,17 @@ class RecordLoad:
                 written, "raw_batch_put", request_for, self._until(), RequestEffect.WRITE
             )
             failure = next((MaybeDone(kind_of_text(each.error), each.error) for each in answers if each.error), None)
-        except (NotDone, MaybeDone) as failed:  # some regions may have written theirs
+        except (NotDone, MaybeDone) as failed:  # the write may have succeeded in some regions
             failure = failed
         for name, value in written.values():
             self._add_write(history.UNKNOWN if failure else history.WRITTEN, called, name, digest(value))
         return failure
 
     async def begin(self, until: float) -> None:
-        """Without a fill, find out whether the records are go-ycsb's, which hashes their numbers differently."""
+        """When using existing records, detect whether they came from go-ycsb, which hashes keys differently."""
         if self._names or self._core.insertorder != "hashed":
             return
-        record = max(1, self._core.first)  # both hashes of 0 are equal
+        record = max(1, self._core.first)  # record 0 has the same hash in both byte orders
         ours, theirs = self._key(fnv64(record)), self._key(fnv64(record, "big"))
         answers = await self._requests.ask_all(
             (ours, theirs), "raw_batch_get", lambda some: kvrpcpb.RawBatchGetRequest(keys=some), until
@@ -130,7 +137,7 @@ class RecordLoad:
             self._records.hash_order = "big"
 
     async def read_all(self, until: float) -> None:
-        """Read every record that was written, for the end of the history. `undecided` counts those not read."""
+        """Read back every written record for the final check. `undecided` counts the records left unread."""
         self.undecided = len(self._names)
 
         async def read(names: list[int]) -> None:
@@ -140,7 +147,7 @@ class RecordLoad:
         await self._in_parts(self._names, read)
 
     async def _in_parts(self, names: Iterable[int], work: Callable[[list[int]], Awaitable[None]]) -> None:
-        """Have a few clients work through the records. The first failure ends them all."""
+        """Call `work` concurrently on batches of records. The first failure cancels the remaining batches."""
         left, at_once = iter(names), self._core.fitting(REQUEST_BYTES, AT_ONCE)
 
         async def client() -> None:
@@ -172,7 +179,7 @@ class RecordLoad:
             self._log.add(history.LAST_READ, called, returned, name, found.get(name, digest(None)))
         return True
 
-    # --- one operation -----------------------------------------------------------------------------------------------
+    # ---- Individual operations ----
 
     async def one(self) -> OperationResult:
         operation = self._operations.next()

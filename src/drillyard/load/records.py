@@ -1,9 +1,9 @@
-"""Records as stored in TiKV: YCSB's keys, and values that make each write unique. PURE.
+"""Generates YCSB keys, and values that make every write unique.
 
-A record is one value: its fields, with a newline between two. Each write puts a new mark into the field that it changes
-(12 characters: which run, which write), so that no two writes ever write the same value, and what a read returns names
-the write that it saw. The rest is printable filler. `digest` is the short form of a value that histories keep; 0 is the
-value of a record that is not there.
+A record is stored as a single value, with its fields separated by newlines. Each write puts a new 12-character marker
+(the run ID and a sequence number) in the field that it changes, so the result of a read identifies the write that it
+saw. The rest of the value is printable filler. Histories store only a `digest` of each value, with 0 for a missing
+record.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ def digest(value: bytes | None) -> int:
 
 
 class Records:
-    """Keys and values of one load. `run` keeps its values apart from those of other runs."""
+    """Generates the keys and values for one load. The `run` ID distinguishes its values from those of other loads."""
 
     def __init__(self, core: WorkloadProperties, chance: Chance, run: int) -> None:
         self._prefix = f"{core.table}:{core.keyprefix}".encode(errors="backslashreplace")
@@ -43,33 +43,33 @@ class Records:
 
     @property
     def writes_all(self) -> bool:
-        """Whether an update needs to know nothing of the record."""
+        """True if an update overwrites the whole record, and so does not need to read it first."""
         return self._writes_all
 
     @property
     def range(self) -> tuple[bytes, bytes]:
-        """Where all keys are: from here up to there."""
+        """The (start, end) key range that contains all records."""
         return self._prefix, self._prefix + b"\xff"
 
     def name(self, record: int) -> int:
-        """The number in the record's key, which identifies it in a history."""
+        """Return the record's ID: the numeric part of its key, which also identifies it in the history."""
         return fnv64(record, self.hash_order) if self._is_hashed else record
 
     def key(self, name: int) -> bytes:
         return self._prefix + str(name).zfill(self._padding).encode()
 
     def name_in(self, key: bytes) -> int | None:
-        """None for another program's key."""
+        """Extract the record ID from a key. Return None if the key does not belong to this workload."""
         digits = key[len(self._prefix) :][-20:]
         return int(digits) if digits.isdigit() and int(digits) < 1 << 64 and self.key(int(digits)) == key else None
 
     def new(self) -> bytes:
-        """A whole record."""
+        """Generate a value for a complete record."""
         marked = self._marked()
         return b"\n".join([marked, *(self._filler(self._length(self._chance)) for _ in range(self._fields - 1))])
 
     def changed(self, value: bytes | None) -> bytes:
-        """The record with one field changed, or a new one if it was not there."""
+        """Return `value` with one field changed, or a new record if it is None or updates write all fields."""
         if value is None or self._writes_all:
             return self.new()
         parts = value.split(b"\n")

@@ -1,16 +1,17 @@
-"""Is a long history of reads and writes linearizable? Fast, for histories in which no value is written twice. PURE.
+"""A fast linearizability checker for read/write histories in which every written value is unique.
 
-`consistency.linearizability` searches for an order, which costs 50 microseconds an operation. Where each value names its write,
-no search is needed (Gibbons and Korach, "Testing shared memories", 1997). All operations on one value stand together
-in any order, so only two times of each value matter: the first return and the last call among its operations. If the
-first return comes before the last call, the value must have held from one to the other. A key's history is
-linearizable exactly when
+`consistency.linearizability` searches for a valid order, which costs about 50 microseconds per operation. No search
+is needed if each value identifies its write (Gibbons and Korach, "Testing shared memories", 1997). The operations on
+one value are contiguous in any valid order, so only two times matter for each value: the earliest return and the
+latest call. If the earliest return precedes the latest call, the key must have held that value for the whole interval
+between them. A key's history is linearizable if and only if:
 
-- no value was read by an operation that returned before the value's write was called,
-- no two values must have held at the same time, and
-- no value had all its operations while another must have held.
+- no read returned a value before the write of that value was called,
+- the intervals of different values do not overlap, and
+- no value has to take effect entirely within another value's interval.
 
-One value of a key may come from before the history. Operations may be added in any order, and reads take no memory.
+Each key may have one initial value that predates the history. Operations can be added in any order, and reads use no
+extra memory.
 """
 
 from __future__ import annotations
@@ -26,15 +27,15 @@ _NEVER = 1 << 64
 
 
 class _Value:
-    """The operations on one value of one key."""
+    """Timing summary of all operations that wrote or read one particular value of a key."""
 
     __slots__ = ("first_return", "is_seen", "last_call", "written")
 
     def __init__(self) -> None:
-        self.written = -1  # when its write was called; -1: not in this history
+        self.written = -1  # call time of the write, or -1 if the write is not in this history
         self.first_return = _NEVER
         self.last_call = -1
-        self.is_seen = False  # it certainly was there: a write of unknown outcome is, if somebody read it
+        self.is_seen = False  # True if the write was acknowledged or the value was read
 
 
 class Registers:
@@ -61,7 +62,7 @@ class Registers:
                 value.first_return = returned
 
     def wrong(self) -> Iterator[int]:
-        """The keys whose operations fit no order."""
+        """Yield the keys whose history is not linearizable."""
         return (key for key, values in self._keys.items() if not _is_linearizable(values.values()))
 
 
@@ -78,7 +79,7 @@ def _is_linearizable(values: Iterable[_Value]) -> bool:
     if len(former) > 1 or any(value.first_return < value.written for value in seen):
         return False
     for value in former:
-        value.first_return = -1  # it held before anything was called
+        value.first_return = -1  # an initial value was present before the first call
     holding = sorted((each.first_return, each.last_call) for each in seen if each.first_return < each.last_call)
     if any(later[0] < earlier[1] for earlier, later in pairwise(holding)):
         return False

@@ -1,4 +1,4 @@
-"""The keys at which to split regions so that each gets the same part of a load's keys. PURE."""
+"""Chooses region split keys that spread a load's keys evenly across regions."""
 
 from __future__ import annotations
 
@@ -14,7 +14,10 @@ SAMPLE = 10_000
 
 
 def split_keys(plan: LoadPlan, regions: int, *, has_keyspaces: bool = False) -> list[bytes]:
-    """In the form in which PD orders them. Fewer if the load has too few keys."""
+    """Return the keys that split the load into `regions` equal parts, encoded as PD's region boundaries are.
+
+    The result has fewer split keys if the load has too few records.
+    """
     core, _ = plan.core()
     numbers = range(core.first, core.first + core.count, max(1, core.count // SAMPLE))
     if plan.workload == BANK:

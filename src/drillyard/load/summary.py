@@ -1,7 +1,7 @@
-"""A load's lines as an application's monitoring would show them. PURE.
+"""Summarises a load's progress lines in the way that an application's monitoring would.
 
-Times are in seconds before now. A period's `p50_ms` is the median of its seconds' medians, and its `worst_p99_ms` the
-highest of any second.
+Times are given as seconds ago. For each period, `p50_ms` is the median of the per-second medians, and `worst_p99_ms`
+is the highest per-second p99.
 """
 
 from __future__ import annotations
@@ -16,18 +16,18 @@ from drillyard.clients import calls
 from drillyard.load.feed import LoadLines
 
 RECENT_S = 30
-MINUTES = 20  # before those seconds
+MINUTES = 20  # number of one-minute periods reported before the most recent `RECENT_S` seconds
 MOST_LISTED = 5
-GAP_S = 1.5  # bad seconds that are no further apart are one interruption
+GAP_S = 1.5  # failing seconds at most this far apart count as a single interruption
 _CALLS = {"stores": "store_calls", "timestamps": "timestamp_calls"}
-_KINDS = {calls.REFUSED: "no-connection"}  # also one that was not made in time
+_KINDS = {calls.REFUSED: "no-connection"}  # also covers connection timeouts
 
 Lines = Sequence[Mapping[str, Any]]
 
 
 def summary_of(load: LoadLines, names: Mapping[str, str], now: float) -> dict[str, Any] | None:
-    """`names` are the members by their addresses. None: it ended too long ago."""
-    periods: dict[int, list[Mapping[str, Any]]] = defaultdict(list)  # 0 is the recent one
+    """Summarise a load, or return None if it finished too long ago. `names` maps addresses to member names."""
+    periods: dict[int, list[Mapping[str, Any]]] = defaultdict(list)  # period 0 is the most recent
     for line in load.lines:
         periods[max(0, math.ceil((now - line["at"] - RECENT_S) / 60))].append(line)
     lines = [line for number in range(MINUTES, -1, -1) for line in periods[number]]
@@ -68,7 +68,7 @@ def _operations(lines: Lines) -> dict[str, Any]:
 
 
 def _minute(number: int, lines: Lines, names: Mapping[str, str]) -> dict[str, Any]:
-    """Short: of all members together the time of a call, and failures by member."""
+    """Summarise one earlier minute, reducing its RPC statistics to the mean latency and the failures per member."""
     found = {"ago_s": f"{RECENT_S + 60 * (number - 1)} to {RECENT_S + 60 * number}"} | _operations(lines)
     for service, title in _CALLS.items():
         if by_member := _by_member(lines, service, names):
@@ -110,7 +110,7 @@ def _total(parts: Lines) -> dict[str, Any]:
 
 
 def _interruptions(seconds: Lines, now: float) -> list[dict[str, int]]:
-    """The times in which operations failed, or none succeeded."""
+    """Return the periods in which some operations failed or none succeeded."""
     runs: list[list[Mapping[str, Any]]] = []
     for second in (one for one in seconds if one["failed"] or not one["operations"]):
         if not runs or second["at"] - runs[-1][-1]["at"] > GAP_S:

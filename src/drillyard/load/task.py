@@ -1,4 +1,4 @@
-"""A load as a task of the caller's loop, where there are no other processes."""
+"""Runs a load as an asyncio task instead of a subprocess. Used in virtual time."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from drillyard.load.process import Load
 
 
 class LoadTask:
-    """What `control.RunningLoad` needs of a process."""
+    """An in-process load that implements the part of the subprocess interface that `RunningLoad` uses."""
 
     stdin = returncode = None
 

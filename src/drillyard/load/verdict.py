@@ -1,9 +1,11 @@
-"""Did the cluster lose acknowledged writes, or return wrong data? From the history of a load of records.
+"""Checks a YCSB load history for lost writes and wrong reads.
 
-Rules: the file is read once for each part of the keys, so that memory holds `VALUES_AT_ONCE` values at most. Keys whose
-operations fit no order are checked again, by `consistency.linearizability`, which names the fewest operations that contradict
-each other. An acknowledged write is *lost* when the last read found a value that it had replaced. Everything else that
-fits no order is *wrong*: a read that went back in time, or bytes that nobody wrote.
+An acknowledged write is *lost* if the final read returns a value that the write had overwritten. Any other
+linearizability violation, such as a stale read or a value that was never written, makes the key *wrong*.
+
+The keys are partitioned and the file is read once per partition, to keep at most `VALUES_AT_ONCE` values in memory.
+Failing keys are checked again with `consistency.linearizability`, which reports a minimal set of conflicting
+operations.
 """
 
 from __future__ import annotations
@@ -19,7 +21,7 @@ from drillyard.load.history import Entry
 from drillyard.load.registers import Registers, is_linearizable
 
 VALUES_AT_ONCE = 500_000
-EXPLAINED = 3  # keys
+EXPLAINED = 3  # maximum number of failing keys to explain in detail
 
 _KINDS = {
     history.READ: (ClientOperationKind.GET, Outcome.OK),
@@ -32,8 +34,11 @@ _KINDS = {
 
 @dataclass(frozen=True, slots=True)
 class LoadVerdict:
-    """`lost` counts acknowledged writes (of the bank: transfers), `wrong` keys (of the bank: sums, or one for the order
-    of the transfers)."""
+    """The result of checking a load history.
+
+    For YCSB, `lost` counts acknowledged writes and `wrong` counts keys. For the bank workload, `lost` counts
+    transfers, and `wrong` counts incorrect totals, or is 1 if the only problem is that no serial order exists.
+    """
 
     lost: int = 0
     wrong: int = 0
@@ -78,15 +83,15 @@ def _before_the_end(entries: Iterable[Entry]) -> list[Entry]:
 
 
 def _lost(entries: Sequence[Entry]) -> int:
-    """How many acknowledged writes of this key the last read should have found, or something newer."""
+    """Count a key's acknowledged writes that are newer than the value returned by the final read."""
     last = next((entry for entry in reversed(entries) if entry[0] == history.LAST_READ), None)
     if last is None:
         return 0
     found = next((entry for entry in entries if entry[4] == last[4] and entry[0] in _WRITES), None)
     if found is None and last[4]:
-        return 0  # bytes that nobody wrote
+        return 0  # the value was never written, which counts as wrong data instead
     if found is not None and found[0] == history.UNKNOWN:
-        return 0  # it may have been applied late
+        return 0  # a write with an unknown outcome may have been applied after the others
     since = found[2] if found is not None else -1
     return sum(1 for kind, called, _, _, _ in entries if kind == history.WRITTEN and called > since)
 
@@ -97,7 +102,9 @@ _WRITES = (history.WRITTEN, history.UNKNOWN)
 def _explain(key: int, entries: Iterable[Entry], lost: int) -> str:
     operations = [_operation(entry) for entry in entries]
     judged = linearizability.check(operations, steps_per_key=100_000)
-    head = f"record {key}: " + (f"{lost} acknowledged writes are gone" if lost else "wrong data")
+    head = f"record {key}: " + (
+        f"{lost} acknowledged {'write was' if lost == 1 else 'writes were'} lost" if lost else "wrong data"
+    )
     return f"{head}\n{judged.explain()}"
 
 

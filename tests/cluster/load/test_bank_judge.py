@@ -92,7 +92,7 @@ def test_half_a_transfer_is_a_wrong_sum() -> None:
     torn = Transfer(4, 5, reads=OPENING | {0: pack(7, 5)})
     verdict = judge(entries_of([Transfer(-2, -1, reads=dict(OPENING)), first, torn]))
     assert verdict.wrong == 1
-    assert verdict.explanations[0].endswith("all accounts together held 27, not 30")
+    assert verdict.explanations[0].endswith("the total balance was 27, not 30")
 
 
 def test_a_lost_update_is_found_without_a_reader() -> None:
@@ -101,7 +101,7 @@ def test_a_lost_update_is_found_without_a_reader() -> None:
     other = transfer(2, {0: OPENING[0], 2: OPENING[2]}, {0: pack(9, 7), 2: pack(11, 8)})
     verdict = judge(entries_of([Transfer(-2, -1, reads=dict(OPENING)), one, other]))
     assert not verdict.is_good
-    assert "no order fits" in verdict.explanations[0]
+    assert "no serial order explains" in verdict.explanations[0]
 
 
 def test_an_acknowledged_transfer_that_is_gone_at_the_end_is_lost() -> None:

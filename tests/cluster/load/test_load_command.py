@@ -57,7 +57,7 @@ def test_misuse_is_told_with_its_fix(cluster: ClientCluster) -> None:
 def test_a_history_that_cannot_be_written(cluster: ClientCluster, tmp_path: Path) -> None:
     done = called(cluster, "a", "--history", str(tmp_path / "missing" / "history"))
     assert done.returncode == 3
-    assert "the history cannot be written" in done.stderr
+    assert "the history file cannot be written" in done.stderr
     assert "Traceback" not in done.stderr
 
 

@@ -99,7 +99,7 @@ def test_a_store_that_forgets_is_found_out(cluster: ClientCluster, tmp_path: Pat
     end = asyncio.run(run())
     assert end.lost == 2
     assert not end.is_good
-    assert "1 acknowledged writes are gone" in end.explanations[0]
+    assert "1 acknowledged write was lost" in end.explanations[0]
 
 
 def test_a_load_ends_by_itself(cluster: ClientCluster, tmp_path: Path) -> None:
@@ -118,7 +118,7 @@ def test_a_plan_that_cannot_be_run_starts_nothing(cluster: ClientCluster) -> Non
         async with load.running(cluster.pd_endpoints, LoadPlan("x")):
             pass
 
-    with pytest.raises(BadPlan, match="there is no workload 'x'"):
+    with pytest.raises(BadPlan, match="unknown workload 'x'"):
         asyncio.run(run())
 
 

@@ -42,17 +42,17 @@ def test_a_property_file_of_ycsb() -> None:
 @pytest.mark.parametrize(
     ("properties", "said"),
     [
-        ({"readpropotion": "1"}, "readpropotion: YCSB has no such property; did you mean readproportion?"),
+        ({"readpropotion": "1"}, "readpropotion: unknown YCSB property; did you mean readproportion?"),
         ({"requestdistribution": "normal"}, "use zipfian, uniform, latest, hotspot, sequential or exponential"),
-        ({"recordcount": "0"}, "recordcount: '0' is not valid; use a whole number from 1 on"),
-        ({"recordcount": "1e3"}, "use a whole number from 1 on"),
-        ({"readproportion": "nan"}, "use a number from 0 on"),
+        ({"recordcount": "0"}, "recordcount: '0' is not valid; use a whole number from 1 to 1e+15"),
+        ({"recordcount": "1e3"}, "use a whole number from 1 to 1e+15"),
+        ({"readproportion": "nan"}, "use a number from 0 to 1e+15"),
         ({"hotspotdatafraction": "2"}, "use a number from 0 to 1"),
         ({"writeallfields": "yes"}, "use true or false"),
-        ({"readproportion": "0", "updateproportion": "0"}, "all proportions are 0"),
-        ({"insertstart": "5", "insertcount": "996"}, "recordcount: it is smaller"),
-        ({"workload": "site.ycsb.workloads.TimeSeriesWorkload"}, "only YCSB's core workload runs here"),
-        ({"tikv.type": "txn"}, "use the workload bank"),
+        ({"readproportion": "0", "updateproportion": "0"}, "all operation proportions are 0"),
+        ({"insertstart": "5", "insertcount": "996"}, "recordcount: too small"),
+        ({"workload": "site.ycsb.workloads.TimeSeriesWorkload"}, "use YCSB's core workload"),
+        ({"tikv.type": "txn"}, "use the bank workload"),
     ],
 )
 def test_what_is_refused(properties: dict[str, str], said: str) -> None:
@@ -134,7 +134,7 @@ def test_a_value_has_the_wanted_size(size: int) -> None:
 
 @pytest.mark.parametrize("name", ["fieldlength", "fieldcount", "zeropadding"])
 def test_a_record_that_fits_no_message_is_refused(name: str) -> None:
-    with pytest.raises(BadPlan, match="more than 128 MiB"):
+    with pytest.raises(BadPlan, match="larger than 128 MiB"):
         core({name: "1000000000"})
 
 

@@ -37,7 +37,7 @@ def test_a_client_that_reports_a_write_that_it_did_not_make(tmp_path: Path) -> N
     )
     verdict = judged_load(FakeRequests(drop_one), last, tmp_path / "h", nothing)
     assert (verdict.lost, verdict.wrong) == (1, 0)
-    assert "1 acknowledged writes are gone" in verdict.explanations[0]
+    assert "1 acknowledged write was lost" in verdict.explanations[0]
     assert "not linearizable" in verdict.explanations[0]
 
 
