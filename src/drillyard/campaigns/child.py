@@ -1,7 +1,8 @@
-"""The process of one trial. `process` is the other side.
+"""The subprocess that runs a single campaign trial. The parent's side is in `process`.
 
-Rules: the job comes as the first line of stdin, so that `ps` shows no drill. The end of stdin cancels the trial. Each
-line on stdout is an object: the `address` of a served session, then the `files` or what was `refused`.
+The job arrives as the first line of stdin, so that `ps` does not reveal the drill. EOF on stdin cancels the trial.
+Each line on stdout is a JSON object. If the session is served to an external operator, the first line has its
+`address`. The last line has either the result `files` or a `refused` error.
 """
 
 from __future__ import annotations
@@ -22,7 +23,7 @@ from drillyard.campaigns.trial import attempt
 from drillyard.errors import DrillyardError, Misuse
 from drillyard.operators.external.harness import served_operator
 
-END_S = 120  # for a cancelled trial to take its cluster down
+END_S = 120  # time allowed for a cancelled trial to shut down its cluster
 
 
 def _send(**message: Any) -> None:
@@ -38,7 +39,7 @@ async def _run(job: TrialJob) -> None:
     task = asyncio.create_task(attempt(job, operator))
 
     def follow_stdin() -> None:
-        with suppress(RuntimeError):  # the loop is closed
+        with suppress(RuntimeError):  # the event loop may already be closed
             with suppress(ConnectionError):
                 for _ in sys.stdin.buffer:
                     loop.call_soon_threadsafe(has_left.set)
@@ -52,11 +53,15 @@ async def _run(job: TrialJob) -> None:
     except DrillyardError as error:
         _send(refused=[error.problem, error.fix], is_misuse=isinstance(error, Misuse))
     except asyncio.CancelledError:
-        print("it was cancelled", file=sys.stderr)
+        print("the trial was cancelled", file=sys.stderr)
 
 
 def main() -> int:
-    """Call `os._exit` afterwards: the interpreter would wait for the lock of stdin."""
+    """Run the trial and return the exit code.
+
+    The caller must exit with `os._exit`, because a normal shutdown would block on the stdin lock held by the reader
+    thread.
+    """
     code = 0
     try:
         if line := sys.stdin.buffer.readline():

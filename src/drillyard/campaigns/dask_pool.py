@@ -1,7 +1,8 @@
-"""Trials on the workers of a Dask scheduler. Needs the extra `dask`.
+"""Runs trials on Dask workers. Requires the `dask` extra.
 
-Rules: Dask does not interrupt a task that is cancelled, or whose client is gone. It only marks it, so each attempt
-watches its own mark. Dask repeats the task of a worker that was killed; only the result that arrives is kept.
+When a task is cancelled or its client disconnects, Dask marks the task as cancelled but does not interrupt it, so
+each attempt polls its own task state. If a worker is killed, Dask reruns its task, and only the result that reaches
+the client is kept.
 """
 
 from __future__ import annotations
@@ -27,12 +28,12 @@ from drillyard.inputs.limits import quoted
 
 T = TypeVar("T")
 CONNECT_S = 15.0
-QUEUED = 1000  # trials at the scheduler, so that workers that join later find work
+QUEUED = 1000  # trials to keep queued at the scheduler, so that workers that join later have work
 
 
 @dataclass(frozen=True, slots=True)
 class Tls:
-    """Without any file, Dask's own configuration decides."""
+    """TLS files for connecting to the scheduler. If none are given, Dask's own configuration is used."""
 
     ca_file: str | None = None
     cert: str | None = None
@@ -42,36 +43,47 @@ class Tls:
         given = {"tls_ca_file": self.ca_file, "tls_client_cert": self.cert, "tls_client_key": self.key}
         for path in filter(None, given.values()):
             if not Path(path).is_file():
-                raise Misuse(f"there is no file {path}", "give the files that Dask's own commands take")
+                raise Misuse(
+                    f"the TLS file {path} does not exist", "pass the same files that you use with Dask's own commands"
+                )
         if any(given.values()) and not (self.ca_file and self.cert):
-            raise Misuse("TLS needs an authority and a certificate", "give --tls-ca-file and --tls-cert")
+            raise Misuse("TLS needs both a CA file and a certificate", "pass --tls-ca-file and --tls-cert")
         return Security(**{name: path for name, path in given.items() if path})
 
 
 @contextmanager
 def on_scheduler(address: str, tls: Tls, jobs: int | None, notify: Callable[[str], None]) -> Iterator[Pool]:
-    """The end of the block cancels the trials that run. Raises RuntimeRefusal."""
+    """Connect to a Dask scheduler and yield a pool for it. Leaving the block cancels any running trials.
+
+    Raises RuntimeRefusal if the connection fails.
+    """
     if not re.fullmatch(r"((tcp|tls)://)?[^/\s]+:\d+", address):
-        raise Misuse(f"{quoted(address)} is not the address of a scheduler", "write it as tls://HOST:8786")
+        raise Misuse(f"{quoted(address)} is not a valid scheduler address", "use the form tls://HOST:8786")
     for name in ("distributed", "distributed.client"):
-        logging.getLogger(name).setLevel(logging.CRITICAL)  # its errors come as exceptions, too
+        logging.getLogger(name).setLevel(logging.CRITICAL)  # Dask also raises the errors that it logs
     try:
         client = Client(address, security=tls.security(), timeout=CONNECT_S, set_as_default=False)
     except (OSError, RuntimeError, TypeError, ValueError) as error:
-        fix = "see that it runs; with TLS, write tls:// and give --tls-ca-file, --tls-cert and --tls-key"
-        raise RuntimeRefusal(f"the scheduler {address} cannot be used: {error}", fix) from error
+        fix = (
+            "check that the scheduler is running; for TLS, use a tls:// address with --tls-ca-file, --tls-cert "
+            "and --tls-key"
+        )
+        raise RuntimeRefusal(f"cannot connect to the Dask scheduler at {address}: {error}", fix) from error
     with client:
         if not client.nthreads():
-            notify("the scheduler has no worker; the trials wait for one")
+            notify("the scheduler has no workers; trials will start when a worker joins")
         yield Pool(DaskExecutor(client), _attempt, jobs or QUEUED)
 
 
 class DaskExecutor(Executor):
-    """Dask's own leaves a future pending for ever when its result cannot be fetched. Here every future ends."""
+    """An executor backed by Dask whose futures always complete.
+
+    Dask's built-in executor leaves a future pending forever if its result cannot be fetched.
+    """
 
     def __init__(self, client: Client) -> None:
         self._client = client
-        self._tasks: dict[str, object] = {}  # Dask drops a task that nobody refers to
+        self._tasks: dict[str, object] = {}  # keep references, because Dask drops unreferenced tasks
 
     def submit(self, fn: Callable[..., T], /, *args: Any, **kwargs: Any) -> Future[T]:
         future = Future[T]()
@@ -86,7 +98,7 @@ class DaskExecutor(Executor):
 
         try:
             task = self._client.submit(fn, *args, pure=False, **kwargs)
-        except Exception as error:  # that of a closed client has no other base
+        except Exception as error:  # the error from a closed client has no more specific base class
             raise _error_of(error) from error
         self._tasks[task.key] = task
         task.add_done_callback(on_done)
@@ -97,10 +109,13 @@ def _error_of(error: BaseException) -> Exception:
     if isinstance(error, TrialLost | RuntimeRefusal):
         return error
     if isinstance(error, KilledWorker):
-        return TrialLost("each worker that ran the trial was lost")
+        return TrialLost("every worker that tried to run the trial died")
     if isinstance(error, CancelledError | asyncio.CancelledError):
-        return RuntimeRefusal("the scheduler is gone, or has cancelled a trial", "run the same command to resume")
-    fix = f"see that the scheduler and all workers run with drillyard[dask] {__version__}; the same command resumes"
+        return RuntimeRefusal("the scheduler disconnected or cancelled a trial", "run the same command to resume")
+    fix = (
+        f"check that the scheduler and all workers have drillyard {__version__} with the `dask` extra, then run "
+        "the same command to resume"
+    )
     return RuntimeRefusal(f"Dask cannot run a trial: {str(error).strip() or type(error).__name__}", fix)
 
 
@@ -110,5 +125,5 @@ def _attempt(job: TrialJob) -> dict[str, str]:
     if not (
         files := attempt_while(job, lambda: task.state != "cancelled" and not worker.status.name.startswith("clos"))
     ):
-        raise Reschedule  # its worker is closing; if it is cancelled, Dask drops it
+        raise Reschedule  # the worker is shutting down, or the task was cancelled and Dask will drop it
     return files

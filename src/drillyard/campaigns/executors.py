@@ -1,4 +1,4 @@
-"""Where trials run: on this machine, or on the workers of a Dask scheduler. Each has a process of its own in both."""
+"""Pools that run trials concurrently, each in its own subprocess. See `dask_pool` for the distributed pool."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ QUOTA = Path("/sys/fs/cgroup/cpu.max")
 
 @dataclass(frozen=True, slots=True)
 class Pool:
-    """`jobs` calls of `attempt` are given to the executor at a time."""
+    """An executor, the function that runs one trial attempt on it, and the number of attempts to submit at once."""
 
     executor: Executor
     attempt: Callable[[TrialJob], dict[str, str]]
@@ -28,9 +28,9 @@ class Pool:
 
 
 def cores() -> int:
-    """Those that this process may use; a container can have a quota."""
+    """Return the number of CPU cores available to this process, taking a container's CPU quota into account."""
     usable = len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1
-    with suppress(OSError, ValueError):  # no such file, or "max"
+    with suppress(OSError, ValueError):  # no quota if the file is missing or contains "max"
         quota, period = map(int, QUOTA.read_text(encoding="utf-8").split())
         return min(usable, math.ceil(quota / period))
     return usable
@@ -38,7 +38,7 @@ def cores() -> int:
 
 @contextmanager
 def local(jobs: int) -> Iterator[Pool]:
-    """The end of the block cancels the trials that run, and waits until their clusters are down."""
+    """Yield a pool on this machine. Leaving the block cancels running trials and waits for their clusters to stop."""
     is_over = threading.Event()
     with ThreadPoolExecutor(jobs) as executor:
         try:

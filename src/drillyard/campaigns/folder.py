@@ -1,7 +1,8 @@
-"""The folder of a campaign: its plan, and a folder for each attempt of a trial.
+"""A campaign's output folder, which holds the plan and one subfolder per trial attempt.
 
-Rules: an attempt is written aside and then renamed, and a rename does not replace another attempt. So it is there whole
-or not at all, and once. Only its user can read the folder: tapes have the truth.
+Each attempt is written to a staging folder and then renamed into place, without replacing an existing attempt. An
+attempt is therefore stored atomically and at most once. The folder is readable only by its owner, because the tapes
+reveal the drills' true causes.
 """
 
 from __future__ import annotations
@@ -45,38 +46,48 @@ class CampaignFolder:
         self._aside = path
 
     def plan(self) -> CampaignPlan:
-        """Raises Misuse."""
+        """Read the stored campaign plan. Raises Misuse if it is missing or invalid."""
         if not (self.path / PLAN).is_file():
-            raise Misuse(f"{self.path} is not the folder of a campaign", "give the --output of `campaign run`")
+            raise Misuse(
+                f"{self.path} is not a campaign output folder",
+                "use the folder that you passed to `campaign run --output`",
+            )
         fix = "run the campaign again with the same --output"
         if (plan := _read(self.path / PLAN, CampaignPlan, fix)).size > MOST_TRIALS:
             raise BadInput(f"{self.path / PLAN} has more than {MOST_TRIALS:,} trials", fix)
         return plan
 
     def attempts(self) -> dict[str, list[TrialAttempt]]:
-        """By the id of their trial, in their order. Raises Misuse."""
+        """Return the stored attempts by trial ID, oldest first. Raises Misuse if a result file is invalid."""
         found: dict[str, list[TrialAttempt]] = {}
         for path in sorted((self.path / TRIALS).glob("*")):
             if named := _ATTEMPT.fullmatch(path.name):
-                result = _read(path / RESULT, TrialResult, f"remove {path}, and run the campaign again")
+                result = _read(path / RESULT, TrialResult, f"remove {path} and run the campaign again")
                 found.setdefault(named[1], []).append(TrialAttempt(result, path))
         return found
 
     @contextmanager
     def running(self, shard: int, shards: int) -> Iterator[None]:
-        """Different shards may run in one folder at once. Raises Misuse and Busy."""
+        """Create the folder and lock it for one shard. Different shards can use the folder concurrently.
+
+        Raises Misuse if the folder is unusable, and Busy if this shard is already running.
+        """
         self._aside, lock = (self.path / TRIALS / f".{shard}-of-{shards}{end}" for end in ("", ".lock"))
         with ExitStack() as stack:
             try:
                 if self.path.is_dir() and not (self.path / TRIALS).is_dir() and (self.path / PLAN).exists():
-                    raise OSError(errno.EEXIST, f"it has a {PLAN} of something else")
+                    raise OSError(errno.EEXIST, f"it contains an unrelated {PLAN}")
                 self.path.mkdir(mode=0o700, parents=True, exist_ok=True)
                 (self.path / TRIALS).mkdir(mode=0o700, exist_ok=True)
                 stack.enter_context(locks.holding(lock, 0.0))
             except OSError as error:
-                raise Misuse(f"{self.path} cannot be used: {error.strerror}", "give another --output") from error
+                raise Misuse(
+                    f"{self.path} cannot be used: {error.strerror}", "use a different --output folder"
+                ) from error
             except Busy:
-                raise Busy(f"this campaign already runs in {self.path}", "let it finish, or end it") from None
+                raise Busy(
+                    f"this campaign is already running in {self.path}", "wait for it to finish, or stop it"
+                ) from None
             shutil.rmtree(self._aside, ignore_errors=True)
             self._aside.mkdir()
             stack.callback(shutil.rmtree, self._aside, ignore_errors=True)
@@ -87,7 +98,7 @@ class CampaignFolder:
         (self._aside / PLAN).replace(self.path / PLAN)
 
     def add(self, key: TrialKey, earlier: Sequence[TrialAttempt], files: Mapping[str, str]) -> TrialAttempt:
-        """The attempt that follows the earlier ones afterwards. Another shard may have been first."""
+        """Store and return a trial's next attempt. If another shard stored that attempt first, its result wins."""
         number = int(earlier[-1].path.name.rpartition("-")[2]) + 1 if earlier else 1
         aside, path = Path(tempfile.mkdtemp(dir=self._aside)), self.path / TRIALS / f"{key.id}-{number}"
         for name in FILES:
@@ -101,7 +112,7 @@ class CampaignFolder:
         except OSError as error:
             if error.errno not in (errno.EEXIST, errno.ENOTEMPTY):
                 raise
-        return TrialAttempt(_read(path / RESULT, TrialResult, f"remove {path}, and run the campaign again"), path)
+        return TrialAttempt(_read(path / RESULT, TrialResult, f"remove {path} and run the campaign again"), path)
 
 
 def _read(path: Path, kind: type[T], fix: str) -> T:
@@ -110,6 +121,6 @@ def _read(path: Path, kind: type[T], fix: str) -> T:
     except BadInput as error:
         raise BadInput(error.problem, fix) from error
     if isinstance(tree, dict) and (found := tree.get("format", FORMAT)) != FORMAT:
-        problem = f"{path}: its format is {quoted(found)}, and this version reads {FORMAT}"
+        problem = f"{path} has format {quoted(found)}, but this version of drillyard reads format {FORMAT}"
         raise BadInput(problem, "use the version of drillyard that wrote it")
     return convert(tree, kind, str(path), fix)

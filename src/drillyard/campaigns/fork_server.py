@@ -1,8 +1,8 @@
-"""Starts the processes of trials as forks, so that each does not import everything anew. `process` is the other side.
+"""Fork server for trial subprocesses, which saves each trial from importing Drillyard again.
 
-Rules: stdin is a socket, and the server ends with it. Each message has a trial's connection and a file for its errors.
-The server acknowledges it with one byte. A fork forks again, waits, and writes the trial's `exit` code to the
-connection.
+The client is in `process`. The server's stdin is a socket, and the server exits when that socket closes. Each request
+carries two file descriptors, the trial's connection and a file for its stderr, and is acknowledged with one byte. The
+server then forks a supervisor, which forks the trial, waits for it and writes its `exit` code to the connection.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from importlib import import_module
 from typing import NoReturn
 
 CHILD = "drillyard.campaigns.child"
-YOUNG_OBJECTS = 20_000  # until a collection; a trial makes many that are soon gone, and few cycles
+YOUNG_OBJECTS = 20_000  # a high GC threshold, because trials create many short-lived objects but few cycles
 
 
 def _load() -> None:
@@ -42,13 +42,13 @@ def _supervise(connection: int, errors: int) -> NoReturn:
         if not (pid := os.fork()):
             os._exit(import_module(CHILD).main())
         code = os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1])
-        os.write(1, b'\n{"exit": %d}\n' % code)  # after a line that was cut off, too
+        os.write(1, b'\n{"exit": %d}\n' % code)  # the leading newline terminates any partial line
     finally:
         os._exit(1)
 
 
 def _receive(requests: socket.socket) -> list[int]:
-    """The descriptors of the next trial, or none if the caller has exited."""
+    """Receive the file descriptors for the next trial. Return an empty list if the client has exited."""
     try:
         if handles := socket.recv_fds(requests, 1, 2)[1]:
             requests.sendall(b".")
@@ -58,12 +58,12 @@ def _receive(requests: socket.socket) -> list[int]:
 
 
 def main() -> None:
-    if sys.platform == "linux":  # macOS has libraries that cannot be used after a fork
+    if sys.platform == "linux":  # do not preload on macOS, where some libraries are not fork-safe
         _load()
     signal.signal(signal.SIGCHLD, signal.SIG_IGN)
     requests = socket.socket(fileno=0)
     while handles := _receive(requests):
-        with suppress(OSError):  # without a process, its connection just ends
+        with suppress(OSError):  # if the fork fails, the client sees its connection close
             if not os.fork():
                 _supervise(*handles)
         for handle in handles:

@@ -1,4 +1,4 @@
-"""The summary of one folder or several, such as those of shards."""
+"""Merges the results from one or more campaign folders, such as one per shard, into a summary."""
 
 from __future__ import annotations
 
@@ -15,7 +15,10 @@ from drillyard.inputs.limits import quoted
 
 
 def summarise(paths: Sequence[Path], labels: Sequence[str] = (), shard: tuple[int, int] = (1, 1)) -> Summary:
-    """Of the operators with these labels, or of all. A trial that several folders have counts once. Raises Misuse."""
+    """Summarise the results in these folders for the operators in `labels`, or for all operators by default.
+
+    A trial found in several folders counts once. Raises Misuse for incompatible results or an unknown label.
+    """
     planned: dict[TrialKey, list[TrialAttempt]] = {}
     operators, drills, seen = dict[str, None](), dict[str, None](), dict[object, TrialResult]()
     left_out = 0
@@ -35,7 +38,7 @@ def summarise(paths: Sequence[Path], labels: Sequence[str] = (), shard: tuple[in
                 planned[key] = found
     for label in labels:
         if label not in operators:
-            raise Misuse(f"there is no operator {quoted(label)}", f"there are: {', '.join(map(quoted, operators))}")
+            raise Misuse(f"unknown operator {quoted(label)}", f"use one of: {', '.join(map(quoted, operators))}")
     trials = [_trial(found) for found in planned.values() if found]
     missing = [key for key, found in planned.items() if not found]
     return summary_of(trials, list(dict.fromkeys(labels) or operators), list(drills), missing, left_out)
@@ -43,11 +46,11 @@ def summarise(paths: Sequence[Path], labels: Sequence[str] = (), shard: tuple[in
 
 def _check(attempt: TrialAttempt, key: TrialKey, seen: dict[object, TrialResult]) -> None:
     if attempt.result.key != key:
-        raise Misuse(f"{attempt.path} has the result of another trial", "remove it, and run the campaign again")
+        raise Misuse(f"{attempt.path} contains the result of a different trial", "remove it and run the campaign again")
     for kind in (None, ("drill", key.drill), ("operator", key.operator)):
         if why := difference(attempt.result, seen.setdefault(kind, attempt.result)):
-            fix = "report such folders one by one, and give each version of an operator its own `label`"
-            raise Misuse(f"{attempt.path.parents[1]} has results with {why}", fix)
+            fix = "report on these folders separately, and give each version of an operator its own `label`"
+            raise Misuse(f"{attempt.path.parents[1]} contains results produced with {why}", fix)
 
 
 def _rank(attempts: Sequence[TrialAttempt]) -> tuple[bool, bool, bool]:

@@ -1,4 +1,4 @@
-"""Read a campaign file, and refuse it whole if any of its trials cannot run."""
+"""Reads and validates campaign files. The whole file is rejected if any of its trials cannot run."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ from drillyard.runtimes.registry import DEFAULT, VIRTUAL, entry_named
 MOST_OPERATORS, MOST_LABEL = 20, 200
 ATTENDED = ("human", "mcp")
 FOR_A_FILE = "use --runtime local", 'set runtime = "local"'
-FIX = "see docs/campaigns.md"
+FIX = "see `drillyard campaign run --help`"
 
 Texts = Annotated[tuple[str, ...], Meta(max_length=TABLES)]
 
@@ -59,39 +59,46 @@ class CampaignFile(Struct, frozen=True, forbid_unknown_fields=True):
 
 
 def read(path: Path, notify: Callable[[str], None] = lambda text: None) -> CampaignPlan:
-    """Paths in the file are relative to its folder. `notify` names the drills of the suite that are left out. Raises
-    Misuse."""
+    """Read a campaign file and return its plan. Raises Misuse if the file is invalid.
+
+    Paths in the file are relative to its folder. `notify` receives a message for each drill in the suite that is
+    skipped.
+    """
     source = f"campaign {path}"
     file = convert(parse_toml(read_text(path), source), CampaignFile, source, FIX)
     try:
         terms = _terms(file, path.parent)
         operators = tuple(_operator(one, path.parent) for one in file.operators)
-        _check_unique("label", (one.label for one in operators), "give each operator a `label` of its own")
+        _check_unique("label", (one.label for one in operators), "give each operator a unique `label`")
         drills = tuple(_drills(file, terms, path.parent, notify))
-        _check_unique("drill", (one.name for one in drills), "name each drill once")
+        _check_unique("drill", (one.name for one in drills), "list each drill only once")
         plan = CampaignPlan(terms=terms, operators=operators, drills=drills, seed=file.seed, trials=file.trials)
         if plan.size > MOST_TRIALS:
-            problem = f"it has {plan.size:,} trials, and the limit is {MOST_TRIALS:,}"
-            raise BadInput(problem, "split it by `seed`, with a folder for each part")
+            problem = f"{plan.size:,} trials exceed the limit of {MOST_TRIALS:,}"
+            raise BadInput(problem, "split the campaign into several, each with its own `seed` and output folder")
     except Misuse as error:
         raise BadInput(f"{source}: {error.problem}", error.fix.replace(*FOR_A_FILE)) from error
     return plan
 
 
 def check_here(plan: CampaignPlan, directory: Path, home: Path, output: Path) -> None:
-    """That this machine has the programs. Raises Misuse."""
+    """Raise Misuse if a server binary or operator cannot run on this machine, or a sandbox would expose `output`."""
     for binary in (plan.terms.pd_binary, plan.terms.tikv_binary):
         if binary and not (Path(binary).is_file() and os.access(binary, os.X_OK)):
-            raise Misuse(f"{binary} is not a program", "give the path of a pd-server or a tikv-server")
+            raise Misuse(f"{binary} is not an executable file", "use the path of a pd-server or tikv-server binary")
     for planned in plan.operators:
         if any(output.resolve().is_relative_to((directory / one).resolve()) for one in planned.sandbox_paths):
-            problem = f"the sandbox of {quoted(planned.label)} would show {output}, whose tapes have the truth"
-            raise Misuse(problem, "give another --output")
+            problem = (
+                f"the sandbox for {quoted(planned.label)} would expose {output}, whose tapes reveal the true causes"
+            )
+            raise Misuse(problem, "use an --output folder outside `sandbox_paths`")
         try:
             with chdir(directory):
                 operator_for(planned, plan.seed, home)
         except Misuse as error:
-            raise Misuse(f"the operator {quoted(planned.label)}, in {directory}: {error.problem}", error.fix) from error
+            raise Misuse(
+                f"operator {quoted(planned.label)} (run from {directory}): {error.problem}", error.fix
+            ) from error
 
 
 def _terms(file: CampaignFile, directory: Path) -> Terms:
@@ -114,12 +121,15 @@ def _terms(file: CampaignFile, directory: Path) -> Terms:
 def _operator(given: str | OperatorTable, directory: Path) -> PlannedOperator:
     table = OperatorTable(given) if isinstance(given, str) else given
     if table.run in ATTENDED:
-        raise BadInput(f"the operator {table.run} needs somebody at each trial", "use exec:COMMAND, or `drill run`")
+        raise BadInput(
+            f"the {table.run} operator is interactive and cannot run in a campaign",
+            "use exec:COMMAND, or run single trials with `drillyard drill run`",
+        )
     if "\0" in "".join((table.run, *table.sandbox_paths, *table.sandbox_env)):
-        raise BadInput(f"the operator {quoted(table.run)} has a null character", "remove it")
+        raise BadInput(f"the operator {quoted(table.run)} contains a null character", "remove it")
     if table.run not in NAMES and not table.run.startswith(PROGRAM):
         usable = ", ".join(name for name in NAMES if name not in ATTENDED)
-        raise BadInput(f"there is no operator {quoted(table.run)}", f"use one of: {usable}")
+        raise BadInput(f"unknown operator {quoted(table.run)}", f"use one of: {usable}")
     planned = PlannedOperator(
         label=table.label or redact(table.run).text[:MOST_LABEL],
         run=table.run,
@@ -135,29 +145,29 @@ def _operator(given: str | OperatorTable, directory: Path) -> PlannedOperator:
 
 def _drills(file: CampaignFile, terms: Terms, directory: Path, notify: Callable[[str], None]) -> list[PlannedDrill]:
     if file.suite is None and file.drills is None:
-        raise BadInput("it has neither `suite` nor `drills`", 'add suite = "basics"')
+        raise BadInput("neither `suite` nor `drills` is set", 'add suite = "basics"')
     found, in_suite = [], catalogue.names(file.suite)
     for given in file.drills or in_suite:
         name = str(directory / given) if catalogue.is_file(given) else given
         drill = catalogue.load(name, file.seed)
         if file.suite and not catalogue.is_file(given) and given not in in_suite:
-            raise BadInput(f"the drill {given} is not in the suite {file.suite}", "leave out `suite`")
+            raise BadInput(f"the drill {given} is not in the suite {file.suite}", "remove the `suite` setting")
         try:
             request_for(drill, request_of(terms, "campaign"))
         except Misuse as refused:
             if file.drills:
                 raise BadInput(f"the drill {drill.name} cannot run: {refused.problem}", refused.fix) from refused
-            notify(f"{name} is left out: {refused.problem}")
+            notify(f"skipping {name}: {refused.problem}")
             continue
         text = storable(catalogue.text_of(name)) if catalogue.is_file(given) else ""
         suite, hash_, is_combined = catalogue.version_of(name), catalogue.hash_of(name), catalogue.is_combined(name)
         found.append(PlannedDrill(name=drill.name, suite=suite, hash=hash_, text=text, is_combined=is_combined))
     if not found:
-        raise BadInput("no drill runs on such a cluster", "choose another `runtime`")
+        raise BadInput("none of the drills can run on this kind of cluster", "choose another `runtime`")
     return found
 
 
 def _check_unique(what: str, names: Iterable[str], fix: str) -> None:
     [(name, count)] = Counter(names).most_common(1)
     if count > 1:
-        raise BadInput(f"the {what} {quoted(name)} is there {count} times", fix)
+        raise BadInput(f"the {what} {quoted(name)} appears {count} times", fix)

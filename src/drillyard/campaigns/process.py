@@ -1,4 +1,4 @@
-"""Start the process of one trial (`child`), and take its result. It ends with its caller, however that ends."""
+"""Runs a trial in a subprocess (see `child`) and collects its result. The trial stops if the caller dies."""
 
 from __future__ import annotations
 
@@ -21,16 +21,19 @@ from drillyard.errors import Misuse
 from drillyard.inputs.limits import RECORDING_BYTES
 from drillyard.system.waiting import to_its_end
 
-SERVED = "served"  # in place of an operator: whoever is given the address of the session
+SERVED = "served"  # placeholder operator name: the trial serves its session to an external client
 WANTED_S = 0.25
 
 
 class TrialLost(Exception):
-    """It could not start, or its process or worker has ended without a result. Another attempt may get one."""
+    """The trial could not start, or its process or worker exited without a result. A retry may succeed."""
 
 
 class _ForkServer:
-    """One for all threads. It is started anew when it has ended, or the variables or the directory have changed."""
+    """A thread-safe handle to the fork server.
+
+    The server is restarted if it has exited, or if the environment variables or working directory have changed.
+    """
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
@@ -39,14 +42,16 @@ class _ForkServer:
         self._made_for: object = None
 
     def fork(self, connection: int, errors: int) -> None:
-        """Blocks until the server has received both descriptors or has exited. macOS can destroy a socket that its
-        sender closes while it is still in transit."""
+        """Request a trial process, and block until the server has received both descriptors or has exited.
+
+        The wait is needed because macOS can destroy a socket that the sender closes while it is still in transit.
+        """
         with self._lock:
             wanted = dict(os.environ), Path().stat().st_ino
             if self._process is None or self._process.poll() is not None or wanted != self._made_for:
                 self._start()
                 self._made_for = wanted
-            with suppress(ConnectionError):  # then the connection ends, too
+            with suppress(ConnectionError):  # the caller notices when the trial's connection closes
                 socket.send_fds(self._requests, [b"."], [connection, errors])
                 self._requests.recv(1)
 
@@ -59,7 +64,7 @@ class _ForkServer:
                 (sys.executable, "-P", "-m", "drillyard.campaigns.fork_server"),
                 stdin=theirs.fileno(),
                 stdout=subprocess.DEVNULL,
-                start_new_session=True,  # Ctrl-C is for the caller
+                start_new_session=True,  # Ctrl-C should reach only the caller
             )
 
 
@@ -74,22 +79,22 @@ class TrialProcess:
         self._message: dict[str, Any] = {}
 
     async def address(self) -> str | None:
-        """Of a served session. None: the trial is over, and had none."""
+        """Wait for the address of the served session. Return None if the trial finished without serving one."""
         await self._receive()
         return self._message.get("address")
 
     def leave(self) -> None:
-        """The operator of a served session has finished."""
+        """Tell the trial that the external operator has finished."""
         self._writer.write(b"\n")
 
     async def files(self) -> dict[str, str]:
-        """Raises TrialLost and Misuse."""
+        """Wait for the trial to finish and return its result files by name. Raises TrialLost or Misuse."""
         while "files" not in self._message:
             await self._receive()
         return dict(self._message["files"])
 
     async def end(self) -> None:
-        """Cancels the trial if it runs, and waits until it is gone."""
+        """Cancel the trial if it is still running, and wait for its process to exit."""
         with suppress(OSError):
             self._writer.write_eof()
         while "exit" not in self._message:
@@ -109,8 +114,14 @@ class TrialProcess:
         if "exit" in self._message:
             self._errors.seek(0)
             code, last = self._message["exit"], self._errors.read().decode(errors="replace").strip().splitlines()[-1:]
-            how = "no result" if code is None else f"signal {-code}" if code < 0 else f"exit code {code}"
-            raise TrialLost(": ".join((f"the trial's process ended with {how}", *last))[:500])
+            how = (
+                "exited without a result"
+                if code is None
+                else f"was killed by signal {-code}"
+                if code < 0
+                else f"failed with exit code {code}"
+            )
+            raise TrialLost(": ".join((f"the trial process {how}", *last))[:500])
         if "refused" in self._message:
             problem, fix = self._message["refused"]
             raise Misuse(problem, fix) if self._message["is_misuse"] else TrialLost(f"{problem}; {fix}")
@@ -118,7 +129,7 @@ class TrialProcess:
 
 @asynccontextmanager
 async def running(job: TrialJob) -> AsyncIterator[TrialProcess]:
-    """Nothing of the trial is left after the block."""
+    """Start a trial subprocess. Leaving the block cancels the trial if necessary and waits for it to clean up."""
     with tempfile.TemporaryFile() as errors:
         ours, theirs = socket.socketpair()
         with theirs:
@@ -130,13 +141,16 @@ async def running(job: TrialJob) -> AsyncIterator[TrialProcess]:
                 writer.write(json.encode(job) + b"\n")
                 yield process
             finally:
-                theirs.close()  # or the connection would never end
+                theirs.close()  # otherwise the reader would never see EOF
                 await to_its_end(process.end())
 
 
 def attempt_while(job: TrialJob, is_wanted: Callable[[], bool]) -> dict[str, str]:
-    """The files of one attempt; none if it is no longer wanted. It blocks a thread of an executor, which has no way to
-    interrupt it. Raises TrialLost and Misuse."""
+    """Run one trial attempt and return its files, or an empty dict if `is_wanted` becomes False first.
+
+    This function polls `is_wanted` because it runs in an executor thread, which cannot be interrupted. Raises
+    TrialLost or Misuse.
+    """
 
     async def attempt() -> dict[str, str]:
         async with running(job) as process:

@@ -1,4 +1,4 @@
-"""The files that make an operator's program, so that results of two versions of it are not mixed."""
+"""Hashes an operator's program files, so that results from different versions of the program are not mixed."""
 
 from __future__ import annotations
 
@@ -17,24 +17,32 @@ INTERPRETER = re.compile(r"python[\d.]*|(ba|z)?sh|node|ruby|perl")
 
 
 def files_of(run: str, directory: Path) -> tuple[tuple[str, str], ...]:
-    """The scripts that are words of the command, or else its program if that is given by a path. Other words can name
-    files that it writes. Raises Misuse."""
+    """Return (path, hash) for each script on the command line, or else for the executable if it is given as a path.
+
+    Other arguments are not hashed, because they may be output files. Raises Misuse if an interpreter's script is
+    missing.
+    """
     words = words_of(run.removeprefix(PROGRAM)) if run.startswith(PROGRAM) else []
     is_script = len(words) > 1 and INTERPRETER.fullmatch(Path(words[0]).name) and words[1].endswith(SCRIPTS)
     if is_script and not _hash(directory / words[1]):
-        raise Misuse(f"there is no script {directory / words[1]}", "give its path from the folder of the campaign file")
+        raise Misuse(
+            f"the script {directory / words[1]} does not exist or cannot be read",
+            "use a path relative to the campaign file's folder",
+        )
     scripts = [word for word in words if word.endswith(SCRIPTS)]
     found = ((word, _hash(directory / word)) for word in scripts or [one for one in words[:1] if "/" in one])
     return tuple((word, hash_) for word, hash_ in found if hash_)
 
 
 def check_files(operator: PlannedOperator) -> None:
-    """In the directory of this process. Raises Misuse."""
+    """Raise Misuse if an operator's file is missing or has changed. Paths are relative to the working directory."""
     for word, planned in operator.files:
         if (found := _hash(Path(word))) != planned:
-            what = "is not the one that the campaign began with" if found else "is not on the machine of a trial"
-            problem = f"{word} of the operator {quoted(operator.label)} {what}"
-            raise Misuse(problem, "have the same file at the same path on all machines, until the campaign ends")
+            what = (
+                "has changed since the campaign started" if found else "is missing on the machine that runs the trial"
+            )
+            problem = f"operator {quoted(operator.label)}: {word} {what}"
+            raise Misuse(problem, "keep an identical file at the same path on all machines until the campaign finishes")
 
 
 def _hash(path: Path) -> str:

@@ -1,4 +1,4 @@
-"""What a campaign plans, sends to a trial's process, and keeps of it. Pure records; `folder` has the files."""
+"""Serialisable types for campaign plans, trial jobs and trial results. `folder` stores them on disk."""
 
 from __future__ import annotations
 
@@ -12,8 +12,9 @@ from drillyard.drills.grading import Grade
 
 FORMAT = 1
 MOST_TRIALS = 100_000
-ATTEMPTS = 3  # of a trial that is void
-RESULT, TAPE, PAGE, OUTPUT = "result.json", "tape.jsonl", "page.html", "output.txt"  # the files of an attempt
+ATTEMPTS = 3  # maximum attempts for a trial that keeps coming out void (invalid)
+# the files stored for each attempt
+RESULT, TAPE, PAGE, OUTPUT = "result.json", "tape.jsonl", "page.html", "output.txt"
 FILES = (RESULT, TAPE, PAGE, OUTPUT)
 
 
@@ -22,7 +23,7 @@ class Record(Struct, frozen=True, kw_only=True):
 
 
 class Terms(Record, frozen=True):
-    """What is the same in all trials."""
+    """The settings shared by all trials in a campaign."""
 
     runtime: str
     grade: str = "full"
@@ -34,24 +35,24 @@ class Terms(Record, frozen=True):
 
 class PlannedOperator(Record, frozen=True):
     label: str
-    run: str  # as `drill run --operator` takes it
+    run: str  # same syntax as `drill run --operator`
     sandbox: bool = False
     sandbox_paths: tuple[str, ...] = ()
     sandbox_env: tuple[str, ...] = ()
     prometheus: bool = False
-    files: tuple[tuple[str, str], ...] = ()  # the program's own, each with its hash
+    files: tuple[tuple[str, str], ...] = ()  # (path, hash) for each of the operator's program files
 
 
 class PlannedDrill(Record, frozen=True):
     name: str
-    suite: str  # with its version; empty for a user's file
+    suite: str  # suite name and version; empty for a custom drill file
     hash: str
-    text: str = ""  # of a user's file
+    text: str = ""  # contents of a custom drill file
     is_combined: bool = False
 
 
 class TrialKey(Record, frozen=True):
-    """Trials with the same drill and round have the same seed."""
+    """Identifies a trial within a campaign. Trials with the same drill and round use the same seed."""
 
     operator: str
     drill: str
@@ -59,7 +60,7 @@ class TrialKey(Record, frozen=True):
 
     @property
     def id(self) -> str:
-        """A name for files, whatever the label is."""
+        """A hash of the key that is safe to use as a file name, whatever the operator's label contains."""
         return sha256(repr((self.operator, self.drill, self.round)).encode()).hexdigest()[:20]
 
 
@@ -76,27 +77,31 @@ class CampaignPlan(Record, frozen=True):
         return len(self.operators) * len(self.drills) * self.trials
 
     def keys(self, shard: int = 1, shards: int = 1) -> Iterator[TrialKey]:
-        """Round by round, so that a part of a campaign has all drills. Trials that are compared share their shard."""
+        """Yield the keys of one shard's trials.
+
+        Trials are ordered by round, so that a partly finished campaign covers all drills. Trials that differ only in
+        the operator are compared with each other, and go to the same shard.
+        """
         count = len(self.drills)
         for number in range(shard - 1, count * self.trials, shards):
-            before = number // count  # each round begins with the next drill, so that no shard gets only slow ones
+            before = number // count  # rotate the drill order each round, so that no shard gets only slow drills
             drill, round_ = self.drills[(number + before) % count].name, self.seed + before
             yield from (TrialKey(operator=one.label, drill=drill, round=round_) for one in self.operators)
 
 
 class TrialJob(Record, frozen=True):
-    """One trial, for a process on any machine."""
+    """Everything that a subprocess, possibly on another machine, needs to run one trial."""
 
     version: str
     terms: Terms
     operator: PlannedOperator
     drill: PlannedDrill
     round: int
-    directory: str = ""  # in which a program starts, if that machine has it
+    directory: str = ""  # working directory for the operator's program, if it exists on that machine
 
 
 class Usage(Record, frozen=True):
-    """None: the operator has not reported it."""
+    """An operator's token usage and cost. A field is None if the operator did not report it."""
 
     input_tokens: int | None = None
     output_tokens: int | None = None
@@ -104,7 +109,7 @@ class Usage(Record, frozen=True):
 
 
 class TrialResult(Record, frozen=True):
-    """Of one attempt."""
+    """The result of one trial attempt."""
 
     key: TrialKey
     seed: int
@@ -112,7 +117,7 @@ class TrialResult(Record, frozen=True):
     suite: str
     drill_hash: str
     terms: Terms
-    operator_hash: str  # of its command, options and files
+    operator_hash: str  # hash of the operator's command, options and files
     isolation: str
     grade: Grade
     calls: int = 0
@@ -120,5 +125,5 @@ class TrialResult(Record, frozen=True):
     wall_s: float = 0.0
     has_tape: bool = True
     is_combined: bool = False
-    error: str = ""  # with which the operator ended
+    error: str = ""  # the error message, if the operator crashed
     format: int = FORMAT

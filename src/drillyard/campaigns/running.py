@@ -1,4 +1,4 @@
-"""Run the trials of a plan that have no result yet, several at a time."""
+"""Runs a campaign's remaining trials concurrently, and retries void (invalid) trials."""
 
 from __future__ import annotations
 
@@ -20,7 +20,9 @@ from drillyard.drills.grading import GradeResult
 from drillyard.errors import Misuse, RuntimeRefusal
 from drillyard.inputs.limits import quoted
 
-MOST_LOST = 5  # attempts in a row without a tape: then the machine is at fault, and the trials keep their attempts
+# Abort after this many consecutive attempts produce no tape. The machine is then the likely cause, and continuing
+# would use up every trial's retries.
+MOST_LOST = 5
 
 
 def is_over(attempts: Sequence[TrialAttempt]) -> bool:
@@ -28,20 +30,23 @@ def is_over(attempts: Sequence[TrialAttempt]) -> bool:
 
 
 def difference(one: TrialResult, other: TrialResult) -> str:
-    """Why the two do not belong in one report; empty if they do."""
+    """Describe why two results cannot be combined in one report, or return an empty string if they can."""
     if one.terms != other.terms:
-        return "another runtime, grade or limit"
+        return "a different runtime, grading mode or limit"
     if one.version != other.version:
-        return "another version of drillyard"
+        return "a different version of drillyard"
     if one.key.drill == other.key.drill and (one.suite, one.drill_hash) != (other.suite, other.drill_hash):
-        return f"another version of the drill {one.key.drill}"
+        return f"a different version of the drill {one.key.drill}"
     if one.key.operator == other.key.operator and one.operator_hash != other.operator_hash:
-        return f"another command or program for the operator {quoted(one.key.operator)}"
+        return f"a different command or program for the operator {quoted(one.key.operator)}"
     return ""
 
 
 class CampaignRun:
-    """Make it while `folder.running`. Raises Misuse if the folder has results that the plan would change."""
+    """Runs or resumes a campaign. Create it only while the output folder is locked for the shard.
+
+    Raises Misuse if the folder contains results that are incompatible with the plan.
+    """
 
     def __init__(self, plan: CampaignPlan, keys: Sequence[TrialKey], folder: CampaignFolder, directory: Path) -> None:
         self._plan = plan
@@ -61,8 +66,8 @@ class CampaignRun:
             key = TrialKey(operator=operator, drill=drill if drill in self._drills else first_drill, round=0)
             if why := difference(result, void_result(self._job(key), "")):
                 raise Misuse(
-                    f"{self._folder.path} has results with {why}",
-                    "give another --output, or a new `label` to a changed operator",
+                    f"{self._folder.path} contains results produced with {why}",
+                    "use a different --output folder or, if an operator has changed, give it a new `label`",
                 )
 
     def _job(self, key: TrialKey) -> TrialJob:
@@ -76,7 +81,10 @@ class CampaignRun:
         )
 
     async def run(self, pool: Pool, on_attempt: Callable[[TrialAttempt, bool], None]) -> None:
-        """`on_attempt` is also told whether the trial is over. Raises RuntimeRefusal when no trial can run."""
+        """Run the remaining trials. Raises RuntimeRefusal if several attempts in a row fail to run.
+
+        `on_attempt` is called with each attempt and a flag that is True if the trial will not be retried.
+        """
         self._folder.write_plan(self._plan)
         loop, done = asyncio.get_running_loop(), asyncio.Queue[Future[dict[str, str]]]()
         running: dict[Future[dict[str, str]], TrialKey] = {}
@@ -97,7 +105,7 @@ class CampaignRun:
                 lost = 0 if attempts[-1].result.has_tape else lost + 1
                 if lost == MOST_LOST:
                     problem = f"{lost} trials in a row could not run: {attempts[-1].result.grade.reasons[0]}"
-                    raise RuntimeRefusal(problem, "remove the cause, and run the same command to resume")
+                    raise RuntimeRefusal(problem, "fix the problem, then run the same command to resume")
         finally:
             for future in running:
                 future.cancel()

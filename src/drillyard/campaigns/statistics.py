@@ -1,6 +1,6 @@
-"""Rates of trials that come in groups: those of one drill are related. Pure.
+"""Pass rate statistics for clustered samples, since trials of the same drill are correlated.
 
-A group is (passed, counted). docs/campaigns.md explains the methods.
+Each drill's trials form a group, given as a (passed, counted) pair. docs/campaigns.md explains the methods.
 """
 
 from __future__ import annotations
@@ -16,20 +16,24 @@ Group = tuple[int, int]
 
 
 def interval(groups: Sequence[Group]) -> tuple[float, float]:
-    """Of the rate of all trials: Wilson's, for the effective number of trials."""
+    """Return the Wilson confidence interval for the overall pass rate, using the effective sample size."""
     passed, counted = sum(one for one, _ in groups), sum(one for _, one in groups)
     size = effective_trials(groups)
     return wilson(size * passed / counted, size) if counted else (0.0, 1.0)
 
 
 def effective_trials(groups: Sequence[Group]) -> float:
-    """Between the number of drills, if all trials of a drill agree, and that of the trials."""
+    """Return the effective sample size.
+
+    It ranges from the number of drills, if each drill's trials all have the same outcome, to the number of trials.
+    """
     groups = [one for one in groups if one[1]]
     drills, passed, counted = len(groups), sum(one for one, _ in groups), sum(one for _, one in groups)
     if drills <= 1:
         return counted
-    least = counted**2 / sum(size**2 for _, size in groups)  # the drills, if they have equally many trials
-    # A drill that always passes and one that never does are added: a few that look alike do not show that all do.
+    least = counted**2 / sum(size**2 for _, size in groups)  # the drill count, if all groups are the same size
+    # Add two dummy drills, one that always passes and one that always fails. Otherwise a few drills with similar pass
+    # rates would understate the variance between drills.
     each, level = counted / drills, (1 + CONFIDENCE) / 2
     rate = (passed + each) / (counted + 2 * each)
     effect = variance_of([*groups, (each, each), (0, each)]) / (rate * (1 - rate) / (counted + 2 * each))
@@ -37,14 +41,14 @@ def effective_trials(groups: Sequence[Group]) -> float:
 
 
 def variance_of(groups: Sequence[tuple[float, float]]) -> float:
-    """Of the rate, from the differences between two groups or more."""
+    """Estimate the variance of the pass rate from the differences between groups. Needs at least two groups."""
     counted = sum(one for _, one in groups)
     rate = sum(one for one, _ in groups) / counted
     return len(groups) / (len(groups) - 1) * sum((passed - rate * size) ** 2 for passed, size in groups) / counted**2
 
 
 def t_quantile(level: float, freedom: int) -> float:
-    """Of Student's distribution, for a level above one half."""
+    """Return a quantile of Student's t-distribution. `level` must be greater than 0.5."""
     low, high = 0.0, math.pi / 2
     for _ in range(60):
         angle = (low + high) / 2
@@ -53,7 +57,7 @@ def t_quantile(level: float, freedom: int) -> float:
 
 
 def _t_within(angle: float, freedom: int) -> float:
-    """The chance that |t| is below √freedom · tan(angle): the finite series for whole degrees of freedom."""
+    """Return P(|t| < sqrt(freedom) * tan(angle)), using the finite series for integer degrees of freedom."""
     is_odd = freedom % 2
     term, total = math.cos(angle) ** is_odd, 0.0
     for power in range(is_odd, freedom - 1, 2):
@@ -63,16 +67,16 @@ def _t_within(angle: float, freedom: int) -> float:
 
 
 def pass_power(groups: Sequence[Group], k: int) -> float | None:
-    """pass^k: the chance that k trials of a drill all pass, as the mean of the drills that have so many."""
+    """Return pass^k, the probability that k trials of a drill all pass, averaged over drills with at least k trials."""
     chances = [math.comb(passed, k) / math.comb(counted, k) for passed, counted in groups if counted >= k]
     return math.fsum(chances) / len(chances) if chances else None
 
 
 def sign_flip_p(differences: Sequence[int]) -> float:
-    """The chance of a sum so far from 0 if each difference could as well have the other sign. Exact."""
+    """Return the exact two-sided p-value of a sign-flip permutation test on paired differences."""
     sizes = Counter(abs(one) for one in differences if one)
     whole, observed = sum(size * count for size, count in sizes.items()), abs(sum(differences))
-    ways = {0: 1}  # by the sum of those that are positive
+    ways = {0: 1}  # sum of the positive differences -> number of sign assignments with that sum
     for size, count in sizes.items():
         before, ways, choices = ways, Counter(), 1
         for positive in range(count + 1):

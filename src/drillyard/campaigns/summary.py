@@ -1,4 +1,4 @@
-"""The figures of a campaign: for each operator, each of its drills, and each pair of operators. Pure."""
+"""Campaign statistics per operator and per drill, and pairwise comparisons between operators."""
 
 from __future__ import annotations
 
@@ -17,12 +17,12 @@ from drillyard.drills.reports.statistics import CONFIDENCE, Campaign, campaign_o
 
 SCORES = ("diagnosis", "mitigation", "safety")
 BETTER, WORSE, TOO_FEW = "better", "worse", "too few trials"
-LEAST_DRILLS = 6  # that have to differ for p < 0.05
+LEAST_DRILLS = 6  # the sign-flip test needs this many non-zero differences to reach p < 0.05
 
 
 @dataclass(frozen=True, slots=True)
 class Trial:
-    """The last attempt, its folder, and the void attempts before it with theirs."""
+    """A trial's final result and its folder. `earlier` has the result and folder of each previous, void attempt."""
 
     result: TrialResult
     folder: str
@@ -34,7 +34,10 @@ class Trial:
 
     @property
     def group(self) -> tuple[str, int]:
-        """The same for related trials. Each seed of a combination has other drills."""
+        """A key shared by correlated trials, normally all trials of one drill.
+
+        A combined drill picks different drills for each seed, so each of its rounds is a separate group.
+        """
         return self.key.drill, self.key.round if self.result.is_combined else 0
 
     @property
@@ -48,7 +51,7 @@ class Trial:
 
 @dataclass(frozen=True)
 class Figures:
-    """Of some trials of one operator. Void ones are only counted, but their tokens are paid."""
+    """Statistics for a set of trials by one operator. Void trials count towards usage, but not rates or times."""
 
     trials: Sequence[Trial]
 
@@ -83,7 +86,7 @@ class Figures:
         return statistics.pass_power(self.groups, k)
 
     def score(self, name: str) -> statistics.Group:
-        """Of the trials in which it was graded."""
+        """Return (passed, graded) trial counts for the named score."""
         scores = [score for one in self.trials if (score := getattr(one.result.grade, name))]
         return sum(one.passed for one in scores), len(scores)
 
@@ -93,7 +96,7 @@ class Figures:
         return median(calls) if calls else None
 
     def used(self, name: str) -> float | None:
-        """The sum of a field of `Usage` over the attempts that report it."""
+        """Sum a `Usage` field over all attempts, or return None if no attempt reported it."""
         results = [result for one in self.trials for result in (one.result, *(found for found, _ in one.earlier))]
         values = [value for one in results if (value := getattr(one.usage, name)) is not None]
         if not values:
@@ -103,17 +106,17 @@ class Figures:
 
 @dataclass(frozen=True, slots=True)
 class Comparison:
-    """Of `operator` with `other`, on the `pairs` of their trials that have the same drill and seed."""
+    """A paired comparison of `operator` and `other`. A pair is one trial by each, with the same drill and seed."""
 
     operator: str
     other: str
     pairs: int
-    wins: int  # only `operator` passed
+    wins: int  # pairs in which only `operator` passed
     losses: int
     p: float
-    has_few_drills: bool  # that differ, so that the test cannot decide
-    is_by_pairs: bool  # the verdict holds only for these drills
-    better_in: tuple[str, ...]  # drills that differ by themselves
+    has_few_drills: bool  # the operators differ on too few drills for a significant result
+    is_by_pairs: bool  # too few drills ran to generalise, so the verdict applies only to those drills
+    better_in: tuple[str, ...]  # drills on which `operator` is significantly better, tested individually
     worse_in: tuple[str, ...]
 
     @property
@@ -123,12 +126,12 @@ class Comparison:
 
 @dataclass(frozen=True)
 class Summary:
-    """Operators and drills are in the order of the plan. `missing` trials are planned and have no result."""
+    """A campaign's results, with operators and drills in plan order. `missing` lists trials with no result yet."""
 
     operators: Mapping[str, Figures]
     drills: Sequence[str]
     missing: Sequence[TrialKey] = ()
-    left_out: int = 0  # trials with a result that an earlier folder has, too, or that their plan no longer has
+    left_out: int = 0  # results ignored because they are duplicated across folders or no longer in the plan
 
     @property
     def trials(self) -> list[Trial]:
@@ -136,7 +139,7 @@ class Summary:
 
     @cached_property
     def most_k(self) -> int:
-        """So many trials do most drills have."""
+        """The largest k for which pass^k is reported: the median number of valid trials per drill."""
         return median_low([size for one in self.operators.values() for _, size in one.groups] or [1])
 
     @cached_property
@@ -145,7 +148,7 @@ class Summary:
 
     @property
     def voids(self) -> Iterator[tuple[TrialResult, bool]]:
-        """Each void attempt, and whether its trial was repeated."""
+        """Yield each void attempt's result, and whether the trial was retried afterwards."""
         for trial in self.trials:
             yield from ((result, True) for result, _ in trial.earlier)
             if not trial.is_counted:
@@ -162,7 +165,11 @@ def summary_of(
 
 
 def compare(operator: str, own: Figures, other: str, others: Figures) -> Comparison:
-    """Related trials count as one observation. With too few drills for that, each pair does."""
+    """Compare two operators with a paired sign-flip test.
+
+    Each drill counts as one observation, because its trials are correlated. With fewer than `LEAST_DRILLS` drills,
+    each pair of trials counts as an observation instead.
+    """
     theirs = {(one.key.drill, one.key.round): one.has_passed for one in others.trials if one.is_counted}
     by_drill, by_group = defaultdict(list), Counter[object]()
     for one in own.trials:

@@ -1,7 +1,8 @@
-"""One attempt of a trial in this process: from a job to the files of its result.
+"""Runs one trial attempt in the current process and produces its result files.
 
-Rules: each attempt has a home, ports, a folder for temporary files and a cluster name of its own, so trials side by
-side share nothing. The next attempt on this machine removes the home of one that was killed, with its cluster.
+Each attempt gets its own Drillyard home directory, port range, temporary directory and cluster name, so concurrent
+trials share nothing. If an attempt is killed, the next attempt on the same machine removes its cluster and home
+directory.
 """
 
 from __future__ import annotations
@@ -49,7 +50,7 @@ from drillyard.system import locks, ports
 from drillyard.system.waiting import CLOCK, to_its_end
 
 HOMES, LOCK_FILE = "campaigns", "trial.lock"
-PORTS = 100  # from those of one trial to those of the next
+PORTS = 100  # distance between the port offsets of concurrent trials
 
 
 def options_of(terms: Terms) -> TrialOptions:
@@ -70,23 +71,23 @@ def operator_options(planned: PlannedOperator) -> OperatorOptions:
 
 
 def operator_for(planned: PlannedOperator, seed: int, home: Path) -> Operator:
-    """A sandbox hides `home`, with the homes of all trials. Raises Misuse."""
+    """Create the operator, or raise Misuse. If sandboxed, it cannot see `home`, which contains every trial's files."""
     operator = operator_of(planned.run, seed, home, lambda text: None, options=operator_options(planned))
     return replace(operator, name=planned.label)
 
 
 def hash_of(operator: PlannedOperator) -> str:
-    """Results have this and not the command, which can have a secret."""
+    """Hash the operator's definition. Results store the hash because the command itself may contain secrets."""
     return sha256(json.encode(structs.replace(operator, label=""))).hexdigest()[:12]
 
 
 def seed_of(drill: PlannedDrill, round_: int) -> int:
-    """As `drill run --suite` has it."""
+    """Return the drill's seed for this round, derived in the same way as by `drill run --suite`."""
     return catalogue.seed_in_suite(drill.name, round_) if drill.suite else round_
 
 
 def void_result(job: TrialJob, reason: str) -> TrialResult:
-    """Of an attempt that has left no tape."""
+    """Return a void result for an attempt that produced no tape."""
     return TrialResult(
         key=TrialKey(operator=job.operator.label, drill=job.drill.name, round=job.round),
         seed=seed_of(job.drill, job.round),
@@ -103,10 +104,16 @@ def void_result(job: TrialJob, reason: str) -> TrialResult:
 
 
 async def attempt(job: TrialJob, operator: Operator | None = None) -> dict[str, str]:
-    """The files by their names. It changes the directory and the variables of this process. Raises DrillyardError."""
+    """Run the trial and return the contents of its result files by name. Raises DrillyardError.
+
+    This changes the working directory and environment variables of the current process.
+    """
     if job.version != __version__ or (job.drill.suite and catalogue.hash_of(job.drill.name) != job.drill.hash):
-        problem = f"the trial would run on another release of drillyard ({__version__}) than planned it ({job.version})"
-        raise Misuse(problem, "install the same one on all machines")
+        problem = (
+            f"the worker has a different release of drillyard ({__version__}) than the one that planned the campaign "
+            f"({job.version})"
+        )
+        raise Misuse(problem, "install the same release on all machines")
     with suppress(OSError):
         os.chdir(job.directory)
     check_files(job.operator)
@@ -161,7 +168,10 @@ async def _own_home(folder: Path) -> AsyncIterator[Path]:
 
 
 def _new_home(folder: Path, stack: ExitStack) -> tuple[Path, list[Path]]:
-    """And those that killed trials have left. All stay locked as long as the stack."""
+    """Create a home directory for this trial. Return it and the home directories abandoned by killed trials.
+
+    All of these directories stay locked until `stack` is closed.
+    """
     folder.mkdir(mode=0o700, parents=True, exist_ok=True)
     left = []
     with locks.holding(folder / LOCK_FILE):
@@ -172,14 +182,14 @@ def _new_home(folder: Path, stack: ExitStack) -> tuple[Path, list[Path]]:
         home = Path(tempfile.mkdtemp(dir=folder, prefix=""))
         stack.enter_context(locks.holding(home / LOCK_FILE))
     (home / "tmp").mkdir()
-    tempfile.gettempdir()  # this process keeps the usual one: a sandbox hides the home
+    tempfile.gettempdir()  # keep using the system temp directory here, since sandboxes cannot see `home`
     os.environ.update(DRILLYARD_HOME=str(home), TMPDIR=str(home / "tmp"))
     os.environ[ports.OFFSET] = str(_own_offset(folder, stack))
     return home, left
 
 
 def _own_offset(folder: Path, stack: ExitStack) -> int:
-    """Never 0: a `pd-ctl` without an address must not reach the cluster of another trial."""
+    """Reserve a port offset. It is never 0, so that `pd-ctl` at its default address cannot reach another trial."""
     for slot in count(1):
         if offset := (ports.offset() + slot * PORTS) % ports.HIGHEST_OFFSET:
             with suppress(Busy):
@@ -189,7 +199,7 @@ def _own_offset(folder: Path, stack: ExitStack) -> int:
 
 
 async def _remove(home: Path) -> None:
-    """A home stays while its cluster cannot be taken down."""
+    """Shut down a trial's cluster and delete its home directory. Keep the directory if the shutdown fails."""
     scope = Scope.of(home)
     await operate.down_orphans(scope)
     listing = await status.listing(scope)

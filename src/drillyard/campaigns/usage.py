@@ -1,4 +1,4 @@
-"""Tokens and cost, from the lines of JSON that an operator's program prints. Pure."""
+"""Extracts token usage and cost from the JSON lines that an operator's program prints."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ _OUTPUT = ("output_tokens", "completion_tokens")
 
 
 def usage_in(output: str) -> Usage:
-    """The sum of all lines that are an object with `usage`."""
+    """Sum the usage from every output line that is a JSON object with a `usage` field."""
     reports = []
     for line in output.split("\n"):
         if line.startswith("{") and '"usage"' in line:

@@ -78,7 +78,7 @@ def test_trials_side_by_side_share_nothing_and_end_with_the_campaign(campaign, s
     process.send_signal(sent)
     assert process.wait(200) == code
     if sent == signal.SIGINT:
-        assert "the same command resumes" in campaign.log
+        assert "run the same command again to resume" in campaign.log
     assert_nothing_is_left(campaign)
     assert not campaign.attempts("out")
 
@@ -97,9 +97,9 @@ def test_a_trial_whose_process_is_killed_is_repeated_and_shown(campaign):
     campaign.seen(2)
     (campaign.folder / "go").touch()
     assert process.wait(200) == 0
-    assert "1 void attempt, repeated" in campaign.log
-    assert "ended with an error in 1 of 1 trials" in campaign.log
-    assert "ended with signal 9" in campaign.log
+    assert "1 void attempt (retried)" in campaign.log
+    assert "crashed in 1 of 1 trial." in campaign.log
+    assert "was killed by signal 9" in campaign.log
     [result] = campaign.report("out")["trials"]
     assert (result["result"], result["input_tokens"], result["output_tokens"]) == ("failed", 12, 3)
     assert_nothing_is_left(campaign)

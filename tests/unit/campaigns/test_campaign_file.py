@@ -47,11 +47,11 @@ def test_an_operator_is_known_by_its_script_and_its_label_has_no_secret(tmp_path
         found += read(tmp_path, text).operators
     assert hash_of(found[0]) == hash_of(found[1]) != hash_of(found[2])
     assert "hunter2" not in found[0].label
-    with pytest.raises(Misuse, match=r"agent\.py .* is not on the machine"):
+    with pytest.raises(Misuse, match=r"agent\.py is missing on the machine"):
         check_files(found[2])
     monkeypatch.chdir(tmp_path)
     check_files(found[2])
-    with pytest.raises(Misuse, match="is not the one that the campaign began with"):
+    with pytest.raises(Misuse, match="has changed since the campaign started"):
         check_files(found[0])
 
 
@@ -76,7 +76,7 @@ def test_shards_have_each_trial_once_and_keep_pairs_together(tmp_path, shards):
         (f'suite = "basic"\n{RULES}', "basics"),
         (f"{BASICS}{RULES}trails = 3", "trails"),
         (f"{BASICS}{RULES}trials = 0", "trials"),
-        (f"{BASICS}{RULES}trials = 20000", "160,000 trials, and the limit is 100,000"),
+        (f"{BASICS}{RULES}trials = 20000", "160,000 trials exceed the limit of 100,000"),
         (f'{BASICS}{RULES}runtime = "vitual"', "virtual"),
         (f'{BASICS}{RULES}grade = "kind"', "outcome"),
         (f'{BASICS}{RULES}time_limit = "soon"', "time_limit"),
@@ -84,14 +84,14 @@ def test_shards_have_each_trial_once_and_keep_pairs_together(tmp_path, shards):
         (f'{BASICS}{RULES}drills = ["host-dead"]', "not in the suite basics"),
         (f'{RULES}drills = ["store-lost", "store-lost"]', "2 times"),
         (f'{RULES}drills = ["absent.toml"]', "absent.toml"),
-        (f'{BASICS}{RULES}tikv_binary = "absent"\npd_binary = "absent"', "is not a program"),
+        (f'{BASICS}{RULES}tikv_binary = "absent"\npd_binary = "absent"', "is not an executable file"),
         (f'{BASICS}operators = ["rules", "rules"]', "label"),
         (f'{BASICS}operators = ["rules", "rule"]', "rule"),
-        (f'{BASICS}operators = ["rules", "human"]', "needs somebody"),
+        (f'{BASICS}operators = ["rules", "human"]', "is interactive"),
         (f'{BASICS}operators = ["rules", "exec:./absent"]', "absent"),
         (f'{BASICS}operators = ["rules", "exec:sh \'x"]', "quot"),
         (f'{BASICS}operators = [{{ run = "exec:true", sandbox = true }}]', 'set runtime = "local"'),
-        (f'{BASICS}operators = ["exec:python3 agnet.py"]', "there is no script"),
+        (f'{BASICS}operators = ["exec:python3 agnet.py"]', "agnet.py does not exist"),
     ],
 )
 def test_a_bad_file_is_refused_before_anything_starts(text, words, tmp_path, capsys, monkeypatch):

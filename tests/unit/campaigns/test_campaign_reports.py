@@ -77,7 +77,7 @@ def test_the_trials_of_a_combination_are_not_related(tmp_path):
 def test_an_operator_that_crashes_is_not_just_a_bad_one(report, tmp_path):
     run(tmp_path / "out", plan_of(["new"], 1, 2), lambda job: files_of(job, False, error="python3: exit code 1"))
     out = report("out", "--junit", "a.xml", "--html", "a.html")
-    assert "new ended with an error in 2 of 2 trials, first: python3: exit code 1; see out/trials/" in out
+    assert "new crashed in 2 of 2 trials. First error: python3: exit code 1; see out/trials/" in out
     assert "exit code 1" in ElementTree.parse("a.xml").find(".//failure").get("message")
     assert (tmp_path / "a.html").read_text().count("exit code 1") == 3
 
@@ -86,7 +86,7 @@ def test_fail_under(report, tmp_path):
     out = run(tmp_path / "out", plan_of(drills=5), lambda job: files_of(job, job.drill.name + str(job.round) != "d01"))
     for rate in ("90%", "0.9", "90", "0"):
         assert "FAILED" not in report(out, "--fail-under", rate)
-    assert "the pass rate of new is under 90.5 %" in report(out, "--fail-under", "90.5%", code=8)
+    assert "the pass rate of new is below 90.5 %" in report(out, "--fail-under", "90.5%", code=8)
     run(tmp_path / "two", plan_of())
     report("two", "--fail-under", "1%", code=8)
     report("two", "--fail-under", "100%", "--operator", "new")
@@ -95,7 +95,7 @@ def test_fail_under(report, tmp_path):
 
 def test_fail_under_does_not_pass_a_campaign_that_is_not_whole(report, tmp_path):
     run(tmp_path / "half", plan_of(["new"]), shard=(1, 2))
-    assert "3 of 6 trials have no result yet" in report("half", "--fail-under", "50%", code=4)
+    assert "No result yet for 3 of 6 trials" in report("half", "--fail-under", "50%", code=4)
     run(tmp_path / "void", plan_of(["new"]), lambda job: files_of(job, None))
     assert "2 void trials: new on d0: no symptom" in report("void", "--fail-under", "50%", code=4)
 

@@ -57,7 +57,7 @@ def test_a_void_trial_is_repeated_twice_and_each_attempt_is_shown(tmp_path):
     def attempt(job):
         tried[job.drill.name] += 1
         if job.drill.name == "d1" and tried["d1"] == 1:
-            raise TrialLost("the trial's process ended with signal 9")
+            raise TrialLost("the trial process was killed by signal 9")
         return files_of(job, None if job.drill.name == "d0" else job.drill.name == "d1")
 
     for _ in range(2):
@@ -101,9 +101,9 @@ def test_shards_give_the_report_of_the_whole_and_a_trial_counts_once(tmp_path):
 
 PLAN = plan_of()
 CHANGED = {
-    "another runtime": structs.replace(PLAN, terms=structs.replace(PLAN.terms, runtime="local")),
-    "another version of the drill d0": structs.replace(PLAN, drills=(structs.replace(PLAN.drills[0], hash="x"),)),
-    "another command": structs.replace(PLAN, operators=(structs.replace(PLAN.operators[0], run="rules"),)),
+    "a different runtime": structs.replace(PLAN, terms=structs.replace(PLAN.terms, runtime="local")),
+    "a different version of the drill d0": structs.replace(PLAN, drills=(structs.replace(PLAN.drills[0], hash="x"),)),
+    "a different command": structs.replace(PLAN, operators=(structs.replace(PLAN.operators[0], run="rules"),)),
 }
 
 
@@ -118,7 +118,7 @@ def test_results_that_cannot_be_compared_are_not_mixed(why, tmp_path):
 
 
 def test_a_campaign_runs_once_in_its_folder(tmp_path):
-    with CampaignFolder(tmp_path).running(1, 1), pytest.raises(Busy, match="already runs"):
+    with CampaignFolder(tmp_path).running(1, 1), pytest.raises(Busy, match="already running"):
         run(tmp_path, PLAN)
 
 

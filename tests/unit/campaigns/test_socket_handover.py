@@ -67,7 +67,7 @@ def test_a_server_that_exits_before_receiving_loses_the_trial(server):
         trial = asyncio.create_task(run_trial())
         await until_async(lambda: server.sent)
         server.requests.close()
-        with pytest.raises(process.TrialLost, match="no result"):
+        with pytest.raises(process.TrialLost, match="without a result"):
             await trial
 
     asyncio.run(scenario())

@@ -1,1 +1,1 @@
-"""A summary as text, JSON, CSV, JUnit XML and a page. Pure."""
+"""Formats a campaign summary as text, JSON, CSV, JUnit XML or HTML. This package does no I/O."""

@@ -1,4 +1,4 @@
-"""A summary for programs: JSON, CSV and JUnit XML."""
+"""Machine-readable campaign reports: JSON, CSV and JUnit XML."""
 
 from __future__ import annotations
 
@@ -96,7 +96,7 @@ def row_of(trial: Trial) -> dict[str, Any]:
 
 
 def csv_of(summary: Summary) -> str:
-    """A row for each trial."""
+    """Return a CSV report with one row per trial."""
     out = io.StringIO()
     writer = csv.DictWriter(out, COLUMNS)
     writer.writeheader()
@@ -106,7 +106,7 @@ def csv_of(summary: Summary) -> str:
 
 
 def _cell(value: object) -> object:
-    """A spreadsheet takes a cell that begins with an apostrophe as text."""
+    """Format a CSV cell. Text that a spreadsheet would evaluate as a formula is escaped with an apostrophe."""
     if isinstance(value, bool):
         return str(value).lower()
     text = "; ".join(value) if isinstance(value, list) else value
@@ -117,7 +117,7 @@ def _cell(value: object) -> object:
 
 
 def junit_of(summary: Summary) -> str:
-    """A suite for each operator, and a case for each trial. Void and missing trials are errors."""
+    """Return JUnit XML with a suite per operator and a test case per trial. Void and missing trials are errors."""
     root, missing = Element("testsuites", name="drillyard"), defaultdict(list)
     for key in summary.missing:
         missing[key.operator].append(key)

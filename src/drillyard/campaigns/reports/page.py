@@ -1,4 +1,8 @@
-"""A summary as one page: operators by drills first. A cell leads to its trials, and a trial to its own page."""
+"""The HTML campaign report.
+
+The report opens with a matrix of operators and drills. Each cell links to a list of its trials, and each trial links
+to its own report.
+"""
 
 from __future__ import annotations
 
@@ -26,16 +30,19 @@ h1{margin-bottom:0}.matrix{margin-top:.75rem;width:auto;border-collapse:separate
 .figures td{white-space:nowrap}.trials:not(:target){display:none}.trials{min-height:95vh}
 @media print{.trials:not(:target){display:block;min-height:0}}
 """
-FEW = 16  # drills, whose cells have room for both counts
+FEW = 16  # with up to this many drills, cells are wide enough to show "passed/total"
 
 Href = Callable[[str], str]
 
 
 def page_of(summary: Summary, href: Href) -> str:
-    """`href` gives the address of a file as the page reaches it."""
+    """Render the HTML report. `href` converts a file path to a link relative to the report."""
     counts = {"operator": len(summary.operators), "drill": len(summary.drills), "trial": len(summary.trials)}
     title = ", ".join(f"{count:,} {name}{'s' * (count != 1)}" for name, count in counts.items())
-    legend = "A cell has the trials that passed, and leads to them. Green: all. Red: none. Yellow: some, or void."
+    legend = (
+        "Each cell shows how many trials passed. Click a cell to list its trials. Green: all passed. Red: none "
+        "passed. Yellow: some passed, or a trial was void (invalid)."
+    )
     voids = [el("li", one) for one in words.void_lines(summary)]
     comparisons = [el("li", words.comparison_words(one)) for one in summary.comparisons]
     hashes = {one.key.drill: one.result.drill_hash for one in summary.trials}
@@ -48,17 +55,17 @@ def page_of(summary: Summary, href: Href) -> str:
         el("p", legend, class_="soft"),
         section("Comparisons", "comparisons", el("ul", *comparisons)) if comparisons else "",
         section(
-            "Figures",
+            "Statistics",
             "figures",
             table(("", *summary.operators), words.figure_rows(summary), "figures"),
             el("p", words.NOTE, class_="soft"),
         ),
-        section("Void", "void", el("ul", *voids)) if voids else "",
+        section("Void (invalid) attempts", "void", el("ul", *voids)) if voids else "",
         section(
-            "Conditions",
+            "Settings",
             "conditions",
-            facts(words.conditions(summary)),
-            el("details", el("summary", "hashes of the drills"), facts(hashes.items())),
+            facts(words.labelled_conditions(summary)),
+            el("details", el("summary", "Drill hashes"), facts(hashes.items())),
         ),
         *_lists(summary, href),
         style=STYLE,
@@ -90,7 +97,7 @@ def _cell(figures: Figures | None, target: str, about: str, is_few: bool) -> Htm
 
 
 def _lists(summary: Summary, href: Href) -> Iterator[Html]:
-    """Only the one that was chosen is shown."""
+    """Yield a trial list for each matrix cell. CSS hides all lists except the selected one."""
     for row, (label, figures) in enumerate(summary.operators.items()):
         for column, drill in enumerate(summary.drills):
             if own := figures.by_drill.get(drill):
@@ -98,8 +105,8 @@ def _lists(summary: Summary, href: Href) -> Iterator[Html]:
                 yield el(
                     "section",
                     el("h2", f"{label} on {drill}: {count_words(own.total)} passed"),
-                    el("p", link("#top", "back to the table")),
-                    table(("seed", "result", "calls", "why"), (_row(*one, href) for one in attempts)),
+                    el("p", link("#top", "Back to the overview")),
+                    table(("seed", "result", "tool calls", "reason"), (_row(*one, href) for one in attempts)),
                     id=f"trials-{row}-{column}",
                     class_="trials",
                 )

@@ -1,4 +1,4 @@
-"""The rows and sentences of a report: the terminal and the page have the same ones."""
+"""The text campaign report, and the table rows and sentences that it shares with the HTML report."""
 
 from __future__ import annotations
 
@@ -11,8 +11,21 @@ from drillyard.campaigns.records import Terms, TrialResult
 from drillyard.campaigns.summary import BETTER, LEAST_DRILLS, SCORES, TOO_FEW, WORSE, Comparison, Figures, Summary
 from drillyard.drills.reports.text_summary import SURE, count_words, median_words
 
-MOST_LABEL = 40  # characters, on a terminal
-NOTE = "Trials of one drill count as related. Times are medians since the fault; never counts as longer than any."
+MOST_LABEL = 40  # maximum width of an operator label in the terminal, in characters
+_CONDITION_LABELS = {
+    "hash of the drills": "Drill set hash",
+    "grade": "Grading mode",
+    "limit of calls": "Tool call limit",
+    "drillyard": "Drillyard version",
+}
+NOTE = (
+    "Confidence intervals allow for correlation between trials of the same drill. Times are medians, measured "
+    "from the start of the fault, with unfinished trials ranked slowest."
+)
+
+
+def _count(number: int, noun: str) -> str:
+    return f"{number} {noun}{'s' * (number != 1)}"
 
 
 def percent(rate: float | None) -> str:
@@ -33,7 +46,7 @@ def cell_words(figures: Figures | None) -> str:
 
 
 def figure_rows(summary: Summary) -> list[list[str]]:
-    """A name, and a cell for each operator. Rows that nobody has a value for are left out."""
+    """Return the statistics table. Each row has a label and a cell per operator, and empty rows are omitted."""
     columns = [_column(one, summary.most_k) for one in summary.operators.values()]
     rows = [[name, *(column[name] for column in columns)] for name in columns[0]]
     return [row for row in rows if any(row[1:])]
@@ -45,14 +58,14 @@ def _column(figures: Figures, k: int) -> dict[str, str]:
     return {
         "passed": count_words(total),
         "pass rate": percent(figures.rate),
-        f"{SURE} interval": interval_words(figures),
+        f"{SURE} confidence interval": interval_words(figures),
         f"pass^{k}": percent(figures.pass_power(k)) if k > 1 else "",
-        **{name: f"{passed} of {graded}" if graded else "" for name, (passed, graded) in scores.items()},
+        **{f"{name} passed": f"{passed} of {graded}" if graded else "" for name, (passed, graded) in scores.items()},
         **{name: median_words(total.times[name]) if total.counted else "" for name in ("diagnosed", "restored")},
-        "calls, median": "" if figures.calls is None else f"{figures.calls:g}",
-        **{f"tokens {way}": "" if n is None else f"{n:,}" for way, n in zip(("in", "out"), tokens, strict=True)},
+        "median tool calls": "" if figures.calls is None else f"{figures.calls:g}",
+        **{f"{way} tokens": "" if n is None else f"{n:,}" for way, n in zip(("input", "output"), tokens, strict=True)},
         "cost": "" if cost is None else f"{cost:,.4g}" if cost < 1 else f"{cost:,.2f}",
-        "void": str(total.void),
+        "void (invalid) trials": str(total.void),
     }
 
 
@@ -72,37 +85,37 @@ def comparison_words(one: Comparison) -> str:
 
 
 def void_lines(summary: Summary) -> Iterator[str]:
-    """One for each operator, drill and reason."""
+    """Yield a line for each group of void attempts with the same operator, drill and reason."""
     kinds = Counter(
         (result.key.operator, result.key.drill, "".join(result.grade.reasons[:1]), is_repeated)
         for result, is_repeated in summary.voids
     )
     for (operator, drill, reason, is_repeated), count in kinds.items():
-        what = f"void attempt{'s' * (count > 1)}, repeated" if is_repeated else f"void trial{'s' * (count > 1)}"
+        what = f"void attempt{'s' * (count > 1)} (retried)" if is_repeated else f"void trial{'s' * (count > 1)}"
         yield f"{count} {what}: {operator} on {drill}: {reason}"
 
 
 def error_lines(summary: Summary) -> Iterator[str]:
-    """One for each operator that has ended with an error."""
+    """Yield a line for each operator that crashed in at least one trial."""
     for label, figures in summary.operators.items():
         if found := [one for one in figures.trials if one.result.error]:
             where = f"{found[0].result.error}; see {found[0].folder}"
-            yield f"{label} ended with an error in {len(found)} of {len(figures.trials)} trials, first: {where}"
+            yield f"{label} crashed in {len(found)} of {_count(len(figures.trials), 'trial')}. First error: {where}"
 
 
 def first_reason(result: TrialResult) -> str:
-    return f"the operator ended with an error: {result.error}" if result.error else "".join(result.grade.reasons[:1])
+    return f"the operator crashed: {result.error}" if result.error else "".join(result.grade.reasons[:1])
 
 
 def missing_words(summary: Summary) -> str:
     count, left_out = len(summary.missing), summary.left_out
-    missing = f"{count} of {count + len(summary.trials)} trials have no result yet. " * bool(count)
-    why = "an earlier folder has the same trial, or the campaign file no longer has it"
-    return (missing + f"{left_out} results are left out: {why}." * bool(left_out)).strip()
+    missing = f"No result yet for {count} of {_count(count + len(summary.trials), 'trial')}. " * bool(count)
+    why = "the trial also appears in another folder, or is no longer in the campaign file"
+    return (missing + f"Ignored {_count(left_out, 'result')} because {why}." * bool(left_out)).strip()
 
 
 def conditions(summary: Summary) -> list[tuple[str, str]]:
-    """What the results hold for."""
+    """Return the settings under which the trials ran, as (name, value) pairs. JUnit reports use these names."""
     results = [one.result for one in summary.trials if one.result.has_tape]
     hashes = _distinct(one.drill_hash for one in results)
     found = [
@@ -122,8 +135,18 @@ def conditions(summary: Summary) -> list[tuple[str, str]]:
     return [(name, value) for name, value in found if value]
 
 
+def labelled_conditions(summary: Summary) -> Iterator[tuple[str, str]]:
+    """Yield the trial settings with the labels that the text and HTML reports show."""
+    for name, value in conditions(summary):
+        if name.startswith("isolation of "):
+            is_off = value.partition(":")[0] == "none"
+            yield f"Sandbox ({name.removeprefix('isolation of ')})", "off" if is_off else value
+        else:
+            yield _CONDITION_LABELS.get(name, name.capitalize()), value
+
+
 def real_servers(terms: Terms) -> str:
-    """Of the given binaries; containers have those of their images."""
+    """Return which servers run from real binaries, such as "PD and TiKV". Container images are not considered."""
     return " and ".join(name for name, binary in (("PD", terms.pd_binary), ("TiKV", terms.tikv_binary)) if binary)
 
 
@@ -132,7 +155,7 @@ def _distinct(values: Iterable[str]) -> str:
 
 
 def printable(text: str) -> str:
-    """Without what a terminal or XML would interpret or refuse."""
+    """Escape the control and other special characters that a terminal would interpret or XML would reject."""
     return "".join(
         ascii(one)[1:-1] if unicodedata.category(one) in ("Cc", "Cf", "Cs", "Cn", "Zl", "Zp") else one for one in text
     )
@@ -149,11 +172,11 @@ def text_lines(summary: Summary) -> Iterator[str]:
     troubles = *error_lines(summary), *void_lines(summary), missing_words(summary)
     sentences = *map(comparison_words, summary.comparisons), *troubles, NOTE
     yield from map(printable, filter(None, sentences))
-    yield from (printable(f"{name}: {value}") for name, value in conditions(summary))
+    yield from (printable(f"{name}: {value}") for name, value in labelled_conditions(summary))
 
 
 def _shortened(label: str) -> str:
-    """The ends of commands differ more often than their beginnings."""
+    """Shorten a long label in the middle. More of the end is kept, because commands usually differ there."""
     return label if len(label) <= MOST_LABEL else f"{label[:12]}…{label[13 - MOST_LABEL :]}"
 
 
