@@ -7,6 +7,10 @@ from typing import Any, NamedTuple
 
 import click
 
+from drillyard.errors import Misuse
+
+_RAW_ARGUMENTS = "drillyard.raw_arguments"  # key in `click.Context.meta`
+
 
 class HelpSection(NamedTuple):
     """A titled part of a help page: wrapped `text`, then a two-column table of `rows`, then verbatim `code`."""
@@ -68,3 +72,48 @@ class DocumentedGroup(DocumentedCommand, click.Group):
                 if (command := self.get_command(ctx, name))
             }
             HelpSection(heading, rows=rows).write(formatter)
+
+
+class HelpTopic(NamedTuple):
+    """The help for one value of a command's first argument, such as `latency` in `fault add latency`."""
+
+    usage: str
+    text: str
+    parameters: HelpSection
+
+
+class TopicCommand(DocumentedCommand):
+    """A command with a separate help page for each value of its first argument. `describe` returns that page."""
+
+    def __init__(self, *args: Any, describe: Callable[[str], HelpTopic], **kwargs: Any) -> None:
+        super().__init__(*args, **kwargs)
+        self._describe = describe
+
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        # Click handles --help before it fills in `ctx.params`, so keep the raw arguments for `format_help`.
+        ctx.meta[_RAW_ARGUMENTS] = tuple(args)
+        return super().parse_args(ctx, args)
+
+    def format_help(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
+        topic = self._find_topic(ctx)
+        if topic is None:
+            super().format_help(ctx, formatter)
+            return
+        formatter.write_usage(ctx.command_path, f"{topic.usage} [OPTIONS]")
+        formatter.write_paragraph()
+        with formatter.indentation():
+            formatter.write_text(topic.text)
+        if topic.parameters.rows:
+            topic.parameters.write(formatter)
+        self.format_options(ctx, formatter)
+
+    def _find_topic(self, ctx: click.Context) -> HelpTopic | None:
+        values, _, _ = self.make_parser(ctx).parse_args(list(ctx.meta.get(_RAW_ARGUMENTS, ())))
+        argument = next(parameter for parameter in self.params if isinstance(parameter, click.Argument))
+        name = values.get(str(argument.name))
+        if not isinstance(name, str):
+            return None
+        try:
+            return self._describe(name)
+        except Misuse as error:
+            raise click.UsageError(str(error), ctx) from None

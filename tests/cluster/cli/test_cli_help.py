@@ -4,13 +4,23 @@ from __future__ import annotations
 
 import re
 import shlex
+import tomllib
 
 import click
 import pytest
 from click.testing import CliRunner
 
-from drillyard.cli import exit_codes, main
-from drillyard.cli.commands import COMMAND_GROUPS
+from drillyard.actions.table import actions
+from drillyard.campaigns import plan
+from drillyard.cli import exit_codes, help_topics, main
+from drillyard.cli.commands import COMMAND_GROUPS, faults
+from drillyard.cli.commands.common import pair_of
+from drillyard.drills import catalogue
+from drillyard.faults.fault import options_of
+from drillyard.faults.kinds import KINDS
+from drillyard.inputs.topology_file import parse_topology
+from drillyard.load import properties
+from drillyard.operators import registry
 
 
 def walk_commands(command, path=""):
@@ -37,7 +47,7 @@ def parse_example(example):
     command, arguments = main.app, shlex.split(example.partition(" > ")[0])
     while isinstance(command, click.Group):
         command = command.get_command(click.Context(command), arguments.pop(0))
-    return command.make_context(command.name, arguments).params
+    return command.make_context(command.name, arguments, **main.app.context_settings).params
 
 
 def test_commands_are_grouped_and_have_one_line_summaries():
@@ -73,3 +83,81 @@ def test_every_command_and_option_has_help(path):
 
 def test_examples_use_the_name_that_the_user_typed():
     assert "\n  ./yard fault list\n" in read_help("fault list", program="./yard")
+
+
+def contains(text, fragment):
+    """True if `fragment` occurs in `text`, regardless of line wrapping."""
+    return "".join(fragment.split()) in "".join(text.split())
+
+
+@pytest.mark.parametrize("kind", KINDS.values(), ids=KINDS)
+def test_every_fault_kind_is_listed_and_has_its_own_help(kind):
+    assert contains(read_help("fault add"), f"{kind.name} {kind.about}")
+    text = read_help(f"fault add {kind.name}")
+    for fragment in (kind.about, kind.target, "--for DURATION", "--force"):
+        assert contains(text, fragment)
+    for option in kind.options:
+        assert f"--{option.name.replace('_', '-')} " in text
+        assert contains(text, option.about)
+
+
+@pytest.mark.parametrize("action", actions().values(), ids=actions())
+def test_every_action_has_its_own_help(action):
+    text = read_help(f"act {action.name}")
+    assert contains(text, action.help)
+    for parameter in action.parameters:
+        assert f"\n  {parameter.name}=" in text
+        assert contains(text, parameter.about)
+
+
+@pytest.mark.parametrize("arguments", ["--name kill latency", "latency tikv1 --delay-ms 5", "-h latency"])
+def test_other_arguments_do_not_change_the_help_topic(arguments):
+    assert read_help(f"fault add {arguments}") == read_help("fault add latency")
+
+
+@pytest.mark.parametrize(("path", "valid_name"), [("fault add", "latency"), ("act", "stores")])
+def test_help_for_an_unknown_name_lists_the_valid_names(path, valid_name):
+    result = CliRunner().invoke(main.app, f"{path} nonsense --help")
+    assert result.exit_code == exit_codes.BAD_INPUT
+    assert valid_name in result.output
+
+
+def test_fault_and_action_examples_use_real_parameters():
+    for given in map(parse_example, COMMANDS["fault add"].examples):
+        options_of(KINDS[given["kind"]], faults._options(given["options"]))
+    for given in map(parse_example, COMMANDS["act"].examples):
+        actions()[given["action"]].arguments_of(dict(map(pair_of, given["arguments"])))
+
+
+def test_drill_run_explains_every_operator():
+    assert set(help_topics.OPERATORS.rows) == set(registry.NAMES)
+    text = read_help("drill run")
+    for name in (*registry.NAMES, "DRILLYARD_SESSION"):
+        assert f"\n  {name} " in text
+
+
+def test_the_sample_topology_is_valid():
+    sample = help_topics.TOPOLOGY_FILE.code
+    assert contains(read_help("up"), sample)
+    assert len(parse_topology(sample).members) == 5
+
+
+def test_the_sample_property_file_is_valid():
+    sample = help_topics.PROPERTY_FILE.code
+    assert contains(read_help("load"), sample)
+    _, ignored = properties.core(properties.parse(sample))
+    assert not ignored
+
+
+def test_the_sample_campaign_is_valid(tmp_path):
+    sample = help_topics.CAMPAIGN_FILE.code
+    assert contains(read_help("campaign run"), sample)
+    (tmp_path / "agent.py").touch()
+    (tmp_path / "campaign.toml").write_text(sample)
+    assert {key.operator for key in plan.read(tmp_path / "campaign.toml").keys(1, 1)} == {"rules", "my-agent"}
+
+
+def test_drill_new_explains_every_key_in_the_template():
+    text = read_help("drill new")
+    for key in tomllib.loads(catalogue.text_of(str(catalogue.TEMPLATE))).keys() - {"format"}:
+        assert re.search(rf"^  \[*{key}\]*  ", text, re.MULTILINE), key

@@ -143,6 +143,7 @@ def test_help_imports_nothing_of_ours_but_the_command_line() -> None:
         "drillyard.cli.commands",
         "drillyard.cli.commands.common",
         "drillyard.cli.help_pages",
+        "drillyard.cli.help_topics",
         "drillyard.inputs.cluster_options",
     }
     tables.add("drillyard.cli.commands.drill_authoring")  # sub-commands of `drill`; the loop checks it, too

@@ -9,6 +9,7 @@ import click
 
 from drillyard.cli.commands.common import begin, extra, finish, json_option, option
 from drillyard.cli.help_pages import DocumentedGroup
+from drillyard.cli.help_topics import CAMPAIGN_FILE
 
 if TYPE_CHECKING:
     from contextlib import AbstractContextManager
@@ -41,7 +42,8 @@ def _rate(context: click.Context, param: click.Parameter, given: str | None) -> 
 
 
 @campaign.command(
-    examples=["campaign run campaign.toml -o results", "campaign run campaign.toml -o shard2 --shard 2/4"]
+    sections=lambda: [CAMPAIGN_FILE],
+    examples=["campaign run campaign.toml -o results", "campaign run campaign.toml -o shard2 --shard 2/4"],
 )
 @click.argument("file", metavar="FILE")
 @option("--output", "-o", help="Directory for the results.", metavar="DIR", required=True)
@@ -66,12 +68,6 @@ def _rate(context: click.Context, param: click.Parameter, given: str | None) -> 
 @json_option
 def run(file: str, output: str, shard: tuple[int, int], as_json: bool, **where: Any) -> int:
     """Run the trials that a campaign file describes.
-
-    \b
-    The smallest file:
-      suite = "basics"
-      operators = ["rules", "none"]
-      trials = 3
 
     To resume an interrupted campaign, run the same command again. The exit code is 0 if every trial was graded,
     whether it passed or failed, and 4 if a trial is void (invalid).

@@ -19,6 +19,7 @@ from drillyard.cli.commands.common import (
     wanted_options,
 )
 from drillyard.cli.help_pages import DocumentedCommand
+from drillyard.cli.help_topics import TOPOLOGY_FILE
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -26,7 +27,11 @@ if TYPE_CHECKING:
     from drillyard.operations.status import LogLine
 
 
-@click.command(cls=DocumentedCommand, examples=["up", "up --name small --pd 1 --tikv 1", "up --topology cluster.toml"])
+@click.command(
+    cls=DocumentedCommand,
+    sections=lambda: [TOPOLOGY_FILE],
+    examples=["up", "up --name small --pd 1 --tikv 1", "up --topology cluster.toml"],
+)
 @name_option
 @wanted_options
 @json_option
@@ -118,7 +123,11 @@ def diagnose(name: str, as_json: bool) -> int:
     return finish(command, work)
 
 
-@click.command(cls=DocumentedCommand, examples=["prove", "prove --pd-binary ./pd-server --tikv-binary ./tikv-server"])
+@click.command(
+    cls=DocumentedCommand,
+    sections=lambda: [TOPOLOGY_FILE],
+    examples=["prove", "prove --pd-binary ./pd-server --tikv-binary ./tikv-server"],
+)
 @new_name_option
 @wanted_options
 @json_option

@@ -8,6 +8,7 @@ import click
 
 from drillyard.cli.commands.common import begin, finish, flags_of, json_option, option
 from drillyard.cli.help_pages import DocumentedCommand
+from drillyard.cli.help_topics import DRILL_FILE
 from drillyard.inputs.cluster_options import WANTED
 
 if TYPE_CHECKING:
@@ -19,7 +20,7 @@ suite_option = option(
 )
 
 
-@click.command(cls=DocumentedCommand, examples=["drill new my-drill.toml"])
+@click.command(cls=DocumentedCommand, sections=lambda: [DRILL_FILE], examples=["drill new my-drill.toml"])
 @click.argument("file", metavar="FILE")
 def new(file: str) -> int:
     """Create a drill file from a template.

@@ -19,6 +19,7 @@ from drillyard.cli.commands.common import (
 )
 from drillyard.cli.commands.drill_authoring import CLUSTER_OPTIONS, check, drills_for, new, suite_option
 from drillyard.cli.help_pages import DocumentedGroup
+from drillyard.cli.help_topics import OPERATORS, PROGRAM_ENVIRONMENT, SESSION_API
 from drillyard.inputs.cluster_options import WANTED
 
 if TYPE_CHECKING:
@@ -121,11 +122,12 @@ def show(name: str) -> int:
 
 
 @drill.command(
+    sections=lambda: [OPERATORS, PROGRAM_ENVIRONMENT, SESSION_API],
     examples=[
         "drill run store-lost --operator human",
         "drill run store-lost --operator 'exec:python3 agent.py'",
         "drill run --suite oncall --operator expert --runtime virtual",
-    ]
+    ],
 )
 @click.argument("name", metavar="[DRILL]", required=False)
 @option("--operator", help="The operator to test (see below).", metavar="OPERATOR", default="rules")

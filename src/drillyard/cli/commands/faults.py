@@ -11,7 +11,8 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from drillyard.cli.commands.common import DURATION, begin, finish, json_option, name_option
-from drillyard.cli.help_pages import DocumentedGroup
+from drillyard.cli.help_pages import DocumentedGroup, TopicCommand
+from drillyard.cli.help_topics import describe_fault_kind, list_fault_kinds
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
@@ -42,6 +43,9 @@ def list_(name: str, as_json: bool) -> int:
 
 @fault.command(
     context_settings={"ignore_unknown_options": True},
+    cls=TopicCommand,
+    describe=describe_fault_kind,
+    sections=list_fault_kinds,
     examples=["fault add latency tikv1 --delay-ms 200 --for 1m", "fault add cut pd0 --peer pd1"],
 )
 @click.argument("kind", metavar="KIND")

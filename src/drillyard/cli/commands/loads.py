@@ -17,6 +17,7 @@ from drillyard.cli.commands.common import (
     option,
 )
 from drillyard.cli.help_pages import DocumentedCommand
+from drillyard.cli.help_topics import PROPERTY_FILE, WORKLOAD_MIXES
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -26,6 +27,7 @@ if TYPE_CHECKING:
 
 @click.command(
     cls=DocumentedCommand,
+    sections=lambda: [WORKLOAD_MIXES, PROPERTY_FILE],
     examples=[
         "load a --rate 100 --duration 30s",
         "load bank --threads 4",

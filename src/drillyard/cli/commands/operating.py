@@ -9,7 +9,8 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from drillyard.cli.commands.common import begin, extra, finish, json_option, name_option, option, pair_of, receiver
-from drillyard.cli.help_pages import DocumentedCommand
+from drillyard.cli.help_pages import DocumentedCommand, TopicCommand
+from drillyard.cli.help_topics import describe_action
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -147,7 +148,11 @@ def _time(at: float) -> str:
     return time.strftime("%H:%M:%S", time.localtime(at))
 
 
-@click.command(cls=DocumentedCommand, examples=["act stores", "act evict-leaders member=tikv1 --reason maintenance"])
+@click.command(
+    cls=TopicCommand,
+    describe=describe_action,
+    examples=["act stores", "act evict-leaders member=tikv1 --reason maintenance"],
+)
 @click.argument("action", metavar="[ACTION]", required=False)
 @click.argument("arguments", metavar="[NAME=VALUE ...]", nargs=-1)
 @option("--reason", help="Reason for the action, recorded in the audit log.", metavar="TEXT", default="")
@@ -157,8 +162,8 @@ def _time(at: float) -> str:
 def act(action: str | None, arguments: tuple[str, ...], **more: Any) -> int:
     """Run an admin action, such as `stores` or `evict-leaders`.
 
-    These are the same actions that operators use in drills. Omit ACTION to list them. A risky action only explains
-    its risk, and does not run, unless you pass --yes.
+    These are the same actions that operators use in drills. Omit ACTION to list them, and run `act ACTION --help`
+    to see an action's parameters. A risky action is refused, with an explanation, unless you pass --yes.
     """
     import asyncio
 
