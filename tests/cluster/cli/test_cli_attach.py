@@ -138,6 +138,7 @@ def test_nothing_is_written_or_changed_without_permission(prod):
     for command in (("verify", "--wait"), ("diagnose",), ("up",)):
         ran = prod(*command)
         assert (ran.code, "prod serves reads, writes not tried" in ran.out, "ready" in ran.out) == (0, True, False), ran
+        assert "prod is healthy" not in ran.out
     assert [prod(*words).code for words in (("status",), ("scan",), ("connect",))] == [0, 0, 0]
     assert prod("render", "prometheus").out.count("targets:") == len(prod.members)
     with prod.serving("watch") as lines:
@@ -183,7 +184,7 @@ def test_nothing_is_written_or_changed_without_permission(prod):
 def test_each_permission_allows_its_own_part(prod):
     evict = "act", "evict-leaders", f"member={prod.name_of('tikv1')}", "--yes"
     assert prod.attach("--allow-writes").out.endswith("writes are allowed, actions are refused\n")
-    assert "prod is ready" in prod("verify", "--wait").out
+    assert "prod is healthy" in prod("verify", "--wait").out
     assert (prod("put", "k", "v").code, prod(*evict).code) == (exit_codes.OK, exit_codes.BAD_INPUT)
     assert prod.owner("get", "k").out == "v\n"
     assert changes_in(prod.requests()) == ["/tikvpb.Tikv/RawDelete", "/tikvpb.Tikv/RawPut"]

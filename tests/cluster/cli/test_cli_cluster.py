@@ -66,7 +66,7 @@ def test_the_life_of_a_cluster(drillyard: Shell) -> None:
     again = drillyard("up")
     assert again.code == exit_codes.OK
     last = again.out.splitlines()[-1]
-    assert last.startswith("default is ready after ")
+    assert last.startswith("default is healthy after ")
     assert f"health checks pass ({report['proven']}); connect to {','.join(report['pd_endpoints'])}" in last
     assert "gate data-path is open" in again.out
     assert pids(drillyard("status", "--json").document["deployment"]) == pids(report), "nothing was started anew"
@@ -118,9 +118,9 @@ def test_the_life_of_a_cluster(drillyard: Shell) -> None:
 
 
 def test_every_deployment_is_taken_down(drillyard: Shell) -> None:
-    assert "there is no deployment" in drillyard("down", "--all").out
+    assert "there are no clusters" in drillyard("down", "--all").out
     missing = drillyard("down", "--if-exists")
-    assert (missing.code, missing.out) == (exit_codes.OK, "there is no deployment 'default'\n")
+    assert (missing.code, missing.out) == (exit_codes.OK, "there is no cluster 'default'\n")
     for name in ("a", "b"):
         assert drillyard("up", "--name", name, "--topology", str(drillyard.topology(tikv=1))).code == exit_codes.OK
     downs = drillyard("down", "--all", "--delete-data", "--json").document["downs"]
@@ -445,7 +445,7 @@ def test_diagnose_says_what_is_wrong_and_where_the_page_is(small: Shell) -> None
     """In the words of `verify`, whether nothing is wrong, a member is, or all is down."""
     ran = small("diagnose")
     assert ran.code == exit_codes.OK, ran
-    assert "default is ready: all 6 health checks pass" in ran.out
+    assert "default is healthy: all 6 health checks pass" in ran.out
     check_bundle(page_of(ran.out).parent, "pd0", "tikv0")
     small("kill", "tikv0")
     ran = small("diagnose")

@@ -14,7 +14,7 @@ def test_files_for_grafana_are_written(drillyard: Shell, tmp_path: Path) -> None
     ran = drillyard("render", "grafana", "--output", str(folder))
     assert (ran.code, ran.out) == (exit_codes.OK, f"start Grafana with GF_PATHS_PROVISIONING={folder}\n")
     dashboard = json.loads((folder / "dashboards" / "drillyard-cluster.json").read_text())
-    assert {"Members", "Gates"} <= {panel["title"] for panel in dashboard["panels"]}
+    assert {"Members", "Health checks"} <= {panel["title"] for panel in dashboard["panels"]}
 
 
 def test_a_folder_that_cannot_be_made_is_refused(drillyard: Shell, tmp_path: Path) -> None:
@@ -22,7 +22,7 @@ def test_a_folder_that_cannot_be_made_is_refused(drillyard: Shell, tmp_path: Pat
     ran = drillyard("render", "grafana", "--output", str(tmp_path / "file"))
     assert ran.code == exit_codes.BAD_INPUT
     assert f"{tmp_path / 'file'}" in ran.err
-    assert "fix: name another place" in ran.err
+    assert "fix: choose another path" in ran.err
 
 
 def test_an_address_without_a_scheme_is_refused(drillyard: Shell, tmp_path: Path) -> None:

@@ -36,7 +36,7 @@ def test_a_terminal_gets_a_row_per_member_and_a_line_per_gate(drillyard: Shell) 
     assert re.search(r"pd0 +emulated PD 8\.\d+\.\d+ +running +\d+ +127\.0\.0\.1:\d+", drawn)
     assert re.search(r"tikv0 +emulated TiKV 8\.\d+\.\d+ +running", drawn)
     assert re.search(r"data-path +passed", drawn)
-    assert "default is ready after" in drawn.splitlines()[-1]
+    assert "default is healthy after" in drawn.splitlines()[-1]
 
     drillyard("stop", "tikv0")
     code, drawn = on_terminal(drillyard, "verify", "--wait", "--timeout", "1")
