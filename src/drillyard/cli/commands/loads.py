@@ -166,7 +166,7 @@ def data_words(end: LoadResult) -> str:
     """Summarise the data check in one line."""
     from drillyard.output.console import format_count
 
-    lost = f"{end.lost:,} lost" if end.lost else "none lost"
+    lost = f"{end.lost:,} lost" if end.lost else "check incomplete" if end.undecided else "none lost"
     words = [f"{format_count(end.acknowledged, 'acknowledged write')}, {lost}"]
     if end.unknown:
         words.append(f"{end.unknown:,} with an unknown outcome")
