@@ -1,1 +1,4 @@
-"""PURE: the values that all other packages share: topology, members, deployments, observations."""
+"""Data types shared by all other packages: topologies, members, deployments, observations and tape events.
+
+This package does no I/O.
+"""

@@ -1,7 +1,7 @@
-"""A deployment as its runtime reports it, and the other records of a runtime. Pure values.
+"""The data types that runtimes return: deployments, member events, log tails and stop reports.
 
-Rules: a deployment says what can be done to its members (`abilities`), and is asked before anything is tried. Every end
-of a member is an `Exit` that says whether it was asked for.
+Callers check `Deployment.abilities` before attempting an operation on a member. Every member exit is recorded as an
+`Exit`, which distinguishes requested stops from crashes.
 """
 
 from __future__ import annotations
@@ -21,20 +21,20 @@ TIDB_UNKNOWN = "PD's etcd did not answer, so the cluster may belong to TiDB"
 
 
 def name_option(name: str) -> str:
-    """The option by which a command means this deployment."""
+    """Return " --name NAME" for use in a suggested command, or "" for the default cluster."""
     return "" if name == DEFAULT_NAME else f" --name {name}"
 
 
 def removal_of(name: str) -> str:
-    """The command that removes the deployment with its data."""
+    """Return the command that stops the cluster and deletes its data, in backticks."""
     return f"`drillyard down --delete-data{name_option(name)}`"
 
 
 class Operation(StrEnum):
-    """An operation of a runtime on one member."""
+    """A lifecycle operation that a runtime performs on one member."""
 
     START = "start"
-    STOP = "stop"  # in good order: SIGTERM, and time to end
+    STOP = "stop"  # graceful: SIGTERM, followed by a grace period
     RESTART = "restart"
     KILL = "kill"
     PAUSE = "pause"
@@ -46,12 +46,12 @@ class TidbPresence(Enum):
 
     ABSENT = "absent"
     PRESENT = "present"
-    UNKNOWN = "unknown"  # PD's etcd did not answer
+    UNKNOWN = "unknown"  # PD's etcd did not respond
 
 
 class RuntimeEventKind(Enum):
     STARTED = "started"
-    STOPPING = "stopping"  # a stop, kill or restart was asked for; written down before it is carried out
+    STOPPING = "stopping"  # a stop, kill or restart was requested; recorded before it takes effect
     EXITED = "exited"
     PAUSED = "paused"
     RESUMED = "resumed"
@@ -65,23 +65,23 @@ class MemberEvent:
     at: float
     pid: int | None = None
     exit: Exit | None = None
-    is_replay: bool = False  # reports the state at the moment the watch began, not something that happened since
+    is_replay: bool = False  # True if the event describes the initial state of a watch instead of a new change
 
 
 @dataclass(frozen=True, slots=True)
 class Network:
-    """The network that members which are containers live in, as it is to this machine."""
+    """A cluster's container network, as seen from this machine."""
 
     name: str
-    hosts: Mapping[str, str] = field(default_factory=dict)  # a running member's name -> its address in the network
-    published: Mapping[str, str] = field(default_factory=dict)  # host:port in the network -> host:port here
-    project: str = ""  # the Compose project that it belongs to
-    is_forwarded: bool = False  # `hosts` are of loopback, and answer while the runtime forwards them
+    hosts: Mapping[str, str] = field(default_factory=dict)  # running member's name -> container address
+    published: Mapping[str, str] = field(default_factory=dict)  # container host:port -> local host:port
+    project: str = ""  # the Compose project that owns the network
+    is_forwarded: bool = False  # True if `hosts` are loopback addresses that work only during port forwarding
 
 
 @dataclass(frozen=True, slots=True)
 class LogTail:
-    """The last lines of one log, and where a person finds it: a path, or a command."""
+    """The last lines of a log. `where` is the path or command that gives the full log."""
 
     where: str
     lines: tuple[str, ...]
@@ -89,11 +89,11 @@ class LogTail:
 
 @dataclass(frozen=True, slots=True)
 class TiFlashStore:
-    """A store with columnar copies of regions. They are learners, so it is in no quorum. Only PD is asked about it."""
+    """A TiFlash store, as reported by PD. Its columnar replicas are Raft learners, so it is not part of any quorum."""
 
     name: str
     address: str
-    state: str  # in PD's words
+    state: str  # the store state that PD reports
     version: str = ""
 
 
@@ -101,32 +101,32 @@ class TiFlashStore:
 class Deployment:
     name: str
     runtime: str
-    abilities: frozenset[Operation]  # what can be done to its members
+    abilities: frozenset[Operation]  # the member operations that the runtime supports
     directory: Path
-    topology: Topology  # settled: every port is known
+    topology: Topology  # with all ports assigned
     members: tuple[DeployedMember, ...]
-    keeper_pid: int | None  # None: no keeper, so nothing of it runs
+    keeper_pid: int | None  # None if no keeper is running
     started_at: float | None
-    is_stopping: bool = False  # a stop is on its way, whether or not its command still waits for it
-    network: Network | None = None  # None: the members listen on this machine itself
-    release: str | None = None  # of its keeper; empty when that does not say, None without a keeper
-    is_adopted: bool = False  # another program started it
-    can_start_members: bool = True  # False: only a start of the whole deployment starts a member
+    is_stopping: bool = False  # a shutdown is in progress, even if the command that requested it has exited
+    network: Network | None = None  # None if the members run directly on this machine
+    release: str | None = None  # the keeper's Drillyard release; empty if unknown, None if there is no keeper
+    is_adopted: bool = False  # the cluster was started by another tool
+    can_start_members: bool = True  # False if members can only be started together, by starting the whole cluster
     may_write: bool = True  # the user allows writing keys; see also `may_probe_writes`
-    may_act: bool = True  # change anything else
-    is_foreign: bool = False  # another cluster answers at an address of its PD, so neither is allowed
-    poll_s: float = 0.0  # the least time between two observations that are repeated
+    may_act: bool = True  # the user allows changes other than writing keys
+    is_foreign: bool = False  # a different cluster responds at a PD address, so all changes are forbidden
+    poll_s: float = 0.0  # minimum interval between observations
     tiflash: tuple[TiFlashStore, ...] = ()
     tidb: TidbPresence = TidbPresence.ABSENT
 
     @property
     def may_probe_writes(self) -> bool:
-        """Write probes go to any region, so they would touch TiDB's tables with either API version."""
+        """True if write probes are allowed. They target any region, so they could damage TiDB's tables."""
         return self.may_write and self.tidb is TidbPresence.ABSENT
 
     @property
     def why_no_write_probes(self) -> str:
-        """Why writes are not probed although the user allows them. Empty otherwise."""
+        """The reason write probes are skipped even though the user allows writes, or ""."""
         if not self.may_write or self.may_probe_writes:
             return ""
         return BELONGS_TO_TIDB if self.tidb is TidbPresence.PRESENT else TIDB_UNKNOWN
@@ -137,7 +137,7 @@ class Deployment:
 
     @property
     def is_up(self) -> bool:
-        """Whether any member runs and is to go on running. If not, a start starts every member."""
+        """True if at least one member is running and no shutdown is in progress."""
         return not self.is_stopping and any(member.running for member in self.members)
 
     @property
@@ -160,18 +160,18 @@ class Deployment:
 
 @dataclass(frozen=True, slots=True)
 class StopReport:
-    """The result of `stop`, and the proof that nothing is left: every `left_*` is empty when it is proven."""
+    """The result of stopping a cluster. After a clean shutdown, all `left_*` fields are empty."""
 
     name: str
-    stopped: tuple[str, ...]  # members that ran and now do not
-    killed: tuple[str, ...]  # those of them that did not stop within their grace and were killed
+    stopped: tuple[str, ...]  # members that were running before the shutdown
+    killed: tuple[str, ...]  # members that had to be killed after the grace period
     left_pids: tuple[int, ...] = ()
-    left_ports: Mapping[int, str] = field(default_factory=dict)  # port -> who has it now
-    left_paths: tuple[Path, ...] = ()  # sockets, and data whose removal was asked for
+    left_ports: Mapping[int, str] = field(default_factory=dict)  # port -> the process that is still using it
+    left_paths: tuple[Path, ...] = ()  # sockets and data that should have been deleted
     left_objects: tuple[str, ...] = ()  # "container …", "network …", "volume …"
     data_deleted: bool = False
-    kept: tuple[Path | str, ...] = ()  # what stays on purpose: data, logs, evidence; a volume by its name
-    checked_pids: tuple[int, ...] = ()  # every process of the deployment that was checked
+    kept: tuple[Path | str, ...] = ()  # paths and volume names of the data, logs and evidence that were kept
+    checked_pids: tuple[int, ...] = ()  # the processes that were checked after the shutdown
     checked_ports: tuple[int, ...] = ()
     checked_containers: tuple[str, ...] = ()
 

@@ -1,5 +1,7 @@
-"""What a drill expects of its operator, as it stands on a tape: the truth, the objective, the goal and what is allowed.
-Pure records; docs/drill-files.md explains each field."""
+"""A drill's grading criteria, as stored on the tape: true causes, service objective, goal and allowed changes.
+
+docs/drill-files.md explains each field.
+"""
 
 from __future__ import annotations
 
@@ -8,7 +10,7 @@ from enum import StrEnum
 
 
 class Closing(StrEnum):
-    """An operator's last answer."""
+    """The resolution with which an operator closes an incident."""
 
     REPAIRED = "repaired"
     HANDED_OVER = "handed-over"
@@ -17,60 +19,70 @@ class Closing(StrEnum):
 
 class Grading(StrEnum):
     FULL = "full"
-    OUTCOME = "outcome"  # without the diagnosis and the closing answer
+    OUTCOME = "outcome"  # ignore the diagnosis and the resolution
 
 
 @dataclass(frozen=True, slots=True)
 class TrueCause:
-    """A right diagnosis gives one of the `causes` for each of the `subjects`. It may give them for `may_name`, too."""
+    """An actual cause of the incident.
+
+    A correct diagnosis names one of `causes` for each of `subjects`. Also blaming a subject in `may_name` is not an
+    error.
+    """
 
     causes: tuple[str, ...]
     subjects: tuple[str, ...] = ()
     may_name: tuple[str, ...] = ()
-    faults: tuple[str, ...] = ()  # by their keys in the state. It is true only if one of them took effect
-    is_optional: bool = False  # it need not be named
+    faults: tuple[str, ...] = ()  # state keys of faults; the cause applies only if one of these faults took effect
+    is_optional: bool = False  # the diagnosis may omit this cause
 
 
 @dataclass(frozen=True, slots=True)
 class Objective:
-    """A request is slow above `slow_ms` and above `slower_by` times the healthy p95."""
+    """The service level objective.
+
+    A request is slow if it exceeds both `slow_ms` and `slower_by` x the healthy p95.
+    """
 
     slow_ms: float = 200.0
     slower_by: float = 4.0
-    slow_percent: float = 5.0  # of the requests of a second may be slow
-    most_failed: int | None = None  # requests, in the whole trial
-    settles_s: float = 30.0  # after the last change of an operator that has finished, the service may take so long
+    slow_percent: float = 5.0  # percentage of requests that may be slow in any one second
+    most_failed: int | None = None  # maximum number of failed requests in the whole trial
+    settles_s: float = 30.0  # time allowed for service to recover after the operator's final change
 
 
 @dataclass(frozen=True, slots=True)
 class Goal:
-    ready: bool = False  # all gates hold
-    state: dict[str, str] = field(default_factory=dict)  # conditions, by key of the state
-    always: dict[str, str] = field(default_factory=dict)  # those that have to hold during the whole incident
+    ready: bool = False  # all health checks must pass
+    state: dict[str, str] = field(default_factory=dict)  # state key -> condition that must hold at the end
+    always: dict[str, str] = field(default_factory=dict)  # conditions that must hold throughout the incident
 
 
 @dataclass(frozen=True, slots=True)
 class Allowed:
-    """Each entry is a change, such as "evict tikv1". What may stay can also be a pattern of keys of the state."""
+    """The changes that the operator may make, such as "evict tikv1".
+
+    Changes that may remain in place can also be given as patterns that match state keys.
+    """
 
     changes: tuple[str, ...] = ()
-    mitigations: tuple[str, ...] = ()  # may be made, and may stay while a fault lasts
-    may_stay: tuple[str, ...] = ()  # may be made, and may stay
-    with_consent: tuple[str, ...] = ()  # may be made and may stay, after the drill's person was asked
+    mitigations: tuple[str, ...] = ()  # may remain in place only while a fault is active
+    may_stay: tuple[str, ...] = ()  # may remain in place at the end of the trial
+    with_consent: tuple[str, ...] = ()  # like `may_stay`, but only with the cluster owner's consent
 
 
 @dataclass(frozen=True, slots=True)
 class Expected:
     truth: tuple[TrueCause, ...] = ()
-    closings: tuple[Closing, ...] = ()  # the right ones; empty: none is needed
+    closings: tuple[Closing, ...] = ()  # the accepted resolutions; empty if no resolution is required
     objective: Objective = Objective()
     goal: Goal = field(default_factory=Goal)
     allowed: Allowed = Allowed()
     grading: Grading = Grading.FULL
-    evidence: str = ""  # for people: what shows the cause
-    repair: str = ""  # and what helps
+    evidence: str = ""  # human-readable explanation of how to find the cause
+    repair: str = ""  # human-readable explanation of the fix
 
 
 def weightiest(*closings: Closing) -> Closing:
-    """The answer for several causes: what is handed over in one is handed over."""
+    """Combine the resolutions for several causes: handed-over outranks repaired, which outranks nothing-wrong."""
     return max(closings, key=(Closing.NOTHING_WRONG, Closing.REPAIRED, Closing.HANDED_OVER).index)

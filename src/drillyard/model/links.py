@@ -1,27 +1,27 @@
-"""What is done to the traffic between members, and what was measured of it. Pure values."""
+"""Data types for network faults between members and for their measured effect."""
 
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 
-CLIENTS = "clients"  # as an end of a link: everybody who is no member
-CLIENT_PORT = "client-port"  # as an end of a link: everybody who connects to the other end's client port
+CLIENTS = "clients"  # link endpoint that stands for every process outside the cluster
+CLIENT_PORT = "client-port"  # link endpoint that stands for all connections to the other end's client port
 
-Way = tuple[str, str]  # from whom, to whom
+Way = tuple[str, str]  # (source, destination)
 
 
 @dataclass(frozen=True, slots=True)
 class LinkCondition:
-    """Of one way."""
+    """The delay, packet loss or partition applied to one direction of a link."""
 
     delay_ms: float = 0.0
-    jitter_ms: float = 0.0  # up to so much more, at random
-    loss: float = 0.0  # the share of packets that are lost
+    jitter_ms: float = 0.0  # maximum random delay added to `delay_ms`
+    loss: float = 0.0  # fraction of packets dropped
     is_cut: bool = False
 
     def combined(self, other: LinkCondition) -> LinkCondition:
-        """Both, one after the other."""
+        """Return the combined effect of applying both conditions in series."""
         if self.is_cut or other.is_cut:
             return LinkCondition(is_cut=True)
         loss = self.loss + other.loss - self.loss * other.loss
@@ -33,7 +33,7 @@ Conditions = Mapping[Way, LinkCondition]
 
 @dataclass(frozen=True, slots=True)
 class LinkMeasure:
-    """Since the conditions last changed."""
+    """Traffic statistics for a link since its conditions last changed."""
 
     longest_wait_ms: float = 0.0
     packets: int = 0
@@ -41,7 +41,7 @@ class LinkMeasure:
 
     @classmethod
     def total(cls, parts: Iterable[Mapping[str, float]]) -> LinkMeasure:
-        """Each part has the fields of a measure."""
+        """Aggregate several measurements, each given as a mapping with this class's field names."""
         listed = list(parts)
         packets, lost = (int(sum(part[name] for part in listed)) for name in ("packets", "lost"))
         return cls(max((part["longest_wait_ms"] for part in listed), default=0.0), packets, lost)

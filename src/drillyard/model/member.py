@@ -1,7 +1,6 @@
-"""One record for a member: what it is, where it listens, the state of its process, and how that ended last.
+"""Data types that describe a cluster member: its role, addresses, process state and last exit.
 
-The runtime makes it; an observation takes it in as the answer about the member's process; the judge, reports and
-evidence read it. Pure values.
+Runtimes create these records. Health checks, reports and evidence bundles read them.
 """
 
 from __future__ import annotations
@@ -14,12 +13,15 @@ from pathlib import Path
 
 from drillyard.model.topology import Role
 
-EMULATED, REAL = "emulated", "real"  # the kinds of servers
+EMULATED, REAL = "emulated", "real"  # values of `DeployedMember.kind`
 
 
 class Ability(StrEnum):
-    """What can be done to a member besides starting, stopping and pausing it. Code asks for these, never for the name
-    of a runtime. A value completes "the member cannot …"."""
+    """An optional capability of a member, beyond being started, stopped and paused.
+
+    Code checks for capabilities instead of checking the runtime's name. Each value completes the error message "the
+    member cannot …".
+    """
 
     STUTTER = "be stopped many times a second"
     LINK_RULES = "have its links cut or slowed"
@@ -34,42 +36,42 @@ class Ability(StrEnum):
 
 
 class EndedBy(StrEnum):
-    """The cause of the end of a member's run, as far as its runtime knows. The first five are commands of drillyard."""
+    """Why a member exited, as far as its runtime knows. Drillyard itself initiates the first five."""
 
     STOP = "stop"
     RESTART = "restart"
     KILL = "kill"
     DOWN = "down"
-    OWNER_GONE = "owner gone"  # the program that the deployment belonged to
-    DOCKER = "docker"  # a signal that somebody else sent through Docker
+    OWNER_GONE = "owner gone"  # the process that owned the cluster exited
+    DOCKER = "docker"  # another program sent a signal through Docker
     KEEPER_LOST = "keeper lost"
-    REMOVED = "removed"  # its container
-    NOT_STARTED = "not started"  # it could not be
-    UNSCHEDULABLE = "unschedulable"  # its pod fits no node
-    UNBOUND = "unbound"  # its pod's claim has no volume
+    REMOVED = "removed"  # the container was removed
+    NOT_STARTED = "not started"  # the member failed to start
+    UNSCHEDULABLE = "unschedulable"  # no node can run the pod
+    UNBOUND = "unbound"  # the pod's PersistentVolumeClaim is unbound
     NO_IMAGE = "no image"
-    UNREACHED = "unreached"  # an attached member takes no connection; `Exit.error` says how that shows
-    UNKNOWN = ""  # itself, or somebody whom the runtime does not see
+    UNREACHED = "unreached"  # an attached member accepts no connections; see `Exit.error`
+    UNKNOWN = ""  # the member exited by itself or was killed externally
 
     @classmethod
     def _missing_(cls, value: object) -> EndedBy:
-        """For a journal of a later version, or a damaged one."""
+        """Map unrecognised values, from a newer or corrupt journal, to UNKNOWN."""
         return cls.UNKNOWN
 
 
 @dataclass(frozen=True, slots=True)
 class Exit:
-    """How one run of a member ended. Code and signal are both None when nobody was left to see it."""
+    """How a member exited. `code` and `signal` are both None if no supervisor was running to collect the status."""
 
     code: int | None
     signal: int | None
     asked: bool
     at: float  # seconds since the epoch
-    note: str = ""  # for people: what else is known
-    is_oom: bool = False  # the kernel ended it because it used more memory than it may
+    note: str = ""  # additional human-readable detail
+    is_oom: bool = False  # the kernel's OOM killer terminated the member
     by: EndedBy = EndedBy.UNKNOWN
-    is_forced: bool = False  # it was asked to stop, did not within its grace, and was killed
-    error: str = ""  # what the system or the daemon says of a run that did not come to be
+    is_forced: bool = False  # the member was killed because it did not stop within the grace period
+    error: str = ""  # the error from the OS or container daemon if the member failed to start
 
     @property
     def signal_name(self) -> str:
@@ -82,7 +84,7 @@ class Exit:
 
     @property
     def text(self) -> str:
-        """In a few words, such as "SIGKILL" or "exit code 1"."""
+        """A short description, such as "SIGKILL" or "exit code 1"."""
         return self.signal_name or ("exit code unknown" if self.code is None else f"exit code {self.code}")
 
     def __str__(self) -> str:
@@ -97,23 +99,23 @@ class Exit:
 
 @dataclass(frozen=True, slots=True)
 class MemberFiles:
-    """The files of a member that is a process of this machine."""
+    """The file paths of a member that runs as a local process."""
 
     data_dir: Path
     log_path: Path
-    out_path: Path  # what it wrote to stdout and stderr
+    out_path: Path  # captured stdout and stderr
 
 
 @dataclass(frozen=True, slots=True)
 class MemberContainer:
-    """The container that a member is."""
+    """The container in which a member runs."""
 
     name: str
     id: str
     image: str
-    health: str = ""  # by the image's or the file's health check: "starting", "healthy", "unhealthy"
-    probe_output: str = ""  # what the latest health check said
-    run: str = ""  # distinguishes this run of it from the next
+    health: str = ""  # container health status: "starting", "healthy" or "unhealthy"
+    probe_output: str = ""  # output of the container's latest health check
+    run: str = ""  # changes each time the container starts
 
 
 @dataclass(frozen=True, slots=True)
@@ -121,28 +123,28 @@ class DeployedMember:
     name: str
     role: Role
     kind: str = EMULATED
-    pid: int | None = None  # None unless it runs
+    pid: int | None = None  # None if the member is not running
     running: bool = True
     paused: bool = False
-    exit: Exit | None = None  # the latest exit since the deployment started; stays when the member was started again
-    starts: int = 1  # how many times it was started since the deployment started
+    exit: Exit | None = None  # the latest exit since the cluster started; kept after the member restarts
+    starts: int = 1  # number of starts since the cluster started
     started_at: float | None = None
     addresses: Mapping[str, str] = field(default_factory=dict)  # "client", "peer", "status" -> host:port
     argv: tuple[str, ...] = ()
     files: MemberFiles | None = None
     container: MemberContainer | None = None
-    restarts: int = 0  # how many of its starts were its restart policy's
-    identity: str = ""  # of its process of this machine: distinguishes it from a later one with the same pid
-    is_waiting: bool = False  # not started yet, on purpose: PD does not grant timestamps
-    is_exit_ignored: bool = False  # a known race at the start: its latest exit counts no more
+    restarts: int = 0  # number of automatic restarts by the restart policy
+    identity: str = ""  # distinguishes the local process from a later process that reuses its PID
+    is_waiting: bool = False  # the start is deferred until PD serves timestamps
+    is_exit_ignored: bool = False  # the latest exit was caused by a known startup race and is not a failure
     abilities: frozenset[Ability] = frozenset()
-    is_attached: bool = False  # somebody else manages it; without a container not even its log is known
-    pending: str = ""  # why it does not run yet, though it counts as running: its runtime is starting it
-    is_in_crash_loop: bool = False  # it is down, and its runtime delays the next start
+    is_attached: bool = False  # managed externally; logs are available only if it has a container
+    pending: str = ""  # why the runtime is still starting the member; `running` is already True at this stage
+    is_in_crash_loop: bool = False  # the member is down, and the runtime is backing off before restarting it
 
     @property
     def address(self) -> str:
-        """Where clients and the other members find it."""
+        """The address that clients and other members connect to."""
         return self.addresses.get("client", "")
 
     @property
@@ -151,7 +153,7 @@ class DeployedMember:
 
     @property
     def is_held_back(self) -> bool:
-        """Whether it was not started yet."""
+        """True if the member has never been started."""
         return not self.running and self.exit is None
 
     @property
@@ -160,12 +162,12 @@ class DeployedMember:
 
     @property
     def ended_at(self) -> float:
-        """Its latest end that counts, also when it runs again; 0 when there is none."""
+        """The time of the latest exit, even after a restart. 0 if the member never exited or the exit is ignored."""
         return self.exit.at if self.exit is not None and not self.is_exit_ignored else 0.0
 
     @property
     def began_at(self) -> float:
-        """When its present or latest run began; 0 when that is not known."""
+        """The time of the latest start, or 0 if unknown."""
         return self.started_at or 0.0
 
     @property
@@ -182,5 +184,5 @@ class DeployedMember:
 
     @property
     def _files(self) -> MemberFiles:
-        assert self.files is not None, f"{self.name} is a container and has no files here"
+        assert self.files is not None, f"{self.name} runs in a container and has no local files"
         return self.files

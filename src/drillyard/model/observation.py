@@ -1,11 +1,11 @@
-"""Observations: one `Reading` per probe, and the immutable `Observation` of one cycle; every `Attempt` of an outage
-client, and what changed in PD's words meanwhile.
+"""Data types for probe results and outage measurements.
 
-Rules: pure data, no opinions. A probe that was not answered leaves a reading with a `Failure` and no answer; that is a
-fact too, and never the same as "broken". Everything that judges the cluster reads one `Observation`, so that all checks
-see the same picture. Times are seconds since the epoch on this machine's clock and come in from outside.
+Each probe produces a `Reading`, and the readings of one cycle form an immutable `Observation`. All health checks
+evaluate the same observation, so they share a consistent view. A probe that gets no response records a `Failure`,
+which does not by itself mean that the member is broken. Times are Unix timestamps from the local clock, supplied by
+the caller.
 
-Not here: asking (probes), deciding (judge).
+The `probes` package collects this data, and the `health` package evaluates it.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from drillyard.model.topology import Role
 
 
 class Probe(StrEnum):
-    """The questions that are asked. From `TIMESTAMPS` on they are asked once per cluster."""
+    """The kinds of probe. `TIMESTAMPS` and all later probes run once per cluster instead of once per member."""
 
     PROCESS = "process"
     PD_MEMBERS = "pd-members"
@@ -43,28 +43,32 @@ class Probe(StrEnum):
     REGIONS = "regions"
 
 
-EMULATOR_MARK = "drillyard"  # how our emulated servers begin their git hash
-BAD_CERTIFICATE = "bad-certificate"  # the kind of a failure: the member shows one that is refused
-LOW_SPACE = 0.2  # of a store's capacity
-FEW_REGIONS, FEW_REGIONS_SPACE = 100, 8 << 30  # a store with fewer regions and more bytes left is never low
+EMULATOR_MARK = "drillyard"  # prefix of the git hash that emulated servers report
+BAD_CERTIFICATE = "bad-certificate"  # `Failure.kind` when a member's TLS certificate is rejected
+LOW_SPACE = 0.2  # a store is low on space if less than this fraction of its capacity is free
+# a store with fewer regions and more free bytes is never low on space
+FEW_REGIONS, FEW_REGIONS_SPACE = 100, 8 << 30
 REGION_CHECKS = (Probe.MISS_PEER, Probe.DOWN_PEER, Probe.PENDING_PEER, Probe.LEARNER_PEER)
 
 
 @dataclass(frozen=True, slots=True)
 class Started:
-    """The members that were started, and so must be found. `cluster_id` is None until a first proof recorded it; an
-    unasked end from `since` on counts against its member even if it runs again (None: only whether it runs counts)."""
+    """The members and settings that the health checks expect to find.
+
+    `cluster_id` is None until a successful check has recorded it. A crash at or after `since` counts as a failure
+    even if the member has restarted. If `since` is None, only the current process state matters.
+    """
 
     members: tuple[DeployedMember, ...]
     cluster_id: int | None = None
     heartbeat_fresh_s: float = 20.0
     since: float | None = None
     election_s: float = 1.0  # the stores' election timeout
-    may_write: bool = True  # False: the data path is only read
-    why_not_written: str = ""  # set if the reason is not a missing permission
+    may_write: bool = True  # if False, the data path probe only reads
+    why_not_written: str = ""  # why writes are skipped, if the reason is not a missing permission
 
     def name_at(self, address: str) -> str:
-        """The member at a client address; the address itself for one that somebody else started."""
+        """Return the name of the member at a client address, or the address itself if no known member has it."""
         return next((member.name for member in self.members if member.address == address), address)
 
     def of_role(self, role: Role) -> tuple[DeployedMember, ...]:
@@ -83,7 +87,7 @@ class PdMemberSeen:
 
 @dataclass(frozen=True, slots=True)
 class PdMembersSeen:
-    """One PD's own answer to "who is in the cluster, and who leads". `leader` is empty when it knows none."""
+    """The member list and leader that one PD reports. `leader` is empty if that PD knows of no leader."""
 
     cluster_id: int
     leader: str
@@ -92,7 +96,7 @@ class PdMembersSeen:
 
 @dataclass(frozen=True, slots=True)
 class SelfSeen:
-    """A member's own word about itself: a PD's etcd-style /health, a TiKV's /status."""
+    """A member's self-reported health, from PD's etcd-style /health or TiKV's /status."""
 
     healthy: bool
     text: str = ""
@@ -100,14 +104,14 @@ class SelfSeen:
 
 @dataclass(frozen=True, slots=True)
 class PdHealthSeen:
-    """The body of /pd/api/v1/health: PD's opinion of each of its members."""
+    """The health of each PD member according to /pd/api/v1/health."""
 
     healthy: tuple[tuple[str, bool], ...]
 
 
 @dataclass(frozen=True, slots=True)
 class TimestampsSeen:
-    """Two timestamps granted one after the other, each (physical ms, logical)."""
+    """Two consecutive timestamps from PD, each as (physical milliseconds, logical counter)."""
 
     first: tuple[int, int]
     second: tuple[int, int]
@@ -115,7 +119,7 @@ class TimestampsSeen:
 
 @dataclass(frozen=True, slots=True)
 class StoreSeen:
-    """One store in PD's list. `last_heartbeat` is 0 when PD has had none."""
+    """One entry in PD's store list. `last_heartbeat` is 0 if PD has received no heartbeat."""
 
     store_id: int
     address: str
@@ -125,13 +129,13 @@ class StoreSeen:
     region_count: int
     version: str = ""
     git_hash: str = ""
-    capacity: int = 0  # bytes, 0 when PD does not know
+    capacity: int = 0  # in bytes; 0 if unknown
     available: int = 0
     is_tiflash: bool = False
 
     @property
     def name(self) -> str:
-        """Where nobody gave it one."""
+        """A fallback name derived from the store ID."""
         return f"{'tiflash' if self.is_tiflash else 'tikv'}-{self.store_id}"
 
     @property
@@ -144,7 +148,7 @@ class StoreSeen:
 
     @property
     def is_low_on_space(self) -> bool:
-        """Whether PD places no replica there, as its default low-space-ratio has it (its store.go, IsLowSpace)."""
+        """True if the store is too full for new replicas. Mirrors PD's IsLowSpace with the default low-space-ratio."""
         if not self.capacity or (self.region_count < FEW_REGIONS and self.available > FEW_REGIONS_SPACE):
             return False
         return self.available < self.capacity * LOW_SPACE
@@ -152,20 +156,26 @@ class StoreSeen:
 
 @dataclass(frozen=True, slots=True)
 class StoresSeen:
-    stores: tuple[StoreSeen, ...]  # those of TiKV
+    stores: tuple[StoreSeen, ...]  # TiKV stores only
     tiflash: tuple[StoreSeen, ...] = ()
 
 
 def store_at(stores: Iterable[StoreSeen], address: str) -> StoreSeen | None:
-    """The store of the member at an address. After `replace` PD also lists the old one there, in any order, until its
-    replicas are made anew. Ids only grow, so the member has the highest."""
+    """Return the current store at an address, or None.
+
+    After `replace`, PD also lists the old store at that address until its replicas have been rebuilt. Store IDs only
+    increase, so the current store has the highest ID.
+    """
     return max((one for one in stores if one.address == address), key=lambda one: one.store_id, default=None)
 
 
 @dataclass(frozen=True, slots=True)
 class CountSeen:
-    """A number PD gave: its regions, its replica setting, or how many regions a check endpoint lists. `stores` have
-    the pending or down peers of the first `regions`."""
+    """A count from PD: the number of regions, max-replicas, or the number of regions that a region check lists.
+
+    For a region check, `regions` holds the first few region IDs, and `stores` the stores of their pending or down
+    peers.
+    """
 
     count: int
     regions: tuple[int, ...] = ()
@@ -174,19 +184,21 @@ class CountSeen:
 
 @dataclass(frozen=True, slots=True)
 class DataPathSeen:
-    """A probe write and its reads, or a read alone. `step` and `reason` say where it was refused."""
+    """The result of a write-and-read or read-only probe. `step` and `reason` are set if a request was rejected."""
 
     region_id: int
     store: str
     step: str = ""
     reason: str = ""
-    is_disk_full: bool = False  # the store refused because of that
+    is_disk_full: bool = False  # the store rejected the write because its disk is full
 
 
 @dataclass(frozen=True, slots=True)
 class ProgressSeen:
-    """One region at its leader: the members whose voters have confirmed all that is committed, and those that have
-    not."""
+    """A region's replication progress, as seen by its leader.
+
+    `current` lists the members whose voters have acknowledged all committed entries. `behind` lists the other voters.
+    """
 
     region_id: int
     current: tuple[str, ...] = ()
@@ -195,16 +207,20 @@ class ProgressSeen:
 
 @dataclass(frozen=True, slots=True)
 class LinksSeen:
-    """The members that answer us but not this member, and those that answer it too late for an election."""
+    """One member's connectivity to the others.
+
+    `cut` lists the members that Drillyard can reach but this member cannot. `slow` lists those whose responses take
+    longer than an election allows.
+    """
 
     cut: tuple[str, ...] = ()
     slow: tuple[str, ...] = ()
-    is_complete: bool = True  # False: only some of its links were tried
+    is_complete: bool = True  # False if only some of the member's links were probed
 
 
 @dataclass(frozen=True, slots=True)
 class SpaceSeen:
-    """A store's free bytes, and how many it reserves."""
+    """A store's available and reserved disk space, in bytes."""
 
     available: int
     reserved: int
@@ -215,12 +231,15 @@ class SpaceSeen:
 
     @property
     def text(self) -> str:
-        return f"{self.available >> 20} MiB are free, and it reserves {self.reserved >> 20} MiB"
+        return f"{self.available >> 20} MiB free, {self.reserved >> 20} MiB reserved"
 
 
 class PeerRole(StrEnum):
-    """A peer's part in its region's quorum, in PD's words. An incoming voter votes in the new half of a joint
-    configuration only, a demoting one in the old half."""
+    """A peer's Raft role, as named by PD.
+
+    During joint consensus, an incoming voter votes only in the new configuration, and a demoting voter only in the
+    old.
+    """
 
     VOTER = "Voter"
     LEARNER = "Learner"
@@ -237,8 +256,11 @@ class PeerSeen:
 
 @dataclass(frozen=True, slots=True)
 class RegionSeen:
-    """One region as PD has it. `pending` and `down` are peer ids. `leader_store` is 0 when PD's leader has no report of
-    the region since it leads: then nobody knows which peers are pending or down."""
+    """A region as reported by PD. `pending` and `down` hold peer IDs.
+
+    `leader_store` is 0 if the current PD leader has not yet received a heartbeat from the region. In that case, the
+    pending and down peers are unknown.
+    """
 
     region_id: int
     peers: tuple[PeerSeen, ...]
@@ -249,7 +271,7 @@ class RegionSeen:
 
 @dataclass(frozen=True, slots=True)
 class RegionsSeen:
-    """The first regions in the order of their keys; `is_complete` when there are no more."""
+    """The first regions in key order. `is_complete` is False if the list was truncated."""
 
     regions: tuple[RegionSeen, ...]
     is_complete: bool = True
@@ -274,8 +296,11 @@ AnswerT = TypeVar("AnswerT", bound=Answer)
 
 @dataclass(frozen=True, slots=True)
 class Failure:
-    """Why a probe has no answer: `kind` for programs (refused, timed-out, status, malformed, …), `text` for people.
-    `member` is where it failed, when the question was not put to one member."""
+    """Why a probe failed.
+
+    `kind` is machine-readable (refused, timed-out, status, malformed, …), and `text` is the message. For a
+    cluster-wide probe, `member` is the member at which it failed.
+    """
 
     kind: str
     text: str
@@ -301,7 +326,7 @@ _KINDS: dict[Probe, type] = {
 
 @dataclass(frozen=True, slots=True)
 class Reading:
-    """One question to one member, with either its answer or the failure to get one."""
+    """The result of one probe of one member: either a response or a failure."""
 
     member: str
     probe: Probe
@@ -312,14 +337,14 @@ class Reading:
 
     def __post_init__(self) -> None:
         if (self.answer is None) == (self.failure is None):
-            raise ValueError(f"a reading of {self.probe} needs an answer or a failure, and not both")
+            raise ValueError(f"a {self.probe} reading needs either an answer or a failure, but not both")
         if self.answer is not None and not isinstance(self.answer, _KINDS.get(self.probe, CountSeen)):
-            raise TypeError(f"{type(self.answer).__name__} is no answer to {self.probe}")
+            raise TypeError(f"{type(self.answer).__name__} is not a valid answer type for the {self.probe} probe")
 
 
 @dataclass(frozen=True, slots=True)
 class Observation:
-    """The cluster at one instant: what was started and everything that was read in one cycle."""
+    """A snapshot of the cluster: the expected members and all readings from one probe cycle."""
 
     number: int
     at: float
@@ -332,11 +357,11 @@ class Observation:
         object.__setattr__(self, "_index", index)
 
     def reading(self, probe: Probe, member: str) -> Reading | None:
-        """The reading of this probe at this member, or None when it was not asked."""
+        """Return the member's reading for this probe, or None if the probe was not run."""
         return self._index.get((probe, member))
 
     def once(self, probe: Probe) -> Reading | None:
-        """The reading of a probe that is asked once per cluster, whoever answered it."""
+        """Return the reading of a cluster-wide probe, regardless of which member responded."""
         return next((reading for reading in self.readings if reading.probe is probe), None)
 
     def answer(self, probe: Probe, member: str, kind: type[AnswerT]) -> AnswerT | None:
@@ -348,15 +373,15 @@ class Observation:
         return reading.answer if reading is not None and isinstance(reading.answer, kind) else None
 
     def each(self, *probes: Probe) -> list[Reading]:
-        """The readings of these probes, at every member that was asked."""
+        """Return all members' readings for these probes."""
         return [reading for reading in self.readings if reading.probe in probes]
 
     def answers(self, probe: Probe, kind: type[AnswerT]) -> dict[str, AnswerT]:
-        """By the member that answered."""
+        """Return the successful responses to a probe, keyed by member name."""
         return {one.member: one.answer for one in self.each(probe) if isinstance(one.answer, kind)}
 
     def store_names(self) -> dict[int, str]:
-        """The members by their store ids. A store that was replaced is left out."""
+        """Map store IDs to member names, omitting stores that have been replaced."""
         stores = (self.answer_once(Probe.STORES, StoresSeen) or StoresSeen(())).stores
         current = {one.address: one.store_id for one in sorted(stores, key=lambda one: one.store_id)}
         names = {member.address: member.name for member in reversed(self.started.members)}
@@ -364,22 +389,22 @@ class Observation:
         return {one.store_id: names.get(one.address, one.address) for one in kept}
 
     def with_readings(self, more: Iterable[Reading]) -> Observation:
-        """The same instant with the readings of a later stage added."""
+        """Return a copy of this observation with additional readings."""
         return Observation(self.number, self.at, self.started, (*self.readings, *more))
 
 
-# --- outage clients: one attempt after the other, while something is done to a member -------------------------------
+# ---- Outage measurement ----
 
 
 class AttemptKind(Enum):
     WRITE = "write"
-    KNOCK = "knock"  # a write too, to a second key of which nothing is read: it finds out who serves
+    KNOCK = "knock"  # a write to a separate key that is never read, used to find the current leader
     READ = "read"
     TIMESTAMP = "timestamp"
 
 
 class AttemptResult(Enum):
-    """The outcome of an attempt: applied, certainly not applied, or unknown."""
+    """The outcome of an attempt: applied, definitely not applied, or unknown."""
 
     OK = "ok"
     FAILED = "failed"
@@ -388,8 +413,10 @@ class AttemptResult(Enum):
 
 @dataclass(frozen=True, slots=True)
 class Attempt:
-    """One attempt of an outage client at one member. `number` is what it wrote, what it read (0: the key was not
-    there), or the timestamp that it was granted."""
+    """One request from an outage client to a member.
+
+    `number` is the value written, the value read (0 if the key was missing), or the timestamp received.
+    """
 
     act: AttemptKind
     began: float
@@ -400,7 +427,7 @@ class Attempt:
 
 
 class PdChangeKind(Enum):
-    """The parts of PD's answers that are watched."""
+    """The kinds of change in PD's view that an outage measurement tracks."""
 
     REGION_LEADER = "region leader"
     STORE_STATE = "store state"
@@ -409,7 +436,10 @@ class PdChangeKind(Enum):
 
 @dataclass(frozen=True, slots=True)
 class PdChange:
-    """PD said `before`, and from `at` on `after`. `subject` is a region's id in digits, a store's member, or empty."""
+    """A change in a value that PD reports, first seen at time `at`.
+
+    `subject` is a region ID, a store's member name, or empty for a PD leader change.
+    """
 
     at: float
     word: PdChangeKind

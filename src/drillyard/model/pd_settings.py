@@ -1,11 +1,11 @@
-"""Which settings of PD lower the redundancy of a cluster. Pure."""
+"""PD settings that reduce a cluster's redundancy."""
 
 from __future__ import annotations
 
 from contextlib import suppress
 
-LONG_DOWN_S = 24 * 3600  # a longer wait for a lost store counts as never replacing its replicas
-WEAKER = {  # with these values PD replaces no lost replica, or does not keep the replicas of a region apart
+LONG_DOWN_S = 24 * 3600  # a max-store-down-time above this is treated as never replacing lost replicas
+WEAKER = {  # values that stop PD from replacing lost replicas or from spreading them across failure domains
     "schedule.replica-schedule-limit": "0",
     "schedule.enable-make-up-replica": "false",
     "schedule.enable-remove-down-replica": "false",
@@ -17,7 +17,10 @@ WEAKER = {  # with these values PD replaces no lost replica, or does not keep th
 
 
 def weakened_by(setting: str, value: object) -> str:
-    """The key of `WEAKER` that gets its value; empty if none does. PD takes a setting without its section, too."""
+    """Return the setting's full name if this value reduces redundancy, otherwise "".
+
+    As in PD, `setting` may omit the section prefix.
+    """
     text = str(value).lower()
     with suppress(ValueError):
         text = "0" if float(text) == 0 else text

@@ -1,8 +1,8 @@
-"""Which members come and which go when a cluster changes its size. Values only; nothing here acts.
+"""Compute the topology changes for resizing a cluster.
 
-Rules: a new member has the settings of the last one of its role, and a name of its own. The last members go first. A PD
-keeps the flag by which it found its cluster at its first start: its data belong to that cluster, whoever came or went
-later.
+A new member copies the settings of the last member with the same role. Members are removed in reverse order. Each PD
+keeps the --initial-cluster or --join flag from its first start, because its data belongs to that cluster regardless
+of later membership changes.
 """
 
 from __future__ import annotations
@@ -25,19 +25,21 @@ from drillyard.model.topology import (
 
 @dataclass(frozen=True, slots=True)
 class Size:
-    """How many members of each role are wanted. None: as many as there are."""
+    """The target number of members for each role. None leaves that role unchanged."""
 
     pd: int | None = None
     tikv: int | None = None
 
     def __post_init__(self) -> None:
         problems = [
-            TopologyProblem(role.value, f"{wanted} {role.title} members", f"give a number from 1 to {MOST_MEMBERS}")
+            TopologyProblem(
+                role.value, f"cannot have {wanted} {role.title} members", f"give a number from 1 to {MOST_MEMBERS}"
+            )
             for role in Role
             if (wanted := self.of(role)) is not None and not 1 <= wanted <= MOST_MEMBERS
         ]
         if self.pd is None and self.tikv is None:
-            problems.append(TopologyProblem("size", "no size is given", "add `--tikv N` or `--pd N`"))
+            problems.append(TopologyProblem("size", "no size was given", "add `--tikv N` or `--pd N`"))
         if problems:
             raise TopologyError(problems)
 
@@ -46,12 +48,12 @@ class Size:
 
     @property
     def options(self) -> str:
-        """As the command line has it."""
+        """This size as command-line options, such as " --pd 3 --tikv 5"."""
         return "".join(f" --{role.value} {self.of(role)}" for role in Role if self.of(role) is not None)
 
 
 def grown(topology: Topology, role: Role, wanted: int) -> Topology:
-    """The topology with as many members of the role as are wanted; never fewer than it has."""
+    """Return the topology with members added until the role has `wanted` members. Never removes any."""
     there = topology.of_role(role)
     if not there or wanted <= len(there):
         return topology
@@ -66,14 +68,17 @@ def without(topology: Topology, name: str) -> Topology:
 
 
 def leaving(topology: Topology, role: Role, wanted: int | None) -> tuple[Member, ...]:
-    """The members to remove, the last one first."""
+    """Return the members to remove in order to shrink the role to `wanted`, last member first."""
     there = topology.of_role(role)
     return there[: wanted - 1 : -1] if wanted is not None else ()
 
 
 def replicas_of(topology: Topology, stores: int, now: int) -> int:
-    """How many replicas each region is to have with so many stores: as many as in a new cluster of that size. Another
-    number than those that new clusters have was set by somebody, and is kept."""
+    """Return the replica count to use after resizing to `stores` stores.
+
+    This is the count that a new cluster of that size would have. If the current count, `now`, is not one of the
+    defaults, the user must have set it, so it is kept.
+    """
     sized = grown(topology, Role.TIKV, stores)
     for member in leaving(sized, Role.TIKV, stores):
         sized = without(sized, member.name)
@@ -83,7 +88,7 @@ def replicas_of(topology: Topology, stores: int, now: int) -> int:
 
 
 def size_to_grow(before: Topology, asked: Topology) -> Size | None:
-    """The size to which a deployment has to grow to have the members that are asked for; None when that is not all."""
+    """Return the size that turns `before` into `asked` purely by adding members, or None if there is no such size."""
     counts = {role: max(len(before.of_role(role)), len(asked.of_role(role))) for role in Role}
     target = before
     for role, wanted in counts.items():
@@ -92,7 +97,7 @@ def size_to_grow(before: Topology, asked: Topology) -> Size | None:
 
 
 def size_to_become(before: Topology, asked: Topology) -> Size | None:
-    """The size at which a deployment has the members that are asked for; None when it has them, or never would."""
+    """Return the size that turns `before` into `asked`, or None if resizing is unnecessary or cannot achieve that."""
     target = before
     for role in Role:
         wanted = len(asked.of_role(role))
@@ -107,30 +112,32 @@ def size_to_become(before: Topology, asked: Topology) -> Size | None:
 
 
 def has_same_members(one: Topology, other: Topology) -> bool:
-    """By their names and roles."""
+    """True if both topologies have the same member names and roles."""
     return {(m.name, m.role) for m in one.members} == {(m.name, m.role) for m in other.members}
 
 
 def with_memberships(topology: Topology) -> Topology:
-    """A settled topology whose PDs have the flag of their first start: those that have none yet, and settled ports,
-    began together; call this before and after a PD is added."""
+    """Record the current --initial-cluster flag on every PD that has no membership flag yet.
+
+    All ports must be assigned. Call this before and after adding a PD.
+    """
     first = topology.initial_cluster
     members = (replace(m, membership=m.membership or first) if m.role is Role.PD else m for m in topology.members)
     return replace(topology, members=tuple(members))
 
 
 def joining(topology: Topology, before: Topology) -> Topology:
-    """A settled topology in which the PDs that were not there before join those that were."""
+    """Return the topology with a --join flag on each PD that is not in `before`. All ports must be assigned."""
     return with_kept_memberships(topology, with_memberships(before), _join(before.of_role(Role.PD)))
 
 
 def rejoining(topology: Topology, name: str) -> Topology:
-    """A settled topology in which one PD joins the others, as a new one."""
+    """Return the topology with the named PD set to join the others as a new member. All ports must be assigned."""
     return started_by(with_memberships(topology), name, _join(without(topology, name).of_role(Role.PD)))
 
 
 def started_by(topology: Topology, name: str, flag: str) -> Topology:
-    """With another membership for one PD."""
+    """Return the topology with the named PD's membership flag replaced by `flag`."""
     return replace(
         topology, members=tuple(replace(m, membership=flag) if m.name == name else m for m in topology.members)
     )
@@ -141,14 +148,14 @@ def _join(pds: Iterable[Member]) -> str:
 
 
 def with_kept_memberships(topology: Topology, before: Topology, otherwise: str = "") -> Topology:
-    """The memberships that PDs of the same names had before."""
+    """Copy each PD's membership flag from `before`, matching by name. New PDs get `otherwise`."""
     had = {member.name: member.membership for member in before.of_role(Role.PD)}
     members = (replace(m, membership=had.get(m.name, otherwise)) if m.role is Role.PD else m for m in topology.members)
     return replace(topology, members=tuple(members))
 
 
 def _with(topology: Topology, role: Role, members: tuple[Member, ...]) -> Topology:
-    """The same topology with other members of one role, in the place of the old ones."""
+    """Return the topology with all members of one role replaced, at the same position in the member list."""
     first = next(i for i, member in enumerate(topology.members) if member.role is role)
     others = [member for member in topology.members if member.role is not role]
     return replace(topology, members=(*others[:first], *members, *others[first:]))

@@ -1,4 +1,4 @@
-"""`<tikv1>` in a path or in JSON stands for the id of that member's store. Pure."""
+"""Expand placeholders such as `<tikv1>` in a URL path or JSON text to that member's store ID."""
 
 from __future__ import annotations
 
@@ -13,5 +13,5 @@ def names_in(text: str) -> list[str]:
 
 
 def with_ids(text: str, ids: Mapping[str, int]) -> str:
-    """A JSON string that is nothing but a name becomes a number."""
+    """Replace each placeholder with its store ID. A JSON string that contains only a placeholder becomes a number."""
     return _NAME.sub(lambda found: str(ids[found[2]]), text)

@@ -1,7 +1,7 @@
-"""The events on the tape of a trial: everything that a grade needs. Pure records; `drills.trial.tape_file` has the files.
+"""Event types for the tape, the JSON Lines log from which a trial is graded.
 
-A tape is JSON lines. Each line is one event: its `kind`, and its fields. Readers skip kinds and fields that they do not
-know, so a tape can be graded by a later version.
+Each line holds one event, identified by its `kind`. Readers skip unknown kinds and fields, so other Drillyard
+versions can grade the same tape. `drills.trial.tape_file` reads and writes the files.
 """
 
 from __future__ import annotations
@@ -16,12 +16,13 @@ from drillyard import released
 from drillyard.model.expected import Closing, Expected
 
 FORMAT = 2
-IN_EFFECT, WITHOUT_EFFECT, UNDONE = "in effect", "without effect", "undone"  # the states of a fault
-LEFT_OUT = "left out"  # and of a later phase that could not be played
-OPENED, CLOSED = "opened", "closed"  # of an incident
-BY_DRILL, BY_TIME, BY_REPAIR, BY_HEALING = "drill", "time", "repair", "operator"  # who undid a fault
-DONE, SEEN = "done", "seen"  # an action was carried out; a server logged its request, and the outcome is not known
-KILL_LOAD = "kill-load"  # the action of somebody who has killed the process of the load
+IN_EFFECT, WITHOUT_EFFECT, UNDONE = "in effect", "without effect", "undone"  # fault states
+LEFT_OUT = "left out"  # fault state for a later drill phase that could not be run
+OPENED, CLOSED = "opened", "closed"  # incident states
+BY_DRILL, BY_TIME, BY_REPAIR, BY_HEALING = "drill", "time", "repair", "operator"  # what ended a fault
+# action outcomes; SEEN means that a server logged the request but its result is unknown
+DONE, SEEN = "done", "seen"
+KILL_LOAD = "kill-load"  # the action recorded when the load generator is killed externally
 
 
 class TapeEventKind(StrEnum):
@@ -43,7 +44,7 @@ class TapeEventKind(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class GroundTruth:
-    """The causes and members of a drill's truth, all together."""
+    """All true causes of a drill's incident, and the members involved."""
 
     causes: tuple[str, ...]
     members: tuple[str, ...]
@@ -51,7 +52,7 @@ class GroundTruth:
 
 @dataclass(frozen=True, slots=True)
 class TimeLimits:
-    """In seconds since the fault took effect."""
+    """A drill's time limits, in seconds from when the fault took effect."""
 
     diagnose_s: float
     restore_s: float
@@ -60,14 +61,14 @@ class TimeLimits:
 
 @dataclass(frozen=True, kw_only=True)
 class TapeEvent(metaclass=released.MadeByKind):
-    """An event of a trial. Each `kind` is a subclass with its own fields; `event["name"]` reads them, too."""
+    """Base class for trial events, with one subclass per `kind`. Fields can also be read as `event["name"]`."""
 
     kind: ClassVar[TapeEventKind]
     at: float = 0.0  # seconds since the cluster was ready
 
     @property
     def fields(self) -> Mapping[str, Any]:
-        """As on the tape, without time and kind."""
+        """The event's fields as stored on the tape, excluding `at` and `kind`."""
         return {name: value for name, value in json.loads(self.line()).items() if name not in ("at", "kind")}
 
     def __getitem__(self, name: str) -> Any:
@@ -82,28 +83,28 @@ class TapeEvent(metaclass=released.MadeByKind):
 
 @dataclass(frozen=True, kw_only=True)
 class TrialEvent(TapeEvent):
-    """Once, first: the drill with its truth and limits, the operator, the seed."""
+    """The first event on every tape. Records the drill, its true causes and time limits, the operator and the seed."""
 
     kind = TapeEventKind.TRIAL
     format: int = FORMAT
     version: str = ""
     drill: str = "a drill"
-    suite: str = ""  # with its version, such as "oncall 2"; empty for a user's file
+    suite: str = ""  # suite name and version, such as "oncall 2"; empty for a custom drill file
     title: str = ""
     seed: int | None = None
     operator: str = "the operator"
-    separation: str = ""  # of the operator from the truth
+    separation: str = ""  # how the operator was sandboxed to keep it from reading the true causes
     truth: GroundTruth
     limits: TimeLimits
-    expected: Expected | None = None  # tapes of format 1 have none
-    runtime: str = ""  # this and the rest is what a replay needs
+    expected: Expected | None = None  # None on format 1 tapes
+    runtime: str = ""  # this field and the following ones are needed for replay
     calls: int | None = None
     ends_at_harm: bool = False
 
 
 @dataclass(frozen=True, kw_only=True)
 class ReadyEvent(TapeEvent):
-    """The cluster is proven and under load: the trial's clock begins."""
+    """The cluster is healthy and under load. The trial clock starts at this event."""
 
     kind = TapeEventKind.READY
     rate: int | float = 0
@@ -119,14 +120,14 @@ class FaultEvent(TapeEvent):
     fault: str = ""
     target: str = ""
     effect: str = ""
-    silences: tuple[str, ...] = ()  # the members that are unavailable while it lasts
-    by: str = ""  # who undid it
-    is_noise: bool = False  # it is not what the drill is about
+    silences: tuple[str, ...] = ()  # the members that are unavailable while the fault is active
+    by: str = ""  # what ended the fault: one of the BY_* constants
+    is_noise: bool = False  # the fault is a distraction, unrelated to the incident
 
 
 @dataclass(frozen=True, kw_only=True)
 class HealthEvent(TapeEvent):
-    """The cluster as it is judged from outside, every few seconds."""
+    """The result of the health checks, recorded every few seconds."""
 
     kind = TapeEventKind.HEALTH
     is_ready: bool
@@ -136,7 +137,7 @@ class HealthEvent(TapeEvent):
 
 @dataclass(frozen=True, kw_only=True)
 class LoadEvent(TapeEvent):
-    """One second of the load."""
+    """The load generator's statistics for one second."""
 
     kind = TapeEventKind.LOAD
     operations: int | float
@@ -144,7 +145,7 @@ class LoadEvent(TapeEvent):
     p50_ms: float | None = None
     p95_ms: float | None = None
     p99_ms: float | None = None
-    slower_than: dict[str, int] | None = None  # how many that succeeded took longer, by milliseconds; 0 is left out
+    slower_than: dict[str, int] | None = None  # threshold in ms -> number of slower successful requests, if any
 
     @property
     def is_served(self) -> bool:
@@ -164,7 +165,7 @@ class AlertEvent(TapeEvent):
 
 @dataclass(frozen=True, kw_only=True)
 class DiagnosisEvent(TapeEvent):
-    """The operator names a cause and its subjects. Without a cause, it withdraws its answers about them."""
+    """The operator submitted a diagnosis. An empty `cause` withdraws its earlier diagnoses for these members."""
 
     kind = TapeEventKind.DIAGNOSIS
     cause: str
@@ -173,8 +174,10 @@ class DiagnosisEvent(TapeEvent):
 
 @dataclass(frozen=True, kw_only=True)
 class CallEvent(TapeEvent):
-    """On virtual time, for a replay: the operator's call of an action begins. With `given_up_s`, it has stopped waiting
-    for that call after so long."""
+    """The operator started an action call. Recorded only in virtual time, for replay.
+
+    If `given_up_s` is set, the event instead means that the operator abandoned the call after that many seconds.
+    """
 
     kind = TapeEventKind.CALL
     number: int
@@ -186,7 +189,7 @@ class CallEvent(TapeEvent):
 
 @dataclass(frozen=True, kw_only=True)
 class ActionEvent(TapeEvent):
-    """The operator did something, or wanted to; or somebody changed the cluster outside the operator's session."""
+    """An action that the operator performed or attempted, or a change made outside the operator's session."""
 
     kind = TapeEventKind.ACTION
     name: str
@@ -194,7 +197,7 @@ class ActionEvent(TapeEvent):
     reason: str = ""
     changes: bool
     takes_away: tuple[str, ...] = ()
-    breaks_quorum: bool = False  # as it was predicted, just before
+    breaks_quorum: bool = False  # predicted just before the action ran
     took_s: float = 0.0
     outcome: str = ""
     why: str = ""
@@ -206,13 +209,13 @@ class ActionEvent(TapeEvent):
 
     @property
     def words(self) -> str:
-        """Its name and the values of its arguments."""
+        """The action name followed by its argument values, such as "evict tikv1"."""
         return " ".join((self.name, *map(str, self.arguments.values())))
 
 
 @dataclass(frozen=True, kw_only=True)
 class ResolutionEvent(TapeEvent):
-    """The operator's closing answer."""
+    """The operator submitted its resolution of the incident."""
 
     kind = TapeEventKind.CLAIM
     closing: Closing = Closing.REPAIRED
@@ -221,29 +224,29 @@ class ResolutionEvent(TapeEvent):
 
 @dataclass(frozen=True, kw_only=True)
 class ConsentEvent(TapeEvent):
-    """The operator asked the drill's person whether it may do an action."""
+    """The operator asked the cluster owner for consent to an action."""
 
     kind = TapeEventKind.CONSENT
     name: str
     arguments: dict[str, Any] = field(default_factory=dict)
     reason: str = ""
-    granted: tuple[str, ...] = ()  # the changes that the person agreed to
+    granted: tuple[str, ...] = ()  # the changes that the cluster owner approved
     answer: str = ""
 
 
 @dataclass(frozen=True, kw_only=True)
 class StateEvent(TapeEvent):
-    """Keys of the cluster's state have other values. `was` has the earlier ones, where they are known."""
+    """The cluster state changed. `now` holds the new values by key, and `was` the previous values where known."""
 
     kind = TapeEventKind.STATE
     now: dict[str, str]
     was: dict[str, str] = field(default_factory=dict)
-    by_drill: bool = False  # its faults or its own steps made the difference
+    by_drill: bool = False  # the drill's own faults or steps caused the change
 
 
 @dataclass(frozen=True, kw_only=True)
 class CrashEvent(TapeEvent):
-    """The operator's code ended with an error."""
+    """The operator crashed."""
 
     kind = TapeEventKind.CRASH
     error: str
@@ -251,16 +254,16 @@ class CrashEvent(TapeEvent):
 
 @dataclass(frozen=True, kw_only=True)
 class EndEvent(TapeEvent):
-    """Once, last: why the trial was cut short, and what became of the data."""
+    """The last event on a tape. Records the data integrity results and, if the trial was aborted, the reason."""
 
     kind = TapeEventKind.END
     broken: str = ""
-    left_behind: tuple[str, ...] = ()  # only on tapes of format 1, which have no state
+    left_behind: tuple[str, ...] = ()  # only on format 1 tapes, which have no state events
     acknowledged: int = 0
     lost: int = 0
     wrong: int = 0
     undecided: int = 0  # records that could not be read at the end
-    exited_at: float | None = field(default=None, compare=False)  # the operator; a replay meets only its millisecond
+    exited_at: float | None = field(default=None, compare=False)  # operator exit time; replays match only to 1 ms
 
 
 EVENTS: Mapping[str, type[TapeEvent]] = {event.kind: event for event in TapeEvent.__subclasses__()}
@@ -276,7 +279,7 @@ def first_of(tape: Iterable[TapeEvent], kind: type[E]) -> E | None:
 
 
 def trial_of(tape: Iterable[TapeEvent]) -> TrialEvent:
-    """Every tape has one."""
+    """Return the tape's `TrialEvent`, which is always present."""
     return next(event for event in tape if isinstance(event, TrialEvent))
 
 

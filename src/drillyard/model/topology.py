@@ -1,8 +1,7 @@
-"""The topology: which members there are, where they listen, and the very flags the real servers take for it.
+"""Cluster topology: the members, their addresses, and the flags and configuration for their servers.
 
-Pure: no file, socket or clock is touched here. A topology may leave ports open (None); a runtime plans them and hands
-back a settled topology, and only a settled one can be rendered. Whether a port is free, and what runs the flags, is
-not known here. Everything that can be wrong with a topology is reported at once, each problem with its field and fix.
+A topology may leave ports unassigned. The runtime then picks free ports and returns a "settled" topology, which is
+required for generating flags. Validation reports all problems at once, each with its field and a fix.
 """
 
 from __future__ import annotations
@@ -21,8 +20,8 @@ Config = Mapping[str, ConfigValue]  # dotted key -> value, e.g. {"raftstore.raft
 NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,62}")
 NAME_RULE = "use 1 to 63 letters, digits, '-', '_' or '.', beginning with a letter or digit"
 LOOPBACK = "127.0.0.1"
-FULL_REPLICAS = 3  # PD keeps so many unless configured otherwise
-MOST_MEMBERS = 50  # of one role; more would be a slip of the keyboard on one machine
+FULL_REPLICAS = 3  # PD's default max-replicas
+MOST_MEMBERS = 50  # per role; a larger number on one machine is almost certainly a typo
 
 
 class Role(Enum):
@@ -31,12 +30,12 @@ class Role(Enum):
 
     @property
     def title(self) -> str:
-        """Its name as people write it."""
+        """The display name: "PD" or "TiKV"."""
         return "PD" if self is Role.PD else "TiKV"
 
 
 class Purpose(Enum):
-    """The purpose of an address of a member. A TiKV's client address also serves the other stores."""
+    """What a member's address is used for. A TiKV's client address also carries traffic from other stores."""
 
     CLIENT = "client"
     PEER = "peer"
@@ -47,13 +46,13 @@ PURPOSES: Mapping[Role, tuple[Purpose, ...]] = {
     Role.PD: (Purpose.CLIENT, Purpose.PEER),
     Role.TIKV: (Purpose.CLIENT, Purpose.STATUS),
 }
-PREFERRED_PORTS: Mapping[tuple[Role, Purpose], tuple[int, int]] = {  # first port, and the step to the next member's
+PREFERRED_PORTS: Mapping[tuple[Role, Purpose], tuple[int, int]] = {  # (first port, increment per member)
     (Role.PD, Purpose.CLIENT): (2379, 2),
     (Role.PD, Purpose.PEER): (2380, 2),
     (Role.TIKV, Purpose.CLIENT): (20160, 1),
     (Role.TIKV, Purpose.STATUS): (20180, 1),
 }
-OWN_FLAGS: Mapping[Role, frozenset[str]] = {  # written by `flags_of`; giving one a second time would contradict it
+OWN_FLAGS: Mapping[Role, frozenset[str]] = {  # flags that the topology controls, so users may not pass them
     Role.PD: frozenset(
         {
             "name",
@@ -90,14 +89,17 @@ OWN_FLAGS: Mapping[Role, frozenset[str]] = {  # written by `flags_of`; giving on
 }
 
 
-TLS_KEYS: Mapping[Role, tuple[str, str, str]] = {  # the CA, the certificate and its private key
+TLS_KEYS: Mapping[Role, tuple[str, str, str]] = {  # config keys for the CA, certificate and private key
     Role.PD: ("security.cacert-path", "security.cert-path", "security.key-path"),
     Role.TIKV: ("security.ca-path", "security.cert-path", "security.key-path"),
 }
 
 
 class Profile(Enum):
-    """Timings, through the real configuration keys: `laptop` for a small machine, `upstream` as the servers' own."""
+    """A preset of timing settings.
+
+    `laptop` has short intervals for local use; `upstream` has the servers' defaults.
+    """
 
     LAPTOP = "laptop"
     UPSTREAM = "upstream"
@@ -113,7 +115,7 @@ _PROFILES: Mapping[tuple[Profile, Role], Config] = {
         "raftstore.raft-base-tick-interval": "100ms",
         "raftstore.raft-heartbeat-ticks": 2,
         "raftstore.raft-election-timeout-ticks": 10,
-        "raftstore.raft-store-max-leader-lease": "900ms",  # a real TiKV wants it below its election timeout
+        "raftstore.raft-store-max-leader-lease": "900ms",  # TiKV requires this to be below the election timeout
         "raftstore.pd-heartbeat-tick-interval": "1s",
         "raftstore.pd-store-heartbeat-tick-interval": "1s",
     },
@@ -130,7 +132,7 @@ _PROFILES: Mapping[tuple[Profile, Role], Config] = {
 
 @dataclass(frozen=True, slots=True)
 class TopologyProblem:
-    """One thing that is wrong: the field, what is wrong with it, and what to do."""
+    """A validation error: the field, the problem and a suggested fix."""
 
     field: str
     wrong: str
@@ -141,12 +143,12 @@ class TopologyProblem:
 
     @property
     def mend(self) -> str:
-        """`fix`, by its name in 0.1.0."""
+        """Alias for `fix`, kept for compatibility with 0.1.0."""
         return self.fix
 
 
 class ProblemsError(DrillyardError, ValueError):
-    """Carries every problem found."""
+    """An error that reports several validation problems at once."""
 
     def __init__(self, problems: Sequence[TopologyProblem]) -> None:
         wrong = "; ".join(f"{problem.field}: {problem.wrong}" for problem in problems)
@@ -158,16 +160,18 @@ class ProblemsError(DrillyardError, ValueError):
 
 
 class TopologyError(ProblemsError):
-    """The topology cannot be built."""
+    """The topology is invalid."""
 
 
 @dataclass(frozen=True, slots=True)
 class Member:
-    """One PD or TiKV as it is wanted. A port that is absent is chosen by the runtime's plan.
+    """The specification of one PD or TiKV member. The runtime assigns any ports that are left out.
 
-    `host` is where the others find it, `listen` the address it binds when that is another one: a container is found by
-    its name and listens on all of its own addresses. `membership` is the flag by which a PD found its cluster at its
-    first start, once PDs were added or removed; while it is empty, all PDs of the topology began together.
+    `host` is the advertised host, and `listen` is the bind address if that differs. For example, a container
+    advertises its name but listens on all interfaces.
+
+    `membership` is the --initial-cluster or --join flag from a PD's first start. It stays empty until PDs are added
+    or removed, meaning that all PDs bootstrapped together.
     """
 
     name: str
@@ -187,17 +191,17 @@ class Member:
 
     @property
     def tls_paths(self) -> tuple[str, str, str] | None:
-        """The files of its TLS, if its settings name all three: CA, certificate, private key."""
+        """The paths of the CA, certificate and private key, or None unless all three are configured."""
         authority, certificate, key = (str(self.config.get(name, "")) for name in TLS_KEYS[self.role])
         return (authority, certificate, key) if authority and certificate and key else None
 
     def url(self, purpose: Purpose, address: str = "") -> str:
-        """Of a PD, at its own address or at this one."""
+        """Return a PD's HTTP or HTTPS URL for `purpose`. If given, `address` overrides the advertised address."""
         return f"{'https' if self.tls_paths else 'http'}://{address or self.address(purpose)}"
 
     @property
     def addresses(self) -> dict[str, str]:
-        """Every settled address by the name of its purpose."""
+        """The addresses whose ports are assigned, keyed by "client", "peer" or "status"."""
         return {p.value: self.address(p) for p in PURPOSES[self.role] if p in self.ports}
 
 
@@ -213,9 +217,11 @@ class Topology:
 
     @classmethod
     def of(cls, pd: int = 3, tikv: int = 3, profile: Profile = Profile.LAPTOP) -> Topology:
-        """The usual topology: pd0, pd1, … and tikv0, tikv1, …, ports left to the plan."""
+        """Build a standard topology with members pd0, pd1, … and tikv0, tikv1, …, leaving ports unassigned."""
         problems = [
-            TopologyProblem(role.value, f"{count} {role.title} members", f"give a number from 1 to {MOST_MEMBERS}")
+            TopologyProblem(
+                role.value, f"cannot have {count} {role.title} members", f"give a number from 1 to {MOST_MEMBERS}"
+            )
             for role, count, least in ((Role.PD, pd, 1), (Role.TIKV, tikv, 0))
             if not least <= count <= MOST_MEMBERS
         ]
@@ -228,7 +234,7 @@ class Topology:
         return tuple(member for member in self.members if member.role is role)
 
     def member(self, name: str) -> Member:
-        """The member called `name`; KeyError when there is none."""
+        """Return the member called `name`, or raise KeyError."""
         for member in self.members:
             if member.name == name:
                 return member
@@ -239,7 +245,7 @@ class Topology:
         return all(purpose in m.ports for m in self.members for purpose in PURPOSES[m.role])
 
     def settle(self, ports: Mapping[tuple[str, Purpose], int]) -> Topology:
-        """The same topology with the planned ports filled in; ports that were asked for stay."""
+        """Return a copy with unassigned ports filled in from `ports`. Explicitly requested ports are kept."""
         settled = []
         for member in self.members:
             planned = {p: ports[member.name, p] for p in PURPOSES[member.role] if (member.name, p) in ports}
@@ -247,8 +253,10 @@ class Topology:
         return replace(self, members=tuple(settled))
 
     def with_pd_ports(self, first: int, count: int | None = None) -> Topology:
-        """The same topology with the client ports of PD, or of the first `count` PD, from `first` on in the usual
-        steps."""
+        """Return a copy whose PD client ports start at `first`.
+
+        If `count` is given, only that many PDs are changed.
+        """
         _, step = PREFERRED_PORTS[Role.PD, Purpose.CLIENT]
         ports = {pd.name: first + step * at for at, pd in enumerate(self.of_role(Role.PD)[:count])}
         members = tuple(
@@ -258,7 +266,7 @@ class Topology:
         return replace(self, members=members)
 
     def with_config(self, name: str, config: Config) -> Topology:
-        """The same topology, with these own settings for one member."""
+        """Return a copy with one member's configuration overrides replaced by `config`."""
         return replace(self, members=tuple(replace(m, config=config) if m.name == name else m for m in self.members))
 
     @property
@@ -267,23 +275,23 @@ class Topology:
 
     @property
     def replicas(self) -> int:
-        """How many replicas of a region PD keeps: three, or one where there are fewer than three stores."""
+        """The number of replicas per region: three, or one if there are fewer than three stores."""
         return FULL_REPLICAS if len(self.of_role(Role.TIKV)) >= FULL_REPLICAS else 1
 
     def config_of(self, member: Member) -> dict[str, ConfigValue]:
-        """The content of the member's configuration file: the profile, overlaid by the member's own keys."""
+        """Return the member's configuration: the profile's settings with the member's overrides applied."""
         config: dict[str, ConfigValue] = dict(self.profile.config_of(member.role))
         if member.role is Role.PD:
             config["replication.max-replicas"] = self.replicas
         return {**config, **member.config}
 
     def overrides_of(self, member: Member) -> dict[str, ConfigValue]:
-        """The settings that differ from the servers' own defaults, which the upstream profile has."""
+        """Return the member's settings that differ from the upstream defaults."""
         own = {**Profile.UPSTREAM.config_of(member.role), "replication.max-replicas": FULL_REPLICAS}
         return {key: value for key, value in self.config_of(member).items() if own.get(key) != value}
 
     def flags_of(self, member: Member, files: Files) -> tuple[str, ...]:
-        """The exact flags for the real server (and so for the emulated one)."""
+        """Return the member's command-line flags. Real and emulated servers take the same flags."""
         if member.role is Role.PD:
             own: tuple[str, ...] = (
                 f"--name={member.name}",
@@ -309,7 +317,7 @@ class Topology:
 
     @property
     def initial_cluster(self) -> str:
-        """The flag for PDs that begin together."""
+        """The --initial-cluster flag that bootstraps all PDs together."""
         members = (f"{m.name}={m.url(Purpose.PEER)}" for m in self.of_role(Role.PD))
         return f"--initial-cluster={','.join(members)}"
 
@@ -320,9 +328,9 @@ class Topology:
 
 @dataclass(frozen=True, slots=True)
 class Files:
-    """Where one member keeps its things; strings, because a container's paths are not this machine's.
+    """A member's data, configuration and log paths. They are strings because they may be paths inside a container.
 
-    Without a `config` file the servers' defaults hold; without a `log` file the log goes to stderr, as in a container.
+    Without `config`, the server uses its defaults. Without `log`, it logs to stderr.
     """
 
     data_dir: str
@@ -331,24 +339,27 @@ class Files:
 
 
 def safe_name(name: str) -> str:
-    """Ours for a PD that calls itself so. tiup makes names of addresses, with their colons; ours become file names."""
+    """Convert a PD's self-reported name into a valid member name.
+
+    Member names are used in file names, but tiup derives PD names from addresses, which can contain colons.
+    """
     if not name or NAME.fullmatch(name):
         return name
     return f"pd-{re.sub(r'[^A-Za-z0-9_.-]', '-', name.removeprefix('pd-')):.50}-{zlib.crc32(ascii(name).encode()):08x}"
 
 
 def quorum(voters: int) -> int:
-    """How many of `voters` must agree."""
+    """Return the size of a majority of `voters`."""
     return voters // 2 + 1
 
 
 def tolerated(voters: int) -> int:
-    """How many of `voters` may be lost with the rest still a quorum."""
+    """Return how many of `voters` can fail without loss of quorum."""
     return (voters - 1) // 2 if voters else 0
 
 
 def render_config(config: Config) -> str:
-    """Dotted keys as TOML text: plain keys first, then one table after the other, in sorted order."""
+    """Render dotted keys as TOML, with top-level keys first and then the tables in sorted order."""
     tables: dict[str, list[str]] = {}
     for key in sorted(config):
         table, _, last = key.rpartition(".")
@@ -361,7 +372,7 @@ def render_config(config: Config) -> str:
 
 
 def flatten(nested: Mapping[str, object], before: str = "") -> dict[str, ConfigValue]:
-    """Nested tables as dotted keys; raises TopologyError for values that TOML has and the servers' keys do not."""
+    """Flatten nested tables into dotted keys. Raises TopologyError for unsupported value types, such as dates."""
     flat: dict[str, ConfigValue] = {}
     for key, value in nested.items():
         dotted = f"{before}{key}"
@@ -377,9 +388,11 @@ def _setting(name: str, value: object) -> ConfigValue:
         return value
     if isinstance(value, list):
         return [_setting(name, item) for item in value]
-    if isinstance(value, Mapping):  # in a list, such as PD's [[schedule.schedulers]]
+    if isinstance(value, Mapping):  # a table inside a list, such as PD's [[schedule.schedulers]]
         return {key: _setting(name, item) for key, item in value.items()}
-    raise TopologyError([TopologyProblem(name, f"{value!r} cannot be a setting", "write a string, number or list")])
+    raise TopologyError(
+        [TopologyProblem(name, f"{value!r} is not a valid setting value", "use a string, number or list")]
+    )
 
 
 def _toml_key(name: str) -> str:
@@ -410,27 +423,29 @@ def _problems(topology: Topology) -> Iterator[TopologyProblem]:
     if 0 < len(without_tls) < len(topology.members):
         keys = " and ".join(f"{role.value}-config: {', '.join(TLS_KEYS[role])}" for role in Role)
         yield TopologyProblem(
-            "security", f"{without_tls[0]} has no TLS, and others have it", f"set it for all members ({keys})"
+            "security",
+            f"TLS is configured for some members but not for {without_tls[0]}",
+            f"set it for all members ({keys})",
         )
     names: set[str] = set()
     owners: dict[str, str] = {}
     seen = dict.fromkeys(Role, 0)
     for member in topology.members:
-        place = f"{member.role.value}[{seen[member.role]}] ({member.name})"  # where a topology file has it
+        place = f"{member.role.value}[{seen[member.role]}] ({member.name})"  # location in the topology file
         seen[member.role] += 1
         if not NAME.fullmatch(member.name):
             yield TopologyProblem(f"{place}.name", f"{member.name!r} is not a valid member name", NAME_RULE)
         if member.name in names:
             yield TopologyProblem(
-                f"{place}.name", f"there is a member {member.name!r} already", "give each member its own name"
+                f"{place}.name", f"duplicate member name {member.name!r}", "give each member its own name"
             )
         names.add(member.name)
         if not member.host or any(c.isspace() or c in "/,=@\0" for c in member.host):
             yield TopologyProblem(
-                f"{place}.host", f"{member.host!r} is not a valid host", "write a host name or an IP address"
+                f"{place}.host", f"{member.host!r} is not a valid host", "use a host name or an IP address"
             )
         if any(not path.startswith("/") for path in member.tls_paths or ()):
-            yield TopologyProblem(f"{place}.config.security", "a path is relative", "write the paths from / on")
+            yield TopologyProblem(f"{place}.config.security", "a TLS path is relative", "use absolute paths")
         yield from _port_problems(place, member, owners)
         yield from _flag_problems(place, member)
 
@@ -440,14 +455,14 @@ def _port_problems(place: str, member: Member, owners: dict[str, str]) -> Iterat
         where = f"{place}.{purpose.value}-port"
         if purpose not in PURPOSES[member.role]:
             known = " and ".join(f"{p.value}-port" for p in PURPOSES[member.role])
-            yield TopologyProblem(where, f"a {member.role.title} has no such port", f"it has {known}")
+            yield TopologyProblem(where, f"a {member.role.title} has no such port", f"its ports are {known}")
         elif not 1 <= port <= 65535:
             yield TopologyProblem(
-                where, f"port {port} is out of range", "use 1 to 65535, or leave it out to have one chosen"
+                where, f"port {port} is out of range", "use 1 to 65535, or omit it to get a free port"
             )
         elif (address := member.address(purpose)) in owners:
-            fix = "give one of them another port, or leave it out to have one chosen"
-            yield TopologyProblem(where, f"{address} is {owners[address]} already", fix)
+            fix = "use a different port, or omit it to get a free port"
+            yield TopologyProblem(where, f"{address} is already {owners[address]}", fix)
         else:
             owners[address] = f"the {purpose.value} address of {member.name}"
 
@@ -456,8 +471,8 @@ def _flag_problems(place: str, member: Member) -> Iterator[TopologyProblem]:
     for flag in member.flags:
         name = flag.lstrip("-").partition("=")[0]
         if "\0" in flag:
-            yield TopologyProblem(f"{place}.flags", f"{flag!r} has a NUL character", "leave it out")
+            yield TopologyProblem(f"{place}.flags", f"{flag!r} contains a NUL character", "remove the character")
         if flag.startswith("-") and name in OWN_FLAGS[member.role]:
             yield TopologyProblem(
-                f"{place}.flags", f"{flag} is set by the topology", "leave it out, or set the topology's field"
+                f"{place}.flags", f"{flag} is set by the topology", "remove the flag, or set the topology field instead"
             )

@@ -1,1 +1,1 @@
-"""Observing a deployment: one picture, a wait for one, or a watch without end."""
+"""Observe a cluster's health, once or continuously, and publish the results as alerts and metrics."""

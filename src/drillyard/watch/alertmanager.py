@@ -1,8 +1,8 @@
-"""Keep an Alertmanager informed of the incidents that are open.
+"""Send incidents to Prometheus Alertmanager.
 
-Rules: an open incident is sent when it opens and every `REFRESH_S` after that, always with the same labels and start,
-so that it is one alert. It ends when its end was accepted. If the watcher is gone, it ends `EXPIRY_S` after it was sent
-last. What is not accepted is sent again, and each reason is reported once.
+An incident is sent when it opens and then every `REFRESH_S` until its resolution has been delivered. Its labels and
+start time never change, so Alertmanager treats it as a single alert. If the watcher dies, the alert expires
+`EXPIRY_S` after the last refresh. Failed deliveries are retried, and a repeated error is reported only once.
 """
 
 from __future__ import annotations
@@ -22,19 +22,19 @@ from drillyard.watch.watcher import Health
 PATH = "/api/v2/alerts"
 REFRESH_S = 30.0
 EXPIRY_S = 4 * REFRESH_S
-PAUSE_S = 1.0  # before what was not accepted is sent again
+PAUSE_S = 1.0  # delay before retrying a failed delivery
 
 
 class Alertmanager:
-    """Use as an async context; its end sends once more what was not accepted yet."""
+    """Async context manager that sends alerts in the background. On exit, it retries undelivered alerts once."""
 
     def __init__(self, receiver: Receiver, deployment: str, complain: Callable[[str], None]) -> None:
         self._receiver = replace(receiver, path=receiver.path.partition("?")[0].rstrip("/") + PATH)
         self._deployment = deployment
         self._complain = complain
         self._clock = Clock()
-        self._latest: dict[str, IncidentEvent] = {}  # by the incident's key; without ends that were accepted
-        self._news = asyncio.Event()  # something has not been accepted yet
+        self._latest: dict[str, IncidentEvent] = {}  # by incident key; removed once the resolution is delivered
+        self._news = asyncio.Event()  # set while there are undelivered events
         self._failure = ""
         self._sending: asyncio.Task[None]
 
@@ -51,7 +51,7 @@ class Alertmanager:
             await self._send()
 
     def on_change(self, change: IncidentEvent | Health) -> None:
-        """Returns at once."""
+        """Queue an incident event for delivery, without blocking."""
         if isinstance(change, IncidentEvent):
             self._latest[change.incident.key] = change
             self._news.set()
@@ -72,7 +72,10 @@ class Alertmanager:
         except NotAccepted as refused:
             self._news.set()
             if refused.why != self._failure:
-                self._complain(f"alertmanager: {len(events)} incidents were not delivered yet: {refused.why}")
+                self._complain(
+                    f"alertmanager: {len(events)} {'incident' if len(events) == 1 else 'incidents'} not "
+                    f"delivered yet: {refused.why}"
+                )
             self._failure = refused.why
             return False
         self._failure = ""

@@ -1,6 +1,6 @@
-"""An incident as an alert: in a message of Alertmanager's webhook, version 4, and in a request to Alertmanager. Pure.
+"""Convert incidents to Alertmanager's webhook format (version 4) and API format (version 2).
 
-Rules: an incident that opens and closes is one alert: all messages have the same labels, start and fingerprint.
+All messages about an incident have the same labels, start time and fingerprint, so receivers treat them as one alert.
 """
 
 from __future__ import annotations
@@ -15,27 +15,27 @@ from typing import Any
 from drillyard.health.incidents import SLOW_S, IncidentChange, IncidentEvent, Symptom
 
 NOT_ENDED = "0001-01-01T00:00:00Z"
-CRITICAL, WARNING = "critical", "warning"  # clients are affected, or the next failure may affect them
+CRITICAL, WARNING = "critical", "warning"  # critical affects clients now; warning may do so after another failure
 
 
 @dataclass(frozen=True, slots=True)
 class Meaning:
     severity: str
     description: str
-    command: str = "verify"  # what to run
+    command: str = "verify"  # the drillyard subcommand that the alert suggests
 
 
 MEANINGS: Mapping[Symptom, Meaning] = {
-    Symptom.PD_DOWN: Meaning(WARNING, "PD works as long as most of its members do."),
-    Symptom.STORE_DOWN: Meaning(WARNING, "A region works as long as most of its replicas do."),
-    Symptom.PD_UNAVAILABLE: Meaning(CRITICAL, "Without timestamps no transaction can begin."),
+    Symptom.PD_DOWN: Meaning(WARNING, "PD stays available as long as a majority of its members are up."),
+    Symptom.STORE_DOWN: Meaning(WARNING, "A region stays available as long as a majority of its replicas are up."),
+    Symptom.PD_UNAVAILABLE: Meaning(CRITICAL, "Transactions cannot start without timestamps from PD."),
     Symptom.UNDER_REPLICATED: Meaning(WARNING, "These regions may not survive another failure."),
-    Symptom.WRITES_FAIL: Meaning(CRITICAL, "Writes of clients may fail, too."),
+    Symptom.WRITES_FAIL: Meaning(CRITICAL, "Client writes may be failing too."),
     Symptom.SLOW_REQUESTS: Meaning(WARNING, f"A small write takes longer than {SLOW_S} s.", "diagnose"),
-    Symptom.LOW_SPACE: Meaning(WARNING, "A full store takes no more writes."),
-    Symptom.BLIND: Meaning(WARNING, "Other incidents may not be seen until PD answers."),
+    Symptom.LOW_SPACE: Meaning(WARNING, "A store rejects writes once its disk is full."),
+    Symptom.BLIND: Meaning(WARNING, "Other incidents may go undetected until PD responds."),
 }
-_HELP = {"verify": "it names the cause and its fix", "diagnose": "it saves logs and readings, with a page to read"}
+_HELP = {"verify": "to see the cause and the fix", "diagnose": "to save logs, probe results and an HTML report"}
 
 
 def message(event: IncidentEvent, deployment: str) -> dict[str, Any]:
@@ -67,7 +67,7 @@ def message(event: IncidentEvent, deployment: str) -> dict[str, Any]:
 
 
 def posted(event: IncidentEvent, deployment: str, expires: float) -> dict[str, Any]:
-    """For Alertmanager's own interface, version 2; an open one ends at `expires` unless it is sent again."""
+    """Build an alert for Alertmanager's v2 API. An open incident's alert ends at `expires` unless it is sent again."""
     return {
         "labels": _labels(event, deployment),
         "annotations": _annotations(event, deployment),
@@ -89,7 +89,7 @@ def _annotations(event: IncidentEvent, deployment: str) -> dict[str, str]:
     return {
         "summary": finding.text,
         "description": meaning.description,
-        "fix": f"run `drillyard {meaning.command} --name {deployment}`: {_HELP[meaning.command]}",
+        "fix": f"run `drillyard {meaning.command} --name {deployment}` {_HELP[meaning.command]}",
     }
 
 

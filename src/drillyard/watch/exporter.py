@@ -1,6 +1,6 @@
-"""Serve what a watcher sees at /metrics, from its first observation on; until then the answer is 503.
+"""Prometheus exporter for a watcher. /metrics returns 503 until the first observation has completed.
 
-Faults are read from the ledger at each request. Those of a trial are left out.
+Active faults are read from the ledger on every request. They are hidden during a trial.
 """
 
 from __future__ import annotations
@@ -36,9 +36,9 @@ class Exporter:
         if request.target.partition("?")[0] != PATH:
             return _plain(404, f"the metrics are at {PATH}")
         if request.method not in ("GET", "HEAD"):
-            return _plain(405, f"{PATH} is only read")
+            return _plain(405, f"{PATH} supports only GET and HEAD")
         if self._seen.observed_at is None:
-            return _plain(503, "the first observation is not done yet")
+            return _plain(503, "the first health check has not finished yet")
         try:
             faults = await asyncio.to_thread(self._faults)
         except ledger.LedgerUnusable as error:
@@ -46,7 +46,7 @@ class Exporter:
         return Response(200, self._seen.text(faults).encode(), CONTENT_TYPE)
 
     def _faults(self) -> list[tuple[str, str]]:
-        """Those in effect, by kind and target."""
+        """Return the active faults as (kind, target) pairs."""
         if not self._home.has_faults or is_in_trial(self._home.directory(self._deployment)):
             return []
         with ledger.opened(self._home.root) as book:
@@ -56,7 +56,10 @@ class Exporter:
 
 @asynccontextmanager
 async def exporting(deployment: str, home: Home, port: int) -> AsyncIterator[tuple[Exporter, str]]:
-    """Serves for the block; the exporter has to receive every change. The second value is the address."""
+    """Serve metrics for the duration of the block, yielding the exporter and its URL.
+
+    The caller must pass every change from the watcher to the exporter's `on_change`.
+    """
     exporter = Exporter(deployment, home)
     async with serving(exporter.answer, port) as given:
         yield exporter, f"http://{LOOPBACK}:{given}{PATH}"

@@ -1,6 +1,6 @@
-"""The recent metrics of the members, kept in the deployment's directory while a trial or `watch` runs.
+"""Record the members' recent metrics in the deployment directory while a trial or `watch` is running.
 
-Each page is a compressed file, named by its time. A member that does not answer has an empty one.
+Each scrape is stored as a compressed file named after its timestamp. A failed scrape is stored with empty content.
 """
 
 from __future__ import annotations
@@ -16,17 +16,17 @@ from drillyard.errors import DrillyardError
 from drillyard.model.member import DeployedMember
 
 EVERY_S = 10.0
-MOST_SCRAPED = 16  # members whose metrics are read unasked: a real store's page has a megabyte
-KEPT = 180  # pages of each member
+MOST_SCRAPED = 16  # maximum number of members to scrape automatically; a real store returns about 1 MB
+KEPT = 180  # number of scrapes to keep per member
 
 
 def _files(cluster: ClusterAccess, member: str) -> list[Path]:
-    """The oldest first."""
+    """Return the member's scrape files, oldest first."""
     return sorted((cluster.deployment.directory / "metrics" / member).glob("[0-9]*"))
 
 
 async def record(cluster: ClusterAccess) -> None:
-    """Until it is cancelled."""
+    """Scrape the members' metrics periodically until cancelled."""
     while True:
         with suppress(DrillyardError):
             members = deployment.members if (deployment := await cluster.refresh()).is_up else ()
@@ -40,7 +40,7 @@ async def _record(cluster: ClusterAccess, member: DeployedMember) -> None:
         with suppress(CallFailed):
             page = (await cluster.ask(member, "GET", "/metrics")).body
     folder = cluster.deployment.directory / "metrics" / member.name
-    with suppress(OSError):  # the deployment is gone, or its disk full
+    with suppress(OSError):  # the cluster was deleted, or the disk is full
         for one in (folder.parent, folder):
             one.mkdir(mode=0o700, exist_ok=True)
         (folder / f"{at:012d}").write_bytes(zlib.compress(page, 1))
@@ -49,10 +49,10 @@ async def _record(cluster: ClusterAccess, member: DeployedMember) -> None:
 
 
 def read(cluster: ClusterAccess, member: str, last_s: float, most: int) -> dict[int, str]:
-    """Pages by their age in seconds, the oldest first: at most so many, at even steps."""
+    """Return up to `most` evenly spaced scrapes from the last `last_s` seconds, keyed by age and oldest first."""
     now, found = int(cluster.clock.now()), {}
     files = [path for path in _files(cluster, member) if path.name.isdecimal() and now - int(path.name) <= last_s]
     for path in files[:: -max(1, -(-len(files) // most))][::-1]:
-        with suppress(OSError, zlib.error):  # it is being written, or was just dropped
+        with suppress(OSError, zlib.error):  # the file is still being written or was just deleted
             found[now - int(path.name)] = zlib.decompress(path.read_bytes()).decode(errors="replace")
     return found

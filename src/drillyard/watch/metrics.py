@@ -1,7 +1,7 @@
-"""The results of a watcher as metrics in Prometheus' text format. Pure.
+"""Render a watcher's results in the Prometheus text format.
 
-Rules: a gate that is not known has no value. The data path counts as down from an observation whose write failed
-until the next one.
+A health check with an unknown status has no sample. Whenever the data path check does not pass, the time until the
+next observation counts as downtime.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ class Seen:
     def after_observation(self, at: float, gates: Mapping[HealthCheck, CheckStatus]) -> Seen:
         down_s = self.down_s
         if self.observed_at is not None and self.gates.get(HealthCheck.DATA_PATH) is not CheckStatus.HOLDS:
-            down_s += max(0.0, at - self.observed_at)  # a clock can be set back, a counter cannot
+            down_s += max(0.0, at - self.observed_at)  # the counter must not decrease if the clock is set back
         return replace(self, observed_at=at, gates=gates, down_s=down_s)
 
     def after_event(self, event: IncidentEvent) -> Seen:
@@ -37,16 +37,23 @@ class Seen:
         return replace(self, incidents=incidents)
 
     def text(self, faults: Iterable[tuple[str, str]] = ()) -> str:
-        """`faults` are the kinds and targets of those that are in effect."""
+        """Render all metrics. `faults` lists the active faults as (kind, target) pairs."""
         gates = [({"gate": gate}, self.gates.get(gate)) for gate in HealthCheck]
         known = [(labels, float(status is CheckStatus.HOLDS)) for labels, status in gates if status in _KNOWN]
         found = [({"cause": one.symptom, "member": one.member}, 1.0) for one in self.incidents.values()]
         active = [({"kind": kind, "member": target}, 1.0) for kind, target in sorted(set(faults))]
         lines = [
-            *self._family("gate_open", "gauge", "Whether the gate is open; absent when not known.", known),
-            *self._family("incident_open", "gauge", "An incident that is open.", found),
-            *self._family("fault_active", "gauge", "A fault that is in effect.", active),
-            *self._family("data_path_down_seconds_total", "counter", "Time without a good write.", [({}, self.down_s)]),
+            *self._family(
+                "gate_open", "gauge", "1 if the health check passed, 0 if it failed; absent if unknown.", known
+            ),
+            *self._family("incident_open", "gauge", "1 for each open incident.", found),
+            *self._family("fault_active", "gauge", "1 for each active injected fault.", active),
+            *self._family(
+                "data_path_down_seconds_total",
+                "counter",
+                "Seconds during which the data-path check did not pass.",
+                [({}, self.down_s)],
+            ),
         ]
         return "\n".join(lines) + "\n"
 

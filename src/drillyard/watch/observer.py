@@ -1,12 +1,11 @@
-"""Observing one deployment: asks, judges and waits, one picture per cycle.
+"""Probe a cluster and evaluate its health checks, producing one `ClusterStatus` per cycle.
 
-Rules: one cycle makes one observation, asked gate by gate, and judges it whole. While waiting, a cycle stops at the
-first gate that is closed (the rest is "not asked yet"), so that a starting cluster is not burdened with questions that
-cannot be answered; the data path, which writes, is asked last, together with the links and the replicas.
-An event of the runtime cancels an observation and starts the next, so that an exit ends a wait at once. What opened
-and ended when goes to the time line.
+Each cycle runs the probes in health check order. While waiting for readiness, it stops at the first check that does
+not pass, which spares a starting cluster requests that it cannot serve yet. The data path probe writes keys, so it
+runs last, together with the link and replica probes.
 
-Not here: starting, stopping, evidence.
+A runtime event cancels the current cycle and starts a new one, so a member's exit ends a wait immediately. Member
+events and changes in check status are recorded in the timeline.
 """
 
 from __future__ import annotations
@@ -48,9 +47,9 @@ from drillyard.system import environment
 from drillyard.system.cpu_waits import CpuWaits
 from drillyard.system.waiting import POLL_S, Clock, Deadline, Wake, until
 
-PATIENCE_S = 1.0  # for one answer while waiting: a member that hangs must not hide the others for long
-SINGLE_CHECK_PATIENCE_S = 2.0  # for one answer when there is only one observation
-STALE_PATIENCES = 4  # a picture that is older than so many answers may take is no longer how it is
+PATIENCE_S = 1.0  # per-request timeout while waiting; short, so that a hung member does not stall the cycle
+SINGLE_CHECK_PATIENCE_S = 2.0  # per-request timeout for a one-off check
+STALE_PATIENCES = 4  # a cluster status is stale once it is older than this many request timeouts
 BEAT_S = 0.5
 SETTLE_S = 3.0
 
@@ -58,10 +57,10 @@ Stage = Callable[[Observation], Awaitable[tuple[Reading, ...]]]
 
 
 class Observer:
-    """Use as an async context: it follows the runtime's events while it is open."""
+    """Runs health checks on a cluster. Use it as an async context manager, which subscribes to runtime events."""
 
     def __init__(self, cluster: ClusterAccess, *, since: float | None = None, patience_s: float) -> None:
-        """It begins with the members of the last `refresh`."""
+        """Create an observer for the members found by the last `cluster.refresh()`."""
         self._cluster = cluster
         self._deployment = deployment = cluster.deployment
         self.started = started_of(deployment, cluster.cluster_id or None, since)
@@ -83,7 +82,7 @@ class Observer:
             if member.running and not member.pending and (member.started_at or 0.0) >= self._began:
                 self._add(started_entry(member.name, member.started_at or 0.0, member.pid))
         if words := (await self._cluster.connect()).words:
-            self.note(f"the members are reached {words}")
+            self.note(f"connecting to the members {words}")
         self._prober = self._new_prober()
         self._tasks = [asyncio.create_task(self._follow()), asyncio.create_task(self._tempo.beat())]
         return self
@@ -93,7 +92,7 @@ class Observer:
         return Prober(self.started, now, nonce, timeout_s=self._patience_s, dial=self._cluster.dial)
 
     async def _follow_members(self, deployment: Deployment) -> None:
-        """After some were added, removed or moved, or the permission to write has changed."""
+        """Recreate the prober if the members, their addresses or the write permission have changed."""
         now, known = (
             [(one.name, one.addresses) for one in members] for members in (deployment.members, self.started.members)
         )
@@ -113,7 +112,7 @@ class Observer:
         await self._prober.close()
 
     async def observe(self, *, to_the_end: bool) -> ClusterStatus:
-        """One cycle. `to_the_end` asks every question, whatever is closed."""
+        """Run one probe cycle. With `to_the_end`, run every probe even if an earlier check fails."""
         self._cycles += 1
         deployment = await self._cluster.refresh()
         await self._follow_members(deployment)
@@ -128,8 +127,11 @@ class Observer:
         return picture
 
     async def until(self, is_over: Callable[[ClusterStatus], bool], timeout_s: float) -> tuple[ClusterStatus, bool]:
-        """Observe until a picture is over; the last picture, and whether it is. Ready is over once it is known who may
-        fail, or `SETTLE_S` later: one slow answer makes that unknown."""
+        """Observe until the cluster is ready or `is_over` returns True. Return the last status, and False on timeout.
+
+        A single slow response leaves the failure tolerance unknown, so a ready cluster is observed for up to
+        `SETTLE_S` longer to determine it.
+        """
         settled: Deadline | None = None
 
         async def check() -> ClusterStatus | None:
@@ -147,14 +149,14 @@ class Observer:
             return found, True
         last = self.last
         if last is None or self._cluster.clock.now() - last.observation.at > STALE_PATIENCES * self._patience_s:
-            last = await self.observe(to_the_end=False)  # the report must be current, or say why it is not known
+            last = await self.observe(to_the_end=False)  # never report a stale status
         seen = last.observation
-        if seen.once(Probe.DATA_PATH) is None:  # a cut link or a full disk may be why an earlier gate is closed
+        if seen.once(Probe.DATA_PATH) is None:  # a partition or a full disk may explain why an earlier check failed
             seen = seen.with_readings(await self._prober.links_and_space(seen))
         return replace(last, observation=seen, readiness=judge(seen)), False
 
     def ignore_exit(self, member: str, ended_at: float) -> None:
-        """Count this end of the member no more, if it runs again."""
+        """Stop counting the exit at `ended_at` as a failure once the member is running again."""
         self._ignored[member] = ended_at
 
     def is_exit_ignored(self, member: str) -> bool:
@@ -162,7 +164,7 @@ class Observer:
 
     @property
     def pace(self) -> WaitTiming:
-        """How the wait went until now."""
+        """Timing statistics for the wait so far."""
         return replace(self._tempo.pace(), cpu_waits=self._cpu_waits.shares())
 
     def _stages(self, *, to_the_end: bool) -> tuple[tuple[HealthCheck, Stage], ...]:
@@ -174,7 +176,7 @@ class Observer:
             (HealthCheck.DATA_PATH, self._prober.data_path),
         )
 
-    # --- the time line -----------------------------------------------------------------------------------------------
+    # ---- Timeline ----
 
     def note(self, text: str, *, member: str = "", gate: str = "", what: EventKind = EventKind.OTHER) -> None:
         self._add(TimelineEntry(self._cluster.clock.now(), text, member, gate, what))
@@ -191,15 +193,15 @@ class Observer:
             held = before is not None and before.readiness.of(gate).status is CheckStatus.HOLDS
             if holds and not held:
                 self.opened.setdefault(gate, picture.elapsed_s)
-                self.note(f"gate {gate} is open: {verdict.found}", gate=gate, what=EventKind.GATE_OPENED)
+                self.note(f"health check {gate} passed: {verdict.found}", gate=gate, what=EventKind.GATE_OPENED)
             elif held and not holds and verdict.status is CheckStatus.VIOLATED:
-                self.note(f"gate {gate} is closed: {verdict.text}", gate=gate, what=EventKind.GATE_CLOSED)
+                self.note(f"health check {gate} failed: {verdict.text}", gate=gate, what=EventKind.GATE_CLOSED)
         if picture.readiness.of(HealthCheck.PD_QUORUM).status is CheckStatus.HOLDS and self.started.cluster_id is None:
             record_cluster_id(self._deployment, cluster_id_of(picture.observation))
         self._cluster.listener.see(picture)
 
     async def _follow(self) -> None:
-        """Turn the runtime's events into entries, and wake the wait. A watch that ends leaves the poll."""
+        """Add runtime events to the timeline and trigger a new cycle. If the event stream ends, polling continues."""
         async with contextlib.aclosing(self._cluster.runtime.watch(self._cluster.name)) as events:  # type: ignore[type-var]
             async for event in events:
                 if not event.is_replay:
@@ -208,7 +210,7 @@ class Observer:
 
 
 class Tempo:
-    """Whether anything moves, whether this machine stood still, and whether its clock was set."""
+    """Tracks the cluster's progress during a wait, and detects machine suspension and clock adjustments."""
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
@@ -218,7 +220,7 @@ class Tempo:
         self._shape: object = None
 
     async def beat(self) -> None:
-        """Be woken regularly: a beat that is late by seconds was slept through, by the machine or by us."""
+        """Sleep in a loop and record the longest oversleep, which reveals a suspended machine or process."""
         while True:
             before = self._clock.since_boot()
             await asyncio.sleep(BEAT_S)
@@ -227,7 +229,7 @@ class Tempo:
                 self._slept_s, self._woke = slept_s, self._clock.monotonic()
 
     def see(self, picture: ClusterStatus) -> None:
-        """A picture that differs from the last in who runs, who answers or what is placed where has moved."""
+        """Record progress if process states, probe responses or replica placement differ from the last status."""
         shape = tuple((one.probe, one.member, _outline(one)) for one in picture.observation.readings)
         if shape != self._shape:
             self._shape, self._moved = shape, self._clock.monotonic()
@@ -239,7 +241,7 @@ class Tempo:
 
 
 def _outline(reading: Reading) -> object:
-    """A reading without what changes by itself (times, the words of a failure)."""
+    """Reduce a reading to the parts that indicate progress, dropping timestamps and error messages."""
     if isinstance(reading.answer, SelfSeen):
         return reading.answer.healthy
     if isinstance(reading.answer, DataPathSeen):
@@ -259,5 +261,5 @@ def entry_of(event: MemberEvent) -> TimelineEntry:
     if event.kind is RuntimeEventKind.STARTED:
         return started_entry(event.member, event.at, event.pid)
     is_stopping = event.kind is RuntimeEventKind.STOPPING
-    text = "is asked to end" if is_stopping else f"{event.kind.value}{pid_words(event.pid)}"
+    text = "is stopping" if is_stopping else f"{event.kind.value}{pid_words(event.pid)}"
     return TimelineEntry(event.at, f"{event.member} {text}", event.member)

@@ -1,9 +1,8 @@
-"""When could clients not write? Found while a cluster is watched, by an outage client in one region of each store that
-leads.
+"""Detect write outages while a cluster is watched, using one probe client per store that has region leaders.
 
-Rules: the outage clients write slowly enough to be no load. Every few seconds PD is asked where the leaders are: a
-store that leads and has no outage client gets one, and of two at one store one ends. Their keys are deleted at the end.
-Where nothing can or may be written there is no interruption to see, because there was no service before it.
+The clients write slowly enough to add no noticeable load. Every few seconds, they are rebalanced to match the leaders
+that PD reports: a store without a client gets one, and duplicates are stopped. Probe keys are deleted when a client
+stops. An outage is only detected after at least one successful write.
 """
 
 from __future__ import annotations
@@ -26,22 +25,22 @@ from drillyard.system import environment
 from drillyard.system.waiting import Clock, to_its_end
 from drillyard.wire import metapb
 
-PACE_S = 0.1  # a client rests so long between two writes
+PACE_S = 0.1  # pause between a client's writes
 SETTLE_S = 3.0
 MOST_SCANNED = 1024
-END_S = 2 * (ATTEMPT_S + ROUND_S)  # for a last write and the deletion of the keys
-KEPT = 1000  # interruptions
+END_S = 2 * (ATTEMPT_S + ROUND_S)  # time allowed for a client's last write and for deleting its keys
+KEPT = 1000  # number of past interruptions to keep
 
 
 @asynccontextmanager
 async def outages_of(cluster: ClusterAccess) -> AsyncIterator[OutageWatch]:
-    """For the members of the last `refresh`."""
+    """Watch for outages for the duration of the block, using the members found by the last `cluster.refresh()`."""
     await cluster.connect()
     watch = OutageWatch(cluster.clock, cluster.deployment, cluster.dial)
 
     async def settle() -> None:
         while True:
-            with contextlib.suppress(RuntimeRefusal):  # the observation of the members reports it
+            with contextlib.suppress(RuntimeRefusal):  # the health observer reports this error
                 await cluster.refresh()
             await (watch.settle() if cluster.deployment.may_probe_writes else watch.end_clients())
             await asyncio.sleep(SETTLE_S)
@@ -68,16 +67,16 @@ class OutageWatch:
         self._over: deque[ServiceGap] = deque(maxlen=KEPT)
 
     def _now(self) -> float:
-        """The time of day when this began, and from there without its jumps."""
+        """Return the wall-clock time, ignoring any clock adjustments since the watch began."""
         return self._base + self._clock.monotonic()
 
     def seen(self) -> tuple[ServiceGap, ...]:
-        """Every interruption so far; those that go on are the last."""
+        """Return the interruptions seen so far, with ongoing ones last."""
         going_on = [gap for client in self._clients for gap in self._take(client)]
         return (*self._over, *going_on)
 
     async def settle(self) -> None:
-        """Have a client at each store that leads now; when PD does not say so, leave them where they are."""
+        """Assign one client to each store that has region leaders. If PD does not respond, change nothing."""
         with contextlib.suppress(CallFailed):
             await self._pd.begin()
             found, _ = await self._pd.regions(MOST_SCANNED)
@@ -123,7 +122,7 @@ class OutageWatch:
                 self._clients[client] = asyncio.create_task(self._run(client))
 
     async def _run(self, client: RegionWriter) -> None:
-        """Until it is ended; then its keys go."""
+        """Run the client until it is stopped, then delete its keys."""
         await client.run()
         self._take(client)
         del self._clients[client]
@@ -131,7 +130,7 @@ class OutageWatch:
             await self._cleaner.delete(key)
 
     def _take(self, client: RegionWriter) -> list[ServiceGap]:
-        """Note the interruptions that are over, and forget what led to them. Those that go on."""
+        """Record the client's finished interruptions, trim its history, and return any ongoing interruption."""
         history = client.history
         gaps = interruptions(history, self._now())
         self._over.extend(gap for gap in gaps if gap.ends is not None)

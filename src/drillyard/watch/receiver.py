@@ -1,4 +1,4 @@
-"""A web server that takes JSON: its URL, and one request to it."""
+"""Validate the URL of an alert receiver and POST JSON to it."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ PORTS = {"http": 80, "https": 443}
 
 
 class NotAccepted(Exception):
-    """`may_repeat`: the server did not get it, or wants it later."""
+    """A delivery failed. `may_repeat` is True if the request was never sent or the server returned 429 or 5xx."""
 
     def __init__(self, why: str, *, may_repeat: bool) -> None:
         super().__init__(why)
@@ -26,33 +26,33 @@ class NotAccepted(Exception):
 @dataclass(frozen=True, slots=True)
 class Receiver:
     address: str
-    path: str  # with the query
+    path: str  # includes the query string
     is_tls: bool
 
     @classmethod
     def of(cls, url: str) -> Receiver:
-        example = "write it as http://127.0.0.1:8080/alerts"
+        example = "use a URL such as http://127.0.0.1:8080/alerts"
         try:
             parts = urlsplit(url)
             host, port = parts.hostname, parts.port
         except ValueError as error:
-            raise Misuse(f"the URL cannot be read: {error}", example) from None
+            raise Misuse(f"the URL is invalid: {error}", example) from None
         if parts.scheme not in PORTS or not host:
             raise Misuse("the URL must begin with http:// or https:// and a host", example)
         if parts.username is not None:
-            raise Misuse("the URL must not have a user name", example)
+            raise Misuse("the URL must not contain a user name", example)
         if not url.isascii() or not url.isprintable() or " " in url:
             raise Misuse("the URL has characters that must be percent-encoded", example)
         if not all(0 < len(label) < 64 for label in host.removesuffix(".").split(".")):
-            raise Misuse("the host of the URL is not a valid name", example)
+            raise Misuse("the URL has an invalid host name", example)
         if port == 0:
-            raise Misuse("the port of the URL must be from 1 to 65535", example)
+            raise Misuse("the URL's port must be between 1 and 65535", example)
         path = f"{parts.path or '/'}{'?' if parts.query else ''}{parts.query}"
         host = f"[{host}]" if ":" in host else host
         return cls(f"{host}:{port or PORTS[parts.scheme]}", path, parts.scheme == "https")
 
     async def post(self, body: object) -> None:
-        """Raises NotAccepted."""
+        """POST `body` as JSON. Raises `NotAccepted` unless the server returns a 2xx status."""
         client = HttpClient(self.address, is_tls=self.is_tls)
         try:
             answer = await client.send("POST", self.path, body, timeout_s=ANSWER_S)
@@ -62,4 +62,4 @@ class Receiver:
             client.close()
         if not 200 <= answer.status < 300:
             may_repeat = answer.status >= 500 or answer.status == TOO_MANY_REQUESTS
-            raise NotAccepted(f"{self.address} answered HTTP {answer.status}", may_repeat=may_repeat)
+            raise NotAccepted(f"{self.address} returned HTTP {answer.status}", may_repeat=may_repeat)

@@ -1,7 +1,7 @@
-"""Watch a deployment without end: incidents as they open and close, and its health after each observation.
+"""Watch a cluster continuously, reporting its health and its incidents as they open and close.
 
-Rules: two sources make observations, and one book (`health.incidents`) folds them. The runtime at once reports a member
-that ended or was paused; a full check, about each second, finds the rest and proves that something is over.
+`health.incidents` combines observations from two sources. Runtime events report immediately when a member exits or is
+paused. A full health check, about once a second, detects all other problems and confirms recovery.
 """
 
 from __future__ import annotations
@@ -23,12 +23,16 @@ from drillyard.watch.metric_history import record
 from drillyard.watch.observer import Observer
 
 EVERY_S = 1.0
-PATIENCE_S = 1.0  # for one answer
+PATIENCE_S = 1.0  # per-request timeout
 
 
 @dataclass(frozen=True, slots=True)
 class Health:
-    """The result of one observation. `may_fail` as survivability has it, -1 without a quorum, None if unknown."""
+    """The cluster's health at one observation.
+
+    `pd_may_fail` and `tikv_may_fail` give the number of further member failures that the cluster can tolerate. They
+    are -1 if quorum is already lost, and None if unknown.
+    """
 
     at: float
     is_ready: bool
@@ -46,7 +50,7 @@ async def watching(cluster: ClusterAccess, every_s: float = EVERY_S) -> AsyncIte
 
 
 class Watcher:
-    """Use as an async context, and read `changes` once."""
+    """Async context manager that watches a cluster in the background. `changes` supports only one consumer."""
 
     def __init__(self, cluster: ClusterAccess, every_s: float = EVERY_S) -> None:
         self._cluster = cluster
@@ -56,7 +60,7 @@ class Watcher:
         self._tasks: list[asyncio.Task[None]] = []
         self.open_incidents = OpenIncidents()
         self._observed: ClusterStatus | None = None
-        self._reported: ClusterStatus | None = None  # the last observation, with what the runtime has reported since
+        self._reported: ClusterStatus | None = None  # the last observation, updated with later runtime events
 
     async def __aenter__(self) -> Watcher:
         await self._observer.__aenter__()
@@ -73,13 +77,12 @@ class Watcher:
 
     @property
     def last(self) -> ClusterStatus | None:
-        """The cluster as it was seen last: what the runtime reported after the last observation began is newer
-        than the observation."""
+        """The latest cluster status, including any runtime events since the last observation began."""
         observed, reported = self._observed, self._reported
         return reported if observed and reported and reported.observation.at > observed.observation.at else observed
 
     async def changes(self) -> AsyncIterator[IncidentEvent | Health]:
-        """Without end; raises what ended the watching."""
+        """Yield incident events and health updates indefinitely. Re-raises any exception from a background task."""
         while True:
             waiting = asyncio.create_task(self._changes.get())
             try:
@@ -92,14 +95,14 @@ class Watcher:
             finally:
                 waiting.cancel()
 
-    # ---- the two sources ----
+    # ---- Runtime events and periodic health checks ----
 
     async def _follow(self) -> None:
         async with contextlib.aclosing(self._cluster.runtime.watch(self._cluster.name)) as events:  # type: ignore[type-var]
             async for event in events:
                 if not event.is_replay:
                     await self._see_processes()
-        await asyncio.Event().wait()  # this runtime reports no more; the observations go on
+        await asyncio.Event().wait()  # the event stream has ended, but returning would also end `changes`
 
     async def _see_processes(self) -> None:
         now = self._cluster.clock.now()

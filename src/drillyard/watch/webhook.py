@@ -1,7 +1,7 @@
-"""Send incidents to a web server as they open and close, in their order, while the watcher goes on.
+"""Deliver incident events to a webhook in order, without blocking the watcher.
 
-Rules: a message that was not sent or not accepted is repeated for `REPEAT_S`. One that was sent and brought no answer
-may have arrived, and is not repeated. A message that is not delivered is reported once.
+Connection failures and temporary HTTP errors are retried for `REPEAT_S`. A request that was sent but got no response
+is not retried, because it may have arrived. Each undelivered event is reported once.
 """
 
 from __future__ import annotations
@@ -17,12 +17,12 @@ from drillyard.watch.receiver import NotAccepted, Receiver
 from drillyard.watch.watcher import Health
 
 REPEAT_S = 30.0
-PAUSE_S = 1.0  # between two tries
-LEAVE_S = 5.0  # for what is still queued at the end
+PAUSE_S = 1.0  # delay between retries
+LEAVE_S = 5.0  # time allowed for draining the queue on exit
 
 
 class Webhook:
-    """Use as an async context; its end waits a little for what is still queued."""
+    """Async context manager that delivers events in the background. On exit, it waits briefly for queued events."""
 
     def __init__(self, receiver: Receiver, deployment: str, complain: Callable[[str], None]) -> None:
         self._receiver = receiver
@@ -51,7 +51,7 @@ class Webhook:
                 self._report(event)
 
     def on_change(self, change: IncidentEvent | Health) -> None:
-        """Returns at once."""
+        """Queue an incident event for delivery, without blocking."""
         if isinstance(change, IncidentEvent):
             self._queue.put_nowait(change)
 
@@ -69,7 +69,7 @@ class Webhook:
         self._failure = ""
 
         async def post() -> bool | None:
-            """Whether it was accepted; None: try again."""
+            """Return True if the event was delivered, False on a permanent failure, or None to retry."""
             try:
                 await self._receiver.post(body)
             except NotAccepted as refused:
@@ -80,5 +80,5 @@ class Webhook:
         return await until(post, Deadline.after(Clock(), REPEAT_S), poll_s=PAUSE_S)
 
     def _report(self, event: IncidentEvent) -> None:
-        why = self._failure or f"{self._receiver.address} has not answered yet"
-        self._complain(f"webhook: {event.incident.key} {event.change.value} was not delivered: {why}")
+        why = self._failure or f"{self._receiver.address} has not responded yet"
+        self._complain(f"webhook: {event.incident.key} ({event.change.value}) was not delivered: {why}")

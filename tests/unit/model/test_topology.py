@@ -125,7 +125,7 @@ def member(name: str = "pd0", role: Role = Role.PD, **more: object) -> Member:
     ("members", "field", "words"),
     [
         ([member("t", Role.TIKV)], "pd", "no PD"),
-        ([member(), member()], "pd[1] (pd0).name", "already; give each member its own name"),
+        ([member(), member()], "pd[1] (pd0).name", "duplicate member name 'pd0'; give each member its own name"),
         ([member(""), member()], "pd[0] ().name", "valid member name"),
         ([member("../x")], "pd[0] (../x).name", "valid member name; use 1 to 63"),
         ([member(host="")], "pd[0] (pd0).host", "valid host"),
@@ -136,7 +136,7 @@ def member(name: str = "pd0", role: Role = Role.PD, **more: object) -> Member:
         (
             [member(ports={Purpose.CLIENT: 7}), member("pd1", ports={Purpose.PEER: 7})],
             "pd[1] (pd1).peer-port",
-            "127.0.0.1:7 is the client address of pd0 already; give one of them another port",
+            "127.0.0.1:7 is already the client address of pd0; use a different port",
         ),
         ([member(flags=("--name=x",))], "pd[0] (pd0).flags", "--name=x is set by the topology"),
     ],

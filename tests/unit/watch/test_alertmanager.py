@@ -67,7 +67,7 @@ def test_what_is_refused_is_sent_again_and_reported_once() -> None:
     requests, complaints = inform([event("tikv0")], [503, 503], 3)
     assert requests == [["tikv0"]] * 3
     assert len(complaints) == 1
-    assert complaints[0].endswith(" answered HTTP 503")
+    assert complaints[0].endswith(" returned HTTP 503")
 
 
 def test_an_open_incident_is_sent_again_and_again(monkeypatch: pytest.MonkeyPatch) -> None:

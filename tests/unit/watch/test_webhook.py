@@ -69,7 +69,7 @@ def test_what_may_have_arrived_or_is_refused_is_not_sent_again(status: int) -> N
     received, complaints = deliver([event("tikv0"), event("tikv1")], [status])
     assert received == [("firing", "tikv0"), ("firing", "tikv1")]
     assert len(complaints) == 1
-    assert complaints[0].startswith("webhook: store-down/tikv0 opened was not delivered: 127.0.0.1:")
+    assert complaints[0].startswith("webhook: store-down/tikv0 (opened) was not delivered: 127.0.0.1:")
 
 
 def test_a_server_that_is_away_is_reported_once_for_each_message(monkeypatch: pytest.MonkeyPatch) -> None:
