@@ -23,14 +23,16 @@ def plan_of(operators=("new", "old"), drills=3, trials=2, **more):
     )
 
 
-def files_of(job, has_passed, reason="it was not restored", **fields):
+def files_of(job, has_passed, reason="it was not restored", diagnosed=13, **fields):
     """None: void."""
     if has_passed is None:
         result = structs.replace(void_result(job, "no symptom"), has_tape=True)
         return {RESULT: json.encode(result).decode(), TAPE: "a tape\n", PAGE: "a page\n"}
     grade = Grade(
         GradeResult.PASSED if has_passed else GradeResult.FAILED,
-        TrialTimes(in_effect=10, symptom=11, raised=12, diagnosed=13, restored=14 + job.round if has_passed else None),
+        TrialTimes(
+            in_effect=10, symptom=11, raised=12, diagnosed=diagnosed, restored=14 + job.round if has_passed else None
+        ),
         () if has_passed else (reason,),
         diagnosis=Score(True),
         mitigation=Score(has_passed),

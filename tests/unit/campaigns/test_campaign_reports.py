@@ -49,12 +49,14 @@ def test_the_figures(report, tmp_path):
 @pytest.mark.parametrize(
     ("operators", "drills", "trials", "said"),
     [
-        (("new", "old"), 6, 1, "new is better than old (won 6 and lost 0 of 6 pairs, p = 0.031)"),
+        (("new", "old"), 6, 1, "new is better than old (p = 0.031). Of 6 pairs"),
+        (("new", "old"), 6, 1, "new won 6, old won 0 and 0 tied."),
         (("old", "new"), 6, 1, "old is worse than new"),
-        (("new", "old"), 5, 1, "new and old: too few trials"),
+        (("new", "old"), 5, 1, "new vs old: too few trials"),
         (("new", "old"), 1, 6, "new is better than old"),
-        (("new", "old"), 2, 3, "new is better than old, in these few drills"),
-        (("old", "older"), 9, 2, "too few trials (won 0 and lost 0"),
+        (("new", "old"), 2, 3, "new is better than old on the drills that ran"),
+        (("old", "older"), 9, 2, "old vs older: too few trials"),
+        (("old", "older"), 9, 2, "old won 0, older won 0 and 18 tied."),
     ],
 )
 def test_a_comparison(operators, drills, trials, said, report, tmp_path):
@@ -65,8 +67,23 @@ def test_many_trials_of_one_drill_speak_only_for_that_drill(report, tmp_path):
     def attempt(job):
         return files_of(job, job.operator.label == "new" or job.drill.name != "d0")
 
-    said = "too few trials (won 10 and lost 0 of 80 pairs, p = 1); a verdict needs 6 drills that differ"
-    assert f"{said}; the first is better in d0" in report(run(tmp_path / "out", plan_of(drills=8, trials=10), attempt))
+    said = (
+        "too few trials to tell which is better (p = 1). Of 80 pairs of trials with the same drill and seed, "
+        "new won 10, old won 0 and 70 tied. A verdict needs at least 6 drills on which their results differ. "
+        "However, new is significantly better on d0."
+    )
+    assert said in report(run(tmp_path / "out", plan_of(drills=8, trials=10), attempt))
+
+
+def test_inconclusive_report_names_the_winners_and_counts_rare_milestones(report, tmp_path):
+    def attempt(job):
+        has_passed = job.operator.label == "v2" or job.drill.name == "d0"
+        return files_of(job, has_passed, diagnosed=13 if has_passed else None)
+
+    out = report(run(tmp_path / "out", plan_of(("v1", "v2")), attempt))
+    assert "v1 won 0, v2 won 4 and 2 tied. A verdict needs at least 2 more pairs with a winner." in out
+    assert re.search(r"^diagnosed +in only 2 of 6 trials +3\.0 s$", out, re.MULTILINE)
+    assert "never" not in out
 
 
 def test_the_trials_of_a_combination_are_not_related(tmp_path):

@@ -70,18 +70,25 @@ def _column(figures: Figures, k: int) -> dict[str, str]:
 
 
 def comparison_words(one: Comparison) -> str:
-    said = f"{one.operator} is {one.verdict} than {one.other}"
-    if one.is_by_pairs:
-        said += ", in these few drills"
+    """Describe a comparison: the verdict, how many pairs each operator won, and why it is inconclusive if it is."""
     if one.verdict == TOO_FEW:
-        said = f"{one.operator} and {one.other}: {TOO_FEW}"
-    said += f" (won {one.wins} and lost {one.losses} of {one.pairs} pairs, p = {one.p:.2g})"
-    if one.has_few_drills and one.wins + one.losses:
-        said += f"; a verdict needs {LEAST_DRILLS} drills that differ"
-    for verdict, drills in ((BETTER, one.better_in), (WORSE, one.worse_in)):
-        if drills and verdict != one.verdict:
-            said += f"; the first is {verdict} in {', '.join(drills)}"
-    return said
+        verdict = f"{one.operator} vs {one.other}: {TOO_FEW} to tell which is better"
+    else:
+        verdict = f"{one.operator} is {one.verdict} than {one.other}" + " on the drills that ran" * one.is_by_pairs
+    decided = one.wins + one.losses
+    sentences = [
+        f"{verdict} (p = {one.p:.2g}).",
+        f"Of {_count(one.pairs, 'pair')} of trials with the same drill and seed, {one.operator} won {one.wins}, "
+        f"{one.other} won {one.losses} and {one.pairs - decided} tied.",
+    ]
+    if one.has_few_drills and decided:
+        sentences.append(f"A verdict needs at least {LEAST_DRILLS} drills on which their results differ.")
+    elif one.is_by_pairs and decided < LEAST_DRILLS:
+        sentences.append(f"A verdict needs at least {_count(LEAST_DRILLS - decided, 'more pair')} with a winner.")
+    for outcome, winner, drills in ((BETTER, one.operator, one.better_in), (WORSE, one.other, one.worse_in)):
+        if drills and outcome != one.verdict:
+            sentences.append(f"However, {winner} is significantly better on {', '.join(drills)}.")
+    return " ".join(sentences)
 
 
 def void_lines(summary: Summary) -> Iterator[str]:
