@@ -1,1 +1,1 @@
-"""Third-party programs, unmodified, on clusters of ours: what they did, and whether it worked."""
+"""Conformance tests that run unmodified third-party clients and tools against emulated clusters."""

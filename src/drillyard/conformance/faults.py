@@ -1,7 +1,7 @@
-"""The faults under which programs run for minutes: one member after another is killed, paused or restarted.
+"""Kill, pause and restart members while the conformance programs run.
 
-Rules: one member at a time, so that every quorum stays. The next fault waits until all six gates are open again. Each
-round over the members kills one PD and one store, pauses others and restarts others.
+Only one member is affected at a time, so quorum is never lost, and all health checks must pass before the next fault.
+In each round over the members, one PD and one store are killed, and the others are paused or restarted.
 """
 
 from __future__ import annotations
@@ -20,15 +20,15 @@ from drillyard.operations.operate import operate
 from drillyard.operations.up import verify
 from drillyard.system.waiting import Deadline
 
-AWAY_S = 6.0  # how long a member is killed or paused
-CALM_S = 4.0  # between two faults
+AWAY_S = 6.0  # how long a killed or paused member stays down
+CALM_S = 4.0  # pause between faults
 READY_S = 60.0
 KINDS = (Operation.KILL, Operation.PAUSE, Operation.RESTART)
 UNDO = {Operation.KILL: Operation.START, Operation.PAUSE: Operation.RESUME}
 
 
 def faults(stores: Sequence[str], pds: Sequence[str]) -> Iterator[tuple[Operation, str]]:
-    """Endless: what is done to which member. A store and a PD take turns."""
+    """Yield (operation, member) pairs forever, alternating between stores and PDs."""
     for turn in count():
         index, is_pd = divmod(turn, 2)
         members = pds if is_pd else stores
@@ -37,7 +37,7 @@ def faults(stores: Sequence[str], pds: Sequence[str]) -> Iterator[tuple[Operatio
 
 
 async def disturb(cluster: ClusterAccess, duration_s: float) -> tuple[ConformanceCheck, ...]:
-    """Inject faults for so long, and leave the deployment healthy."""
+    """Inject faults for `duration_s`, checking that the cluster recovers after each one."""
     deployment = await cluster.refresh()
     stores, pds = ([member.name for member in deployment.of_role(role)] for role in (Role.TIKV, Role.PD))
     deadline, done = Deadline.after(cluster.clock, duration_s), Counter[Operation]()
@@ -53,6 +53,6 @@ async def disturb(cluster: ClusterAccess, duration_s: float) -> tuple[Conformanc
         report = await verify(cluster, READY_S)
         if report.ending is not ReportOutcome.OK:
             why = report.trouble.text if report.trouble else "not ready"
-            return (ConformanceCheck("ready again after each fault", False, f"after {operation} {member}: {why}"),)
-    note = ", ".join(f"{operation} {number}" for operation, number in sorted(done.items()))
-    return (ConformanceCheck("ready again after each fault", True, note=note),)
+            return (ConformanceCheck("recovers after each fault", False, f"after {operation} {member}: {why}"),)
+    note = ", ".join(f"{number} {operation}{'' if number == 1 else 's'}" for operation, number in sorted(done.items()))
+    return (ConformanceCheck("recovers after each fault", True, note=note),)

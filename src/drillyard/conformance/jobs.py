@@ -1,8 +1,8 @@
-"""The work of each third-party program on a cluster that is ready, and how it is judged.
+"""Conformance jobs. Each job tests one feature area of one third-party program and returns the check results.
 
-A job runs one program in one area and returns its checks. The programs that use a client print one line of JSON for
-each check; pd-ctl is judged by what it prints (`pd_ctl`), and by whether the stores carried out its operators. The jobs
-of `UNDER_FAULTS` run at the same time, for as long as `TargetCluster.duration_s` says, while members fail (`faults`).
+Client programs print one line of JSON per check. pd-ctl is checked by its output (see `pd_ctl`) and by whether the
+stores execute the scheduling operators that it creates. The jobs in `UNDER_FAULTS` run concurrently for
+`TargetCluster.duration_s` while faults are injected.
 """
 
 from __future__ import annotations
@@ -29,13 +29,13 @@ from drillyard.system.waiting import Clock, Deadline, until
 CALL_S = 5.0
 COMMAND_S = 30.0
 OBEYED_S = 20.0
-LAST_COMMITS_S = 150.0  # for a program to end after its duration: each waits up to a minute for its last commits
+LAST_COMMITS_S = 150.0  # extra time for a program to exit, since it may wait a minute for its final commits
 KEY = "conformance"
 
 
 @dataclass(frozen=True, slots=True)
 class TargetCluster:
-    """A cluster, and what its PD says. `duration_s` is how long a program works that runs while members fail."""
+    """The cluster under test. `duration_s` is the run time of the jobs that run under faults."""
 
     clock: Clock
     report: Report
@@ -50,7 +50,7 @@ class TargetCluster:
         return f"http://{self.report.pd_endpoints[0]}"
 
     async def ask(self, path: str) -> Any:
-        """PD's answer, None while there is none."""
+        """Send a GET request to PD's HTTP API. Return the response, or None if the request fails."""
         with closing(PdApi.of_member(self.report.pd_endpoints[0], directly, CALL_S)) as pd, suppress(CallFailed):
             return await pd.request("GET", f"/{path}")
         return None
@@ -68,10 +68,10 @@ class Job:
     area: str
     version: Callable[[], Awaitable[str]]
     run: Callable[[TargetCluster], Awaitable[tuple[ConformanceCheck, ...]]]
-    needs: tuple[str, ...] = ()  # executables, or FUSE
+    needs: tuple[str, ...] = ()  # required executables, or FUSE
 
 
-# ---- clients ----
+# ---- Client libraries ----
 
 
 async def _package(name: str) -> str:
@@ -84,7 +84,7 @@ async def _printed_version(executable: str) -> str:
 
 
 def _checks_from(ran: programs.ProgramResult) -> tuple[ConformanceCheck, ...]:
-    """The checks that a program printed, and one more if it did not end well."""
+    """Parse the checks in a program's output. Add a failed check if it timed out, failed or reported no checks."""
     checks = []
     for line in ran.out.splitlines():
         try:
@@ -94,9 +94,9 @@ def _checks_from(ran: programs.ProgramResult) -> tuple[ConformanceCheck, ...]:
         except (ValueError, TypeError, KeyError):
             continue
     if ran.code != 0 or not checks:
-        last = (ran.errors.strip().splitlines() or ["it printed nothing"])[-1]
-        why = "it was still running when its time was over" if ran.code is None else f"exit code {ran.code}: {last}"
-        checks.append(ConformanceCheck("runs to its end", False, why))
+        last = (ran.errors.strip().splitlines() or ["no error output" if checks else "no checks were reported"])[-1]
+        why = "timed out" if ran.code is None else f"exit code {ran.code}: {last}"
+        checks.append(ConformanceCheck("runs to completion", False, why))
     return tuple(checks)
 
 
@@ -124,7 +124,7 @@ def _golang(executable: str, area: str, title: str) -> Job:
 
 
 def _under_faults(program: str, executable: str) -> Job:
-    area = "transactions while members fail"
+    area = "transactions under faults"
     return Job(program, area, partial(_printed_version, executable), partial(_bank, executable), (executable,))
 
 
@@ -154,8 +154,8 @@ UNDER_FAULTS = (
     *(_under_faults("client-go", executable) for executable in GO),
     _under_faults("client-rust", "client-rust-conformance"),
     _under_faults("client-java", "client-java-conformance"),
-    _juicefs(juicefs.files, "synced directories and WebDAV while members fail"),
-    _juicefs(juicefs.mounted, "a FUSE mount while members fail", programs.FUSE),
+    _juicefs(juicefs.files, "directory sync and WebDAV under faults"),
+    _juicefs(juicefs.mounted, "FUSE mount under faults", programs.FUSE),
 )
 
 
@@ -182,11 +182,14 @@ async def _commands(areas: Sequence[str], subject: TargetCluster) -> tuple[Confo
 
 
 async def _command(subject: TargetCluster, command: PdCtlCommand, spare: str) -> ConformanceCheck:
-    """PD may move a replica to the `spare` store meanwhile, but a command that undoes another must name the same one.
-    Only an operator needs a store that is spare now."""
-    await subject.comes_true(partial(_is_led_by_a_pd, subject))  # the command before may have moved PD's leader
+    """Run one pd-ctl command and check its output.
+
+    `spare` is fixed for a group of commands, so that an undo command targets the same store even if PD has since
+    moved a replica there. Only `operator add` picks a new store, because it needs one that currently has no replica.
+    """
+    await subject.comes_true(partial(_is_led_by_a_pd, subject))  # the previous command may have caused an election
     if is_operator := command.words.startswith("operator add"):
-        await subject.comes_true(partial(_is_calm, subject))  # no operator is in its way
+        await subject.comes_true(partial(_is_calm, subject))  # avoid conflicts with running scheduling operators
     words = command.words.format_map(await _names(subject) | ({} if is_operator else {"spare": spare}))
     ran = await _control(subject, words)
     failure = pd_ctl.failure_of(command, ran.code, ran.out, ran.errors)
@@ -198,7 +201,7 @@ async def _is_led_by_a_pd(subject: TargetCluster) -> bool:
 
 
 async def _is_calm(subject: TargetCluster) -> bool:
-    """No operator runs, the first region's leader is known, and no region has too few or too many peers."""
+    """True if no scheduling operator is running, the first region has a leader, and all peer counts are correct."""
     if await subject.ask("operators") or not (await _first_region(subject)).get("leader", {}).get("store_id"):
         return False
     checks = [await subject.ask(f"regions/check/{kind}") or {} for kind in ("miss-peer", "extra-peer", "learner-peer")]
@@ -206,7 +209,11 @@ async def _is_calm(subject: TargetCluster) -> bool:
 
 
 async def _names(subject: TargetCluster) -> dict[str, str]:
-    """The values for the places in the commands: a region and its leader, another of its stores, one without it."""
+    """Return the values for the placeholders in pd-ctl commands.
+
+    `region` is the first region. `store` holds its leader, `other` holds another replica, and `spare` holds no
+    replica. `follower` is a PD that is not the PD leader.
+    """
     region = await _first_region(subject)
     leader = str((await subject.ask("leader") or {}).get("name", ""))
     stores = await _stores(subject)
@@ -236,15 +243,15 @@ def _with_pd_ctl(area: str) -> Job:
     return Job("pd-ctl", area, _pd_ctl, partial(_commands, (area,)), ("pd-ctl",))
 
 
-# ---- operators that are carried out ----
+# ---- Execution of scheduling operators ----
 
 
 async def _operators(subject: TargetCluster) -> tuple[ConformanceCheck, ...]:
-    """Leadership and a peer are moved by pd-ctl; both PD and stores have to agree on it, and clients are served."""
-    checks = [ConformanceCheck("three PD, four stores, six gates", True)]
-    for name in ("balance-leader-scheduler", "balance-region-scheduler"):  # nothing is moved back
+    """Transfer a leader and a peer with pd-ctl, then check that both moved and that reads and writes still work."""
+    checks = [ConformanceCheck("a cluster with 3 PDs and 4 stores is healthy", True)]
+    for name in ("balance-leader-scheduler", "balance-region-scheduler"):  # these would undo the transfers
         await _control(subject, f"scheduler remove {name}")
-    await subject.comes_true(partial(_is_calm, subject))  # nor under way, when the stores are chosen
+    await subject.comes_true(partial(_is_calm, subject))  # let running transfers finish before choosing stores
     names = await _names(subject)
     checks.append(await _carried_out(subject, "operator add transfer-leader {region} {other}", names, _is_led))
     checks.append(await _carried_out(subject, "operator add transfer-peer {region} {store} {spare}", names, _has_moved))
@@ -265,7 +272,7 @@ async def _carried_out(
     if "uccess" not in ran.out:
         return ConformanceCheck(words, False, ran.out.strip() or ran.errors.strip())
     done = await subject.comes_true(holds)
-    return ConformanceCheck(words, done, "" if done else f"it is not carried out within {OBEYED_S:g} s")
+    return ConformanceCheck(words, done, "" if done else f"the transfer did not finish within {OBEYED_S:g} s")
 
 
 def _is_led(region: Mapping[str, Any], names: Mapping[str, str]) -> bool:
@@ -279,7 +286,7 @@ def _has_moved(region: Mapping[str, Any], names: Mapping[str, str]) -> bool:
 
 
 async def _is_written(subject: TargetCluster) -> ConformanceCheck:
-    """A key through the leaders, by our own client."""
+    """Write a key and read it back with Drillyard's own client."""
     from drillyard.clients.tikv import RawClient
 
     client = RawClient(subject.report.pd_endpoints, timeout_s=CALL_S)
@@ -289,7 +296,7 @@ async def _is_written(subject: TargetCluster) -> ConformanceCheck:
     finally:
         client.close()
     why = "" if put.is_ok and got.value == b"written" else f"put: {put}, get: {got}"
-    return ConformanceCheck("a key is written and read", not why, why)
+    return ConformanceCheck("write a key and read it back", not why, why)
 
 
 async def _released(executable: str) -> str:
@@ -299,16 +306,16 @@ async def _released(executable: str) -> str:
 
 
 def _real_pd(executable: str) -> Job:
-    area = "over emulated stores: bootstrap, Up, replicated, operators carried out"
+    area = "real PD with emulated stores (bootstrap, store registration, replication, scheduling)"
     return Job("PD", area, partial(_released, executable), _operators, (executable, "pd-ctl"))
 
 
 PD_CTL = (
     *(_with_pd_ctl(area) for area in pd_ctl.AREAS if "leaves" not in area),
-    Job("pd-ctl", "operators that the stores carry out", _pd_ctl, _operators, ("pd-ctl",)),
+    Job("pd-ctl", "stores execute scheduling operators", _pd_ctl, _operators, ("pd-ctl",)),
     *(_with_pd_ctl(area) for area in pd_ctl.AREAS if "leaves" in area),
 )
-_REFERENCE = "all of the above on a real PD 8.1 over emulated stores: the yardstick"
+_REFERENCE = "the same commands against a real PD 8.1 with emulated stores, as a baseline"
 REAL_PD_81 = (
     Job("pd-ctl", _REFERENCE, _pd_ctl, partial(_commands, tuple(pd_ctl.AREAS)), ("pd-ctl", "pd-server-81")),
     _real_pd("pd-server-81"),

@@ -1,8 +1,8 @@
-"""JuiceFS, a file system with its metadata in TiKV, used for minutes: files are synced into it, written over WebDAV and
-written in a FUSE mount. Afterwards everything must be there byte for byte, and `juicefs fsck` must find nothing.
+"""Conformance checks for JuiceFS, a file system that stores its metadata in TiKV.
 
-The directory of a run holds `expected`, a copy of every file that was written. File contents lie in a local directory,
-as JuiceFS's storage `file` has them, so that nothing but the cluster can lose anything.
+The checks write files with `juicefs sync`, over WebDAV and through a FUSE mount, and keep a reference copy of each in
+the `expected` directory. Afterwards every file must match its copy, and `juicefs fsck` must report no errors. File
+contents use JuiceFS's local `file` storage, so any data loss can be attributed to the cluster.
 """
 
 from __future__ import annotations
@@ -24,15 +24,15 @@ from drillyard.conformance import programs
 from drillyard.conformance.results import ConformanceCheck
 from drillyard.system.waiting import Clock, Deadline, until
 
-FILES = 12  # synced in each round
-LARGEST = 6 * 2**20  # more than one block of JuiceFS
+FILES = 12  # number of files synced in each round
+LARGEST = 6 * 2**20  # larger than one JuiceFS block
 PAUSE_S = 3.0
 AGAIN_S = 0.5
-COMMAND_S = 120.0  # without progress
-STEP_S = 480.0  # with progress too
+COMMAND_S = 120.0  # a command times out after this long without progress
+STEP_S = 480.0  # overall timeout for a step, even if it is making progress
 READY_S = 60.0
-NOT_STARTED = "is not available: connect to addr"  # what JuiceFS prints when its client cannot start
-# By default a mount ends itself if it is not ready within 10 s. One that starts while a member is away needs longer.
+NOT_STARTED = "is not available: connect to addr"  # JuiceFS prints this when its TiKV client fails to start
+# By default, `juicefs mount` exits unless it is ready within 10 s, which is too short while a member is down.
 SERVICE_VARIABLES = {"JFS_MOUNT_TIMEOUT": f"{COMMAND_S:.0f}"}
 
 Step = Callable[[int], Awaitable[None]]
@@ -40,21 +40,21 @@ Probe = Callable[[], Awaitable[bool]]
 
 
 class _Start(Enum):
-    """How the start of a service went."""
+    """The outcome of starting a JuiceFS service."""
 
     SERVES = auto()
     ENDED = auto()
 
 
 class JuiceFsFailed(Exception):
-    """JuiceFS did not do what it was asked for."""
+    """A JuiceFS operation failed or returned incorrect data."""
 
 
 @dataclass(frozen=True, slots=True)
 class Volume:
-    """A file system, and the directory with everything of it that is not in the cluster."""
+    """A JuiceFS volume and the local directory that holds its data blocks, cache and logs."""
 
-    name: str  # letters only: `juicefs sync` finds the volume by an environment variable of this name
+    name: str  # letters only, because `juicefs sync` looks the volume up in an environment variable with this name
     endpoints: str
     directory: Path
     clock: Clock
@@ -68,17 +68,21 @@ class Volume:
         return self.directory / "expected"
 
     def files_copied(self) -> int:
-        """Blocks that JuiceFS has stored, and files that it has read back. It changes a directory in one transaction
-        after another, so on a busy machine a sync that works can take minutes."""
+        """Count the stored blocks and the files read back, as a measure of progress.
+
+        JuiceFS updates a directory one transaction at a time, so a healthy sync can take minutes on a busy machine.
+        """
         return sum(len(names) for part in ("store", "found") for _, _, names in os.walk(self.directory / part))
 
     def command(self, *words: str | Path) -> list[str | Path]:
-        """Without the profiler, whose port all JuiceFS processes of a machine share."""
+        """Build a `juicefs` command line. The profiler is disabled, because all JuiceFS processes share its port."""
         return [programs.executable("juicefs"), "--no-agent", "--quiet", *words]
 
     async def run(self, *words: str | Path) -> None:
-        """One command to its end. Its client asks PD for one timestamp at the start and does not retry. A command that
-        starts while PD has no leader therefore ends at once, on real members too, and is started again.
+        """Run a `juicefs` command to completion, retrying if its TiKV client fails to start.
+
+        The client requests a timestamp at startup and does not retry, so the command fails immediately while PD has
+        no leader. The same happens on a real cluster.
         """
         deadline = Deadline.after(self.clock, READY_S)
         while True:
@@ -96,7 +100,7 @@ class Volume:
 
     @contextlib.asynccontextmanager
     async def service(self, serves: Probe, command: str, *words: str | Path) -> AsyncIterator[None]:
-        """A command that serves during the block. It is started again for the same reason as in `run`."""
+        """Run a JuiceFS server for the duration of the block. A failed start is retried as in `run`."""
         own = ("--no-usage-report", "--cache-dir", self.directory / "cache")
         log, deadline = self.directory / f"{command}.log", Deadline.after(self.clock, COMMAND_S)
         while True:
@@ -107,7 +111,7 @@ class Volume:
                 code = process.returncode
             printed = await asyncio.to_thread(log.read_text, errors="replace")
             if NOT_STARTED not in printed or not deadline.left_s:
-                raise _failure(command, "no answer in time" if code is None else f"exit code {code}", printed)
+                raise _failure(command, "timed out during startup" if code is None else f"exit code {code}", printed)
             await asyncio.sleep(AGAIN_S)
 
 
@@ -156,27 +160,30 @@ async def mounted(endpoints: str, clock: Clock, duration_s: float) -> tuple[Conf
 async def _on_a_volume(
     name: str, endpoints: str, clock: Clock, use: Callable[[Volume], Awaitable[tuple[ConformanceCheck, ...]]]
 ) -> tuple[ConformanceCheck, ...]:
-    """Make a volume, use it and verify its files. A failure of JuiceFS is a check, so that other programs go on."""
+    """Create a volume, call `use` on it and verify its files.
+
+    A JuiceFS failure is returned as a failed check instead of being raised, so that the other jobs keep running.
+    """
     directory = await asyncio.to_thread(tempfile.mkdtemp, prefix="drillyard-juicefs-")
     try:
         volume = Volume(name, endpoints, Path(directory), clock)
         await volume.format()
         return (*await use(volume), *await _verify_files(volume))
     except JuiceFsFailed as error:
-        return (ConformanceCheck("starts and ends", False, str(error)),)
+        return (ConformanceCheck("starts and stops", False, str(error)),)
     finally:
         await asyncio.to_thread(shutil.rmtree, directory, ignore_errors=True)
 
 
 async def _use(clock: Clock, duration_s: float, steps: Mapping[str, Step]) -> tuple[ConformanceCheck, ...]:
-    """Take all steps again and again. One that failed is not taken again."""
+    """Repeat the steps for `duration_s`. Once a step has failed, it is skipped."""
     deadline, number = Deadline.after(clock, duration_s), 0
     checks: dict[str, ConformanceCheck] = {}
     while deadline.left_s:
         number += 1
         for name, step in steps.items():
             if name not in checks or checks[name].is_passed:
-                checks[name] = await _checked(name, partial(step, number), f"{number} times")
+                checks[name] = await _checked(name, partial(step, number), "once" if number == 1 else f"{number} times")
         await asyncio.sleep(PAUSE_S)
     return tuple(checks.values())
 
@@ -186,18 +193,18 @@ async def _checked(name: str, act: Callable[[], Awaitable[str | None]], note: st
         async with asyncio.timeout(STEP_S):
             found = await act()
     except TimeoutError:
-        return ConformanceCheck(name, False, "no end in time")
+        return ConformanceCheck(name, False, "timed out")
     except (JuiceFsFailed, OSError, http.client.HTTPException) as error:
         return ConformanceCheck(name, False, f"{type(error).__name__}: {error}")
     return ConformanceCheck(name, True, note=found or note)
 
 
 async def _verify_files(volume: Volume) -> tuple[ConformanceCheck, ...]:
-    compared = await _checked("every file is there, byte for byte", partial(_compare, volume))
-    return compared, await _checked("fsck finds nothing", partial(volume.run, "fsck", volume.metadata))
+    compared = await _checked("all files match byte for byte", partial(_compare, volume))
+    return compared, await _checked("fsck reports no errors", partial(volume.run, "fsck", volume.metadata))
 
 
-# ---- what is done with a volume ----
+# ---- Workload steps ----
 
 
 def _write(path: Path, size: int) -> bytes:
@@ -208,7 +215,7 @@ def _write(path: Path, size: int) -> bytes:
 
 
 async def _sync(volume: Volume, number: int) -> None:
-    """An empty file, small ones, and now and then one of several blocks."""
+    """Sync a new directory with an empty file, several small files and, every fifth round, a multi-block file."""
     folder = volume.expected / "synced" / str(number)
     sizes = [
         0,
@@ -225,7 +232,7 @@ async def _over_webdav(volume: Volume, port: int, number: int) -> None:
     content = await asyncio.to_thread(_write, volume.expected / name, 100_000 + number)
     await asyncio.to_thread(_request, port, "PUT", f"/{name}", content)
     if await asyncio.to_thread(_request, port, "GET", f"/{name}") != content:
-        raise JuiceFsFailed(f"{name} has other content than was written")
+        raise JuiceFsFailed(f"the content of {name} differs from what was written")
 
 
 def _request(port: int, method: str, path: str, body: bytes | None = None) -> bytes:
@@ -234,7 +241,7 @@ def _request(port: int, method: str, path: str, body: bytes | None = None) -> by
         answer = connection.getresponse()
         content = answer.read()
     if answer.status not in (200, 201, 204):
-        raise JuiceFsFailed(f"{method} {path} was answered with {answer.status} {answer.reason}")
+        raise JuiceFsFailed(f"{method} {path} returned {answer.status} {answer.reason}")
     return content
 
 
@@ -270,16 +277,16 @@ def _write_in_mount(expected: Path, folder: Path) -> None:
     (folder / "removed").write_bytes(content)
     (folder / "removed").unlink()
     if different := _differences(expected, folder):
-        raise JuiceFsFailed(f"{folder.name} has not what was written: {', '.join(different)}")
+        raise JuiceFsFailed(f"files in {folder.name} differ from what was written: {', '.join(different)}")
 
 
 async def _compare(volume: Volume) -> str:
-    """Read everything by another process than wrote it."""
+    """Read all files back in a new JuiceFS process and compare them with the reference copies."""
     found = volume.directory / "found"
     await volume.run("sync", f"jfs://{volume.name}/", f"{found}/")
     if different := await asyncio.to_thread(_differences, volume.expected, found):
         raise JuiceFsFailed(
-            f"{len(different)} files are not as they were written, among them {', '.join(different[:3])}"
+            f"files that differ from what was written: {len(different)}, including {', '.join(different[:3])}"
         )
     return f"{len(_files_in(volume.expected))} files"
 
@@ -289,7 +296,7 @@ def _files_in(root: Path) -> set[Path]:
 
 
 def _differences(expected: Path, found: Path) -> list[str]:
-    """The files that are missing, too many, or of other content."""
+    """Return the paths of the files that are missing, unexpected or have different content."""
     wanted, there = _files_in(expected), _files_in(found)
     changed = {path for path in wanted & there if (expected / path).read_bytes() != (found / path).read_bytes()}
     return [str(path) for path in sorted((wanted ^ there) | changed)]

@@ -1,10 +1,8 @@
-"""The commands for pd-ctl: every one of its sub-commands that asks or changes a running cluster.
+"""The pd-ctl commands to test, with their expected output. They cover each subcommand that uses a running cluster.
 
-A command succeeds by what it prints, because its exit code is 0 whatever happened: JSON where it shows something, a
-word of success where it changes something. All of them pass on a real PD 8.1, which a row of the table shows. `{…}`
-stands for what the cluster has: a region, its stores, the PD members.
-
-Data and judgement only; `suite` runs it.
+pd-ctl exits with 0 even on failure, so its output decides the result: a query must print JSON, and a change must
+print a success message. The suite also runs every command against a real PD 8.1 as a baseline. `jobs` fills in
+placeholders such as `{region}` and runs the commands.
 """
 
 from __future__ import annotations
@@ -14,25 +12,25 @@ import re
 from collections.abc import Mapping
 from dataclasses import dataclass
 
-JSON = ""  # what it prints is JSON, and no error
+JSON = ""  # in place of a pattern: the output must be valid JSON and not a PD error
 
 
 @dataclass(frozen=True, slots=True)
 class PdCtlCommand:
-    """Its words, and what it prints on success: an expression, or JSON."""
+    """A pd-ctl command line and its expected output, given as a regular expression or as `JSON`."""
 
     words: str
     prints: str = JSON
 
     def failure(self, printed: str) -> str:
-        """Why it failed, empty if it has not."""
+        """Return an error message if the output indicates failure, otherwise ""."""
         output = printed.strip()
         if self.prints:
-            return "" if re.search(self.prints, output) else output or "it printed nothing"
+            return "" if re.search(self.prints, output) else output or "no output"
         try:
             value = json.loads(output)
         except ValueError:
-            return output or "it printed nothing"
+            return output or "no output"
         return str(value) if isinstance(value, str) and value.startswith("[PD:") else ""
 
 
@@ -155,7 +153,7 @@ AREAS: Mapping[str, tuple[PdCtlCommand, ...]] = {
         PdCtlCommand("unsafe remove-failed-stores show"),
         PdCtlCommand("unsafe remove-failed-stores {store}", r"is up and connected"),
     ),
-    "a store leaves and comes back, members change": (
+    "a store leaves and returns, PD leadership changes": (
         PdCtlCommand("store delete {spare}", DONE),
         PdCtlCommand("store cancel-delete {spare}", DONE),
         PdCtlCommand("store remove-tombstone", DONE),
@@ -167,7 +165,7 @@ AREAS: Mapping[str, tuple[PdCtlCommand, ...]] = {
 
 
 def failure_of(command: PdCtlCommand, code: int | None, out: str, errors: str) -> str:
-    """Why a run of it failed, empty if it has not."""
+    """Return an error message if the command timed out, exited with an error or printed the wrong output, else ""."""
     if code is None:
-        return "no end in time"
+        return "timed out"
     return command.failure(out) if code == 0 else f"exit code {code}: {errors or out}"

@@ -1,8 +1,8 @@
-"""Where third-party programs are, and how one is run: as a process of its own, within its time.
+"""Locate third-party programs and run them as subprocesses with a timeout.
 
-Rules: a program that is missing is reported with what to do about it, never installed. Executables are found in the
-directory named by DRILLYARD_REAL_PD_DIR, where the `scripts/build-…` of a checkout put them, or on the PATH; Python
-clients are packages of this Python.
+Executables are looked up in DRILLYARD_REAL_PD_DIR, where the `scripts/build-…` scripts put them, and then on the
+PATH. Python clients must be installed in the current environment. A missing program is reported with installation
+instructions; it is never installed automatically.
 """
 
 from __future__ import annotations
@@ -21,11 +21,11 @@ from drillyard.system.waiting import to_its_end
 
 DIRECTORY = "DRILLYARD_REAL_PD_DIR"
 PROGRAM_S = 120.0
-GRACE_S = 20.0  # for a service to end when it is asked to
+GRACE_S = 20.0  # time between SIGTERM and SIGKILL when stopping a service
 
 FUSE = "FUSE"
 
-_BUILT = "in a checkout, `scripts/{}` builds it (needs {})"
+_BUILT = "run `scripts/{}` in your Drillyard checkout (needs {})"
 _GO = "Go 1.21 or newer"
 MENDS: Mapping[str, str] = {
     "pd-ctl": _BUILT.format("build-real-pd", _GO),
@@ -34,9 +34,9 @@ MENDS: Mapping[str, str] = {
     "client-go-conformance": _BUILT.format("build-client-go", _GO),
     "client-go-newest-conformance": _BUILT.format("build-client-go newest", "Go 1.25.12 or newer"),
     "client-rust-conformance": _BUILT.format("build-client-rust", "Rust with Cargo"),
-    "client-java-conformance": _BUILT.format("build-client-java", "a JDK, 11 or newer, and Maven"),
-    "juicefs": "in a checkout, `scripts/build-juicefs` gets it (x86-64 Linux), or install JuiceFS",
-    FUSE: "run as root, or install fuse3, on a Linux with /dev/fuse",
+    "client-java-conformance": _BUILT.format("build-client-java", "JDK 11 or newer, and Maven"),
+    "juicefs": "install JuiceFS, or run `scripts/build-juicefs` in your Drillyard checkout (x86-64 Linux)",
+    FUSE: "use a Linux machine with /dev/fuse, and either install fuse3 or run as root",
     "tikv-client": "`pip install tikv-client==0.0.4` (Python 3.11 on x86-64 Linux)",
     "tikv-python": "`pip install tikv-python==0.1.1`",
 }
@@ -44,23 +44,23 @@ MENDS: Mapping[str, str] = {
 
 @dataclass(frozen=True, slots=True)
 class ProgramResult:
-    """How a process ended, and what it wrote."""
+    """The exit code and output of a subprocess."""
 
-    code: int | None  # None: it was still running when its time was over
+    code: int | None  # None if the process timed out
     out: str
     errors: str
 
 
 class Missing(Exception):
-    """A program is not on this machine."""
+    """A required program is not installed."""
 
     def __init__(self, name: str) -> None:
-        super().__init__(f"{name} is not on this machine")
+        super().__init__(f"{name} is not available on this machine")
         self.fix = MENDS[name]
 
 
 def require(name: str) -> None:
-    """Raise Missing if this machine lacks an executable, or FUSE."""
+    """Raise `Missing` unless the named executable, or FUSE, is available."""
     if name != FUSE:
         executable(name)
     elif not os.access("/dev/fuse", os.R_OK | os.W_OK) or not (os.geteuid() == 0 or shutil.which("fusermount3")):
@@ -78,7 +78,7 @@ def executable(name: str) -> Path:
 
 
 def package_version(name: str) -> str:
-    import importlib.metadata  # late: no other command needs it
+    import importlib.metadata  # imported lazily, because no other command needs it
 
     try:
         return importlib.metadata.version(name)
@@ -92,8 +92,10 @@ async def run(
     variables: Mapping[str, str] | None = None,
     progress: Callable[[], int] = lambda: 0,
 ) -> ProgramResult:
-    """Run it to its end; it is killed when its time is over or the run is interrupted. If the count of `progress` has
-    grown in that time, it gets the same time again."""
+    """Run a command to completion, killing it on timeout or cancellation.
+
+    The timeout is renewed as long as the value returned by `progress` keeps increasing.
+    """
     before = await asyncio.to_thread(progress)
     process = await asyncio.create_subprocess_exec(
         *map(str, command),
@@ -124,7 +126,7 @@ async def run(
 async def service(
     command: Sequence[str | Path], log: Path, variables: Mapping[str, str]
 ) -> AsyncIterator[asyncio.subprocess.Process]:
-    """A program, with its children, that runs during the block. The log has what it prints."""
+    """Run a program for the duration of the block, then stop its process group. Output is written to `log`."""
     with log.open("wb") as file:
         process = await asyncio.create_subprocess_exec(
             *map(str, command),
@@ -150,5 +152,5 @@ async def _end(process: asyncio.subprocess.Process) -> None:
 
 
 def client_script(name: str) -> list[str]:
-    """The command of one of our scripts that use a Python client, without its arguments."""
+    """Return the command that runs a script from the `clients` directory."""
     return [sys.executable, str(Path(__file__).with_name("clients") / name)]

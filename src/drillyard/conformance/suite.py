@@ -1,9 +1,8 @@
-"""The conformance run: clusters of emulated members, a real PD over emulated stores, and third-party programs on them.
+"""Run the conformance suite: start temporary clusters and run the jobs from `jobs` against them.
 
-Rules: each cluster is made for the run, belongs to it, and is removed with its data afterwards, however the run ends. A
-program that is not on this machine is a row that was not run, with what to do about it. A cluster that does not become
-ready is a row that failed. Raw and transactional data do not share a cluster, because their keys are encoded
-differently. `jobs` has what the programs do.
+Each cluster is deleted afterwards, even if the run fails. A job whose program is not installed is reported as not
+run, with installation instructions. If a cluster does not become healthy, its jobs fail. Raw and transactional jobs
+use separate clusters, because they encode keys differently.
 """
 
 from __future__ import annotations
@@ -32,8 +31,11 @@ READY_S = 60.0
 
 @dataclass(frozen=True, slots=True)
 class Part:
-    """One cluster and its jobs, which run one after another, or all at once while members fail. `pd` is the executable
-    of a real PD."""
+    """A group of jobs that share one cluster.
+
+    The jobs run sequentially, or concurrently if `has_faults` is set. `pd` names a real PD executable to use instead
+    of the emulated PD.
+    """
 
     name: str
     jobs: tuple[Job, ...]
@@ -56,23 +58,23 @@ DURATION_S = 180.0
 
 @dataclass(frozen=True, slots=True)
 class SuiteOptions:
-    """The programs to run: all, or those named, in any case. Under faults each runs for `duration_s`."""
+    """Which programs to test (case-insensitive, all by default) and how long to run them under faults."""
 
     programs: tuple[str, ...] = ()
     duration_s: float = DURATION_S
 
     def names(self) -> tuple[str, ...]:
-        """The programs' proper names."""
+        """Validate the options and return the canonical names of the selected programs."""
         known = {name.lower(): name for name in PROGRAMS}
         if unknown := [name for name in self.programs if name.lower() not in known]:
-            raise Misuse(f"there is no program {', '.join(unknown)}", f"there are: {', '.join(PROGRAMS)}")
+            raise Misuse(f"unknown program: {', '.join(unknown)}", f"choose from: {', '.join(PROGRAMS)}")
         if not self.duration_s > 0:
             raise Misuse("--duration must be above 0", f"the default is {DURATION_S:g} seconds")
         return tuple(known[name.lower()] for name in self.programs) or PROGRAMS
 
 
 async def conformance(scope: Scope, wanted: SuiteOptions) -> ConformanceReport:
-    """Run the programs that are on this machine, and report what each could do."""
+    """Test the selected programs, skipping any that are not installed, and return the results."""
     names = wanted.names()
     began, started = scope.clock.now(), scope.clock.monotonic()
     rows: list[ConformanceRow] = []
@@ -95,7 +97,7 @@ async def conformance(scope: Scope, wanted: SuiteOptions) -> ConformanceReport:
 
 
 async def _run_under_faults(scope: Scope, subject: TargetCluster, there: Sequence[Job]) -> list[ConformanceRow]:
-    """All jobs at once, while members fail."""
+    """Run all jobs concurrently while injecting faults."""
 
     async def run(job: Job) -> ConformanceRow:
         return _log_row(scope, await _done(job, subject))
@@ -108,14 +110,14 @@ async def _run_under_faults(scope: Scope, subject: TargetCluster, there: Sequenc
         return _version(subject.report)
 
     names = ", ".join(dict.fromkeys(job.program for job in there))
-    cluster = Job("the cluster", f"members killed, paused and restarted under {names}", version, disturb)
+    cluster = Job("the cluster", f"members killed, paused and restarted while running {names}", version, disturb)
     async with asyncio.TaskGroup() as group:
         running = [group.create_task(run(job)) for job in (cluster, *there)]
     return [task.result() for task in running]
 
 
 async def _missing(job: Job) -> Missing | None:
-    """The programs that this machine lacks for the job."""
+    """Return the error for the job's first missing requirement, or None if the job can run."""
     try:
         for name in job.needs:
             programs.require(name)
@@ -127,21 +129,25 @@ async def _missing(job: Job) -> Missing | None:
 
 @asynccontextmanager
 async def _cluster(scope: Scope, part: Part) -> AsyncIterator[Report]:
-    """A cluster of the part's shape, gone with its data afterwards."""
+    """Start a cluster for a group of jobs, and delete it when the block exits."""
     name = f"conformance-{part.name}-{secrets.token_hex(3)}"
     binary = str(programs.executable(part.pd)) if part.pd else None
     request = UpRequest(name=name, topology=_topology(part), pd_binary=binary, timeout_s=READY_S)
     cluster = scope.access(name)
     with scope.runtime.own(name):
         try:
-            yield await up(cluster.quiet(), request)  # the report is about the programs, not about starts
+            yield await up(cluster.quiet(), request)  # keep startup progress out of the output
         finally:
             if scope.runtime.remembered(name) is not None:
                 await to_its_end(down(cluster, delete_data=True))
 
 
 def _topology(part: Part) -> Topology:
-    """Faults leave pessimistic locks behind. client-rust cannot resolve those in memory, as on a real TiKV."""
+    """Return the cluster topology for a group of jobs.
+
+    In-memory pessimistic locks are disabled under faults. Faults leave such locks behind, and client-rust cannot
+    resolve them, even on a real TiKV.
+    """
     usual = Topology.of(3, part.tikv)
     config = {"pessimistic-txn.in-memory": False} if part.has_faults else {}
     return Topology(tuple(replace(one, config=config) if one.role is Role.TIKV else one for one in usual.members))
@@ -151,7 +157,7 @@ async def _done(job: Job, subject: TargetCluster) -> ConformanceRow:
     version = await job.version()
     trouble = subject.report.trouble
     if subject.report.ending is not ReportOutcome.OK and trouble is not None:
-        checks: tuple[ConformanceCheck, ...] = (ConformanceCheck("six gates open", False, trouble.text),)
+        checks: tuple[ConformanceCheck, ...] = (ConformanceCheck("all health checks pass", False, trouble.text),)
     else:
         checks = await job.run(subject)
     return ConformanceRow(job.program, version, job.area, checks)
@@ -168,5 +174,5 @@ def _log_row(scope: Scope, row: ConformanceRow) -> ConformanceRow:
 
 
 def _version(report: Report) -> str:
-    """The versions that the emulated members report."""
+    """Return the version that the emulated members report."""
     return next((row.version for row in report.members if row.kind == "emulated" and row.version), "")

@@ -63,16 +63,16 @@ def test_a_program_is_absent_when_nothing_of_it_was_run() -> None:
 
 
 def test_a_failed_row_names_what_failed_and_one_that_was_not_run_its_mend() -> None:
-    assert lines_of(FAILED) == ["failed   client 1.0: txn (1 of 2)", "  failed: get: it said nothing"]
+    assert lines_of(FAILED) == ["failed   client 1.0: txn (1 of 2 passed)", "  failed: get: it said nothing"]
     assert lines_of(NOT_RUN)[1] == "  fix: install it"
 
 
 def test_the_page_has_every_row_and_the_date() -> None:
     page = markdown(report(PASSED, FAILED, NOT_RUN))
     assert "Run on 2026-11-18" in page
-    assert "1 passed, 1 failed, 1 not run; 3 of 4 checks in 61 s" in page
-    assert "| client | 1.0 | raw | passed: all 2 |" in page
-    assert "| client | 1.0 | txn | **failed**: 1 of 2 |" in page
+    assert "1 passed, 1 failed, 1 not run; 3 of 4 checks passed in 61 s" in page
+    assert "| client | 1.0 | raw | passed: 2 of 2 |" in page
+    assert "| client | 1.0 | txn | **failed**: 1 of 2 passed |" in page
     assert "| other |  | raw | not run: other is not on this machine |" in page
     assert "- failed: `get`: it said nothing" in page
     assert "Passed: `put` (9 keys)." in page
@@ -96,7 +96,7 @@ def test_pd_ctl_is_judged_by_what_it_prints(prints: str, said: str, is_good: boo
 
 
 def test_pd_ctl_that_does_not_end_well_has_failed() -> None:
-    assert "no end" in failure_of(PdCtlCommand("x"), None, "{}", "")
+    assert "timed out" in failure_of(PdCtlCommand("x"), None, "{}", "")
     assert "exit code 1: boom" in failure_of(PdCtlCommand("x"), 1, "", "boom")
 
 
@@ -109,7 +109,7 @@ def test_a_client_is_taken_at_its_word_line_by_line() -> None:
 
 
 @pytest.mark.parametrize(
-    ("ran", "why"), [(ProgramResult(0, "", ""), "printed nothing"), (ProgramResult(None, "", ""), "still running")]
+    ("ran", "why"), [(ProgramResult(0, "", ""), "no checks were reported"), (ProgramResult(None, "", ""), "timed out")]
 )
 def test_a_client_that_tells_nothing_or_does_not_end_has_failed(ran: ProgramResult, why: str) -> None:
     (check,) = jobs._checks_from(ran)

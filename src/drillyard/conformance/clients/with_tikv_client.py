@@ -1,6 +1,9 @@
-"""The work of the PyPI client tikv-client (Rust inside) in `drillyard conformance`, in a process of its own: its raw
-and its transactional interface, synchronous and asyncio. Usage: with_tikv_client.py raw|raw-asyncio|txn|txn-asyncio
-PD_ENDPOINT,… Each check prints one line of JSON."""
+"""Conformance checks for tikv-client, the PyPI bindings for the Rust client.
+
+`drillyard conformance` runs this script as a subprocess. Each check prints one line of JSON.
+
+Usage: with_tikv_client.py raw|raw-asyncio|txn|txn-asyncio PD_ENDPOINT,…
+"""
 
 from __future__ import annotations
 
@@ -37,11 +40,11 @@ async def check(name: str, act: Act) -> None:
 
 def expect(got: object, wanted: object) -> None:
     if got != wanted:
-        raise AssertionError(f"got {got!r:.200}, wanted {wanted!r:.200}")
+        raise AssertionError(f"got {got!r:.200}, expected {wanted!r:.200}")
 
 
 class Waiting:
-    """A synchronous client behind the asyncio interface, so that one scenario serves both."""
+    """Wraps a synchronous client in an async interface, so that the same checks can test both APIs."""
 
     def __init__(self, inner: Any) -> None:
         self._inner = inner
@@ -58,7 +61,7 @@ class Waiting:
         return call
 
 
-# ---- raw ----
+# ---- RawKV ----
 
 
 async def raw(client: Any) -> None:
@@ -90,7 +93,7 @@ async def raw(client: Any) -> None:
     await check("delete, batch_delete, delete_range", deletes)
 
 
-# ---- transactions ----
+# ---- Transactions ----
 
 
 async def txn(client: Any) -> None:
@@ -98,14 +101,14 @@ async def txn(client: Any) -> None:
         one, two = await client.current_timestamp(), await client.current_timestamp()
         expect(one < two, True)
 
-    await check("current_timestamp grows", timestamps)
+    await check("current_timestamp increases", timestamps)
     for kind, is_pessimistic in (("optimistic", False), ("pessimistic", True)):
         await check(f"{kind} commit", lambda: commits(client, is_pessimistic))  # noqa: B023
-        await check(f"{kind} reads and scans of its own writes", lambda: own_writes(client, is_pessimistic))  # noqa: B023
+        await check(f"{kind} transaction reads its own writes", lambda: own_writes(client, is_pessimistic))  # noqa: B023
         await check(f"{kind} rollback", lambda: rolls_back(client, is_pessimistic))  # noqa: B023
     await check("get_for_update, batch_get_for_update, lock_keys", lambda: locks(client))
     await check("a write conflict is reported", lambda: conflicts(client))
-    await check("insert of a key that is there is refused", lambda: inserts(client))
+    await check("inserting an existing key is rejected", lambda: inserts(client))
     await check("snapshot: get, batch_get, scan, key_exists", lambda: snapshots(client))
 
 
@@ -171,7 +174,7 @@ async def conflicts(client: Any) -> None:
     except Exception as error:
         expect("onflict" in str(error), True)
     else:
-        raise AssertionError("both were committed")
+        raise AssertionError("both conflicting transactions committed")
 
 
 async def inserts(client: Any) -> None:
@@ -185,7 +188,7 @@ async def inserts(client: Any) -> None:
     except Exception as error:
         expect("xist" in str(error), True)
     else:
-        raise AssertionError("it was inserted")
+        raise AssertionError("inserting an existing key succeeded")
 
 
 async def snapshots(client: Any) -> None:
@@ -214,7 +217,8 @@ def main(area: str, endpoints: list[str]) -> None:
 
         asyncio.run(asyncio_flavour())
         return
-    # The synchronous interface runs its own loop, which must not run already: so the scenario is stepped by hand.
+    # The synchronous client runs the event loop itself and fails inside a running loop, so drive the coroutine
+    # manually.
     loop = asyncio.new_event_loop()
     asyncio.set_event_loop(loop)
     client = Waiting(getattr(tikv_client, name).connect(endpoints))
@@ -231,5 +235,5 @@ def step(work: Any) -> None:
 
 if __name__ == "__main__":
     main(sys.argv[1], sys.argv[2].split(","))
-    # The extension's own threads may still hold Python objects, and abort a process that ends in good order.
+    # Skip interpreter shutdown: the extension's threads may still hold Python objects and would abort the process.
     os._exit(0)

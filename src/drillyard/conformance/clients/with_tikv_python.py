@@ -1,6 +1,9 @@
-"""The work of the PyPI client tikv-python in `drillyard conformance`, in a process of its own: its raw interface,
-blocking and asyncio. Usage: with_tikv_python.py raw|raw-asyncio PD_ENDPOINT,… Each check prints one line of
-JSON."""
+"""Conformance checks for the blocking and asyncio RawKV APIs of the PyPI package tikv-python.
+
+`drillyard conformance` runs this script as a subprocess. Each check prints one line of JSON.
+
+Usage: with_tikv_python.py raw|raw-asyncio PD_ENDPOINT,…
+"""
 
 from __future__ import annotations
 
@@ -12,7 +15,7 @@ from functools import partial
 
 import tikv
 
-PAIRS = {b"py-%03d" % i: b"value %d" % i for i in range(700)}  # more than one of its pages and batches
+PAIRS = {b"py-%03d" % i: b"value %d" % i for i in range(700)}  # enough to span several scan pages and batches
 
 
 def check(name: str, act: Callable[[], None]) -> None:
@@ -26,7 +29,7 @@ def check(name: str, act: Callable[[], None]) -> None:
 
 def expect(got: object, wanted: object) -> None:
     if got != wanted:
-        raise AssertionError(f"got {got!r:.200}, wanted {wanted!r:.200}")
+        raise AssertionError(f"got {got!r:.200}, expected {wanted!r:.200}")
 
 
 def reads_and_writes(client: tikv.RawClient) -> None:
@@ -89,7 +92,7 @@ def refuses_a_time_to_live(client: tikv.RawClient) -> None:
     except tikv.ServerError as error:
         expect("ttl is not enabled" in str(error), True)
     else:
-        raise AssertionError("it was taken where it is not enabled")
+        raise AssertionError("a put with a TTL succeeded although TTL is disabled")
 
 
 def finds_by(endpoint: str) -> None:
@@ -111,18 +114,18 @@ def asyncio_flavour(endpoints: list[str]) -> None:
 
 def main(area: str, endpoints: list[str]) -> None:
     if area == "raw-asyncio":
-        check("50 puts at once, reads, scan, delete range", lambda: asyncio_flavour(endpoints))
+        check("50 concurrent puts, reads, scan, delete range", lambda: asyncio_flavour(endpoints))
         return
     with tikv.RawClient(endpoints) as client:
         check("get, put, delete", lambda: reads_and_writes(client))
-        check("put_many, get_many, scans both ways", lambda: batches_and_scans(client))
+        check("put_many, get_many, forward and reverse scans", lambda: batches_and_scans(client))
         check("delete_many, delete_range", lambda: deletes(client))
         check("compare_and_swap", lambda: compares_and_swaps(endpoints))
         check("checksum", lambda: checksums(client))
-        check("a value of 4 MiB", lambda: large_values(client))
-        check("a time to live is refused where it is not enabled", lambda: refuses_a_time_to_live(client))
+        check("4 MiB value", lambda: large_values(client))
+        check("a put with a TTL is rejected when TTL is disabled", lambda: refuses_a_time_to_live(client))
     for number, endpoint in enumerate(endpoints, start=1):
-        check(f"the cluster is found by its endpoint {number}", partial(finds_by, endpoint))
+        check(f"connect through PD endpoint {number}", partial(finds_by, endpoint))
 
 
 if __name__ == "__main__":
