@@ -1,6 +1,7 @@
-"""What the applications of a cluster see: its loads, and the jobs whose transactions are faults.
+"""Report the applications that use a cluster: load generators, and the batch jobs that lock faults simulate.
 
-Only files of the home are read, so the answer does not depend on the cluster. Nothing in it says that a job is a fault.
+This module reads only files in the Drillyard home directory, so it works while the cluster is unavailable. The result
+never reveals that a job is an injected fault.
 """
 
 from __future__ import annotations

@@ -1,7 +1,8 @@
-"""Why a wait or a check did not end well: the cause, what it means for the data, what to do, and who did what.
+"""Explain why a cluster failed its health checks: the cause, the effect on the data, and the fix.
 
-It is made from a picture, the members' last log lines and how the wait went; a cause is the judge's. During a
-trial there is no cause and no repair in it.
+The explanation is based on the cluster status, the members' log tails and the timing of the wait. The `health`
+package diagnoses the cause. During a trial, the cause and the fix are withheld, because the operator has to find
+them.
 """
 
 from __future__ import annotations
@@ -25,13 +26,16 @@ from drillyard.model.observation import Probe, Reading
 from drillyard.runtimes.trials import is_in_trial
 
 LAST_LINES = 8
-CRASH_LOOP_S = 60.0  # a member that ended so lately and was restarted may do so again
+CRASH_LOOP_S = 60.0  # a restarted member counts as crash-looping for this long after its last exit
 
 
 async def explain(cluster: ClusterAccess, picture: ClusterStatus, pace: WaitTiming, ending: ReportOutcome) -> Problem:
-    """The trouble of a picture that is not ready. `pace` says how the wait went; a single check waited for nothing."""
+    """Describe the problem of a cluster that is not ready.
+
+    `pace` holds the timing of the wait. Its waiting time is zero after a one-off check.
+    """
     verdict = picture.readiness.first_closed
-    assert verdict is not None, "only a picture that is not ready has a trouble"
+    assert verdict is not None, "a ready cluster has no problem to explain"
     deployment = picture.deployment
     last_words = await _all_last_words(cluster, picture)
     is_secret = is_in_trial(deployment.directory)
@@ -39,13 +43,13 @@ async def explain(cluster: ClusterAccess, picture: ClusterStatus, pace: WaitTimi
     culprit = _culprit(picture, verdict, cause, ending)
     words = last_words[culprit.name].last if culprit is not None else LogTail("", ())
     lacks = tuple(lack.text for lack in verdict.lacks)
-    # Report how a member ended, also when it was the last one.
+    # If the last running member has just crashed, report the crash instead of saying that the cluster is down.
     is_down = ending is ReportOutcome.NOT_READY and not any(
         one.running or one.is_attached for one in deployment.members
     )
     waited = f" after {picture.elapsed_s:.1f} s" if pace.waited_s and ending is ReportOutcome.NOT_READY else ""
     why = cause.text if cause is not None and cause.name != UNKNOWN else lacks[0]
-    why += " (no cause is named during a trial)" if is_secret else ""
+    why += " (the cause is hidden during a trial)" if is_secret else ""
     return Problem(
         ending=ending,
         text=_down_words(deployment) if is_down else f"{deployment.name} is not ready{waited}: {why}",
@@ -64,9 +68,12 @@ async def explain(cluster: ClusterAccess, picture: ClusterStatus, pace: WaitTimi
 
 
 def has_fallen(picture: ClusterStatus, member: DeployedMember, since: float) -> bool:
-    """Whether the member's end is a reason to wait no longer. Asked or not, one that ends during the wait and stays
-    away is; so is one that ended unexpectedly before. Of those that run again, only an unexpected exit in this wait
-    counts. An attached member is waited for: somebody else starts it."""
+    """True if the member exited in a way that should abort a wait that started at `since`.
+
+    A member that is down aborts the wait unless it was stopped on request before `since`. A member that is running
+    again aborts the wait only if it crashed after `since`. Attached members never abort it, because an external
+    supervisor may restart them.
+    """
     seen = picture.observation.answer(Probe.PROCESS, member.name, DeployedMember)
     if seen is None or seen.exit is None or not seen.ended_at or seen.is_attached:
         return False
@@ -80,10 +87,10 @@ def state_words(deployment: Deployment) -> str:
     states = [(member.name, state_of(member)) for member in deployment.members]
     running = sum(1 for _, state in states if state == "running")
     others = ", ".join(f"{name} {state}" for name, state in states if state != "running")
-    return f"{running} of {len(states)} members run" + (f" ({others})" if others else "")
+    return f"{running} of {len(states)} members running" + (f" ({others})" if others else "")
 
 
-# --- the cause, and the member that it is about ----------------------------------------------------------------------
+# ---- Finding the cause and the member at fault ----
 
 
 def _cause_of(picture: ClusterStatus, pace: WaitTiming, words: Mapping[str, tuple[str, ...]]) -> Cause | None:
@@ -99,10 +106,10 @@ def _cause_of(picture: ClusterStatus, pace: WaitTiming, words: Mapping[str, tupl
 
 
 def _certificate_problems(deployment: Deployment) -> dict[str, str]:
-    from drillyard.probes.certificates import certificate_problems  # late: the probes load the RPC library
+    from drillyard.probes.certificates import certificate_problems  # lazy, to avoid loading the RPC library
 
     if any(member.files is None for member in deployment.members):
-        return {}  # the files are not on this machine
+        return {}  # the certificate files are not on this machine
     real = [member.name for member in deployment.members if member.kind != "emulated"]
     return certificate_problems(deployment.topology.members, real)
 
@@ -110,7 +117,10 @@ def _certificate_problems(deployment: Deployment) -> dict[str, str]:
 def _culprit(
     picture: ClusterStatus, verdict: Verdict, cause: Cause | None, ending: ReportOutcome
 ) -> DeployedMember | None:
-    """The member whose log is worth reading: the one that fell, else the one that the cause or the gate names first."""
+    """Return the member whose log is most likely to explain the problem.
+
+    A member that exited is preferred, then the first member named in the cause, then the first in the failed check.
+    """
     members, since = picture.deployment.members, picture.observation.started.since or 0.0
     by_cause = [member for member in members if cause is not None and member.name in cause.members[:1]]
     by_gate = [member for member in members if member.name in verdict.members[:1]]
@@ -121,7 +131,7 @@ def _culprit(
 
 
 def _log_explains(member: DeployedMember) -> bool:
-    """Whether a member's log can show what is wrong: not when somebody else ended or paused it."""
+    """True if the member's log may explain the problem. False if it was stopped, killed or paused externally."""
     end = member.exit
     if member.running or end is None:
         return not member.paused
@@ -129,22 +139,22 @@ def _log_explains(member: DeployedMember) -> bool:
 
 
 def _speaks_of_its_end(member: DeployedMember, since: float) -> bool:
-    """Whether a member's end counts: it is down, or ended since then without being asked to and runs again."""
+    """True if the member is down, or if it crashed after `since` and was restarted."""
     end = member.exit
     return end is not None and (not member.running or (not end.asked and end.at >= since))
 
 
 def _keeps_falling(picture: ClusterStatus, member: DeployedMember) -> bool:
-    """A restart policy brings it back, and not for long."""
+    """True if the member exited recently and its restart policy has already restarted it at least once."""
     return bool(member.restarts and member.exit and picture.observation.at - member.exit.at < CRASH_LOOP_S)
 
 
-# --- the members' last log lines -------------------------------------------------------------------------------------
+# ---- Log tails ----
 
 
 @dataclass(frozen=True, slots=True)
 class LastWords:
-    """The ends of one member's logs: what it says in any of them, and the one that has its last lines."""
+    """The tails of all log files of one member."""
 
     tails: tuple[LogTail, ...]
 
@@ -164,8 +174,7 @@ async def _all_last_words(cluster: ClusterAccess, picture: ClusterStatus) -> dic
 
 
 async def last_words(cluster: ClusterAccess, member: DeployedMember, since: float) -> LastWords:
-    """Enough to search for a cause in: before the member's latest end, when that is what it speaks of and nobody asked
-    for it."""
+    """Fetch enough of the member's logs to diagnose a problem. After a crash, fetch the lines leading up to it."""
     end = member.exit
     ended_at = end.at if end is not None and not end.asked and _speaks_of_its_end(member, since) else None
     try:
@@ -175,7 +184,7 @@ async def last_words(cluster: ClusterAccess, member: DeployedMember, since: floa
     return LastWords(tails or (LogTail("", ()),))
 
 
-# --- sentences -------------------------------------------------------------------------------------------------------
+# ---- Messages ----
 
 
 def _down_words(deployment: Deployment) -> str:
@@ -185,14 +194,14 @@ def _down_words(deployment: Deployment) -> str:
 
 
 def _last_reading(verdict: Verdict) -> str:
-    """The reading that says what the gate lacks first."""
+    """Format the first probe reading that shows why the health check did not pass."""
     reading = next((lack.reading for lack in verdict.lacks if lack.reading is not None), None)
     return _reading_words(reading) if reading is not None else ""
 
 
 def _reading_words(reading: Reading) -> str:
-    who = f" by {reading.member}" if reading.member else ""
-    last_words = f"no answer: {reading.failure.text}" if reading.failure is not None else answer_words(reading.answer)
+    who = f" on {reading.member}" if reading.member else ""
+    last_words = f"no response: {reading.failure.text}" if reading.failure is not None else answer_words(reading.answer)
     return f"{reading.probe}{who} at {clock_text(reading.answered_at)}: {last_words}"
 
 

@@ -1,4 +1,4 @@
-"""Faults of a deployment are healed before it is taken down or reset. Where there is none, nothing is imported."""
+"""Heal injected faults before a cluster is stopped or reset. The fault code is imported only if there are faults."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ HEAL_S = 10.0
 
 
 async def heal_faults(cluster: ClusterAccess) -> None:
-    """As far as that can be done now; the guard, or the next `up`, undoes what is left."""
+    """Heal all faults on a best-effort basis. The fault guard or the next `up` undoes any that remain."""
     if cluster.runtime.home.has_faults:
         from drillyard.faults.inject import heal_all
 

@@ -1,15 +1,18 @@
-"""Which members' hosts are down, or limit their memory. Where there is no fault, little is imported."""
+"""Look up the host-level faults that affect members: unreachable hosts and memory limits.
+
+The fault code is imported lazily, to keep commands fast when no fault has been injected.
+"""
 
 from __future__ import annotations
 
 from drillyard.access import ClusterAccess
 from drillyard.errors import NotSupported, WrongState
 
-ON_HOSTS = "use what runs it: tiup, systemd, kubectl"
+ON_HOSTS = "use the tool that manages the cluster, such as tiup, systemd or kubectl"
 
 
 def hosts_down(cluster: ClusterAccess) -> tuple[str, ...]:
-    """Their members."""
+    """Return the names of the members whose hosts are down."""
     if not cluster.runtime.home.has_faults:
         return ()
     from drillyard.faults.fault import open_faults
@@ -19,15 +22,18 @@ def hosts_down(cluster: ClusterAccess) -> tuple[str, ...]:
 
 
 def check_host(cluster: ClusterAccess, member: str) -> None:
-    """Before anything is done or read on a member's host. Raises WrongState, NotSupported."""
+    """Check that a member's host is accessible.
+
+    Raises NotSupported for an attached cluster, and WrongState if the host is down.
+    """
     if cluster.deployment.is_attached:
-        raise NotSupported(f"{cluster.name} is attached, so nothing is done or read on its hosts", ON_HOSTS)
+        raise NotSupported(f"{cluster.name} is an attached cluster, so Drillyard has no access to its hosts", ON_HOSTS)
     if member in hosts_down(cluster):
         raise WrongState(f"the host of {member} does not answer: no route to host")
 
 
 def memory_limit_of(cluster: ClusterAccess, member: str) -> int | None:
-    """In bytes."""
+    """Return the memory limit in bytes that a fault has imposed on the member, or None."""
     from drillyard.faults import ledger as ledgers
     from drillyard.faults.memory import MEMORY_LIMIT
 

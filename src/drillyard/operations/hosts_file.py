@@ -1,9 +1,10 @@
-"""The names of members in a hosts file, such as /etc/hosts: one marked block, whichever deployment it is of.
+"""Manage a marked block of member host names in a hosts file such as /etc/hosts.
 
-Rules: the members of all deployments have the same names, and the first line with a name wins. So a block takes the
-place of every earlier one. The deployment remembers its files, and `down` removes the block, because the addresses are
-free for others then; so does the next start, for a machine that went down without `down`. The file is written in place,
-because it can be a mount. Nothing outside the marks is changed.
+All clusters use the same member names, and the resolver takes the first match, so a new block replaces every earlier
+block. Lines outside the markers are never changed. The file is rewritten in place because it may be a bind mount.
+
+Each cluster records the files that it has modified. `down` removes the block, since the addresses can then be reused.
+The next start also removes it, in case the machine was shut down without `down`.
 """
 
 from __future__ import annotations
@@ -19,17 +20,17 @@ from drillyard.operations import status
 from drillyard.system import locks
 
 BEGIN, END = "# drillyard: begin of the members in", "# drillyard: end"
-REMEMBERED = "hosts-files"  # in the deployment's directory: the paths, one a line
+REMEMBERED = "hosts-files"  # file in the deployment directory that lists the modified hosts files, one per line
 
 
 def block_of(directory: Path, hosts: Mapping[str, str]) -> str:
-    """The marked lines for the members of the deployment in this directory."""
+    """Format the hosts block, including its markers, for the deployment in `directory`."""
     lines = [f"{address} {name}" for name, address in hosts.items()]
     return "\n".join([f"{BEGIN} {directory}", *lines, END, ""])
 
 
 def without_blocks(text: str, directory: Path | None = None) -> str:
-    """The text without the marked blocks, or without those of the deployment in this directory alone."""
+    """Remove the marked blocks from `text`. If `directory` is given, remove only that deployment's blocks."""
     kept: list[str] = []
     is_inside = False
     for line in text.splitlines(keepends=True):
@@ -43,37 +44,39 @@ def without_blocks(text: str, directory: Path | None = None) -> str:
         elif mark == END:
             is_inside = False
     if is_inside:
-        raise Misuse(f"a line {BEGIN!r} has no line {END!r} behind it", "remove the lines of this block by hand")
+        raise Misuse(f"the marker {BEGIN!r} has no matching {END!r}", "remove the block by hand")
     return "".join(kept)
 
 
 async def write(cluster: ClusterAccess, path: Path) -> None:
-    """Write the names of the deployment's members into the file, in place of those of any deployment. Names that this
-    machine could not use are refused."""
+    """Write the members' host names to the file, replacing the entries of any other cluster.
+
+    Raises NotSupported if the names would be unusable from this machine.
+    """
     name, connection = cluster.name, await status.connection(cluster)
     standing, network = connection.standing, connection.standing.network
     if not standing.is_up:
-        raise WrongState(f"deployment {name!r} is down", f"`drillyard up{name_option(name)}`")
+        raise WrongState(f"cluster {name!r} is down", f"`drillyard up{name_option(name)}`")
     if network is None:
-        raise NotSupported(f"the members of {name!r} listen on this machine itself", "connect to them by address")
+        raise NotSupported(f"the members of {name!r} run directly on this machine", "connect to them by address")
     if not connection.is_reachable and not network.is_forwarded:
-        raise NotSupported("this machine does not reach the containers' addresses", "run the client in a container")
+        raise NotSupported("the container addresses are unreachable from this machine", "run the client in a container")
     await asyncio.to_thread(_write, path, standing.directory, network.hosts)
 
 
 def _write(path: Path, directory: Path, hosts: Mapping[str, str]) -> None:
-    with (directory / REMEMBERED).open("a") as remembered:  # first, so that no block is forgotten
+    with (directory / REMEMBERED).open("a") as remembered:  # record the path first, so `down` always finds it
         remembered.write(f"{path.absolute()}\n")
     _change(path, block_of(directory, hosts))
 
 
 def remove(path: Path) -> None:
-    """Remove the names of members from the file, of whichever deployment."""
+    """Remove the entries of all clusters from a hosts file."""
     _change(path, "")
 
 
 def forget(directory: Path) -> tuple[str, ...]:
-    """Remove the names of the deployment in this directory from where they were written to. What is left, in words."""
+    """Remove a deployment's entries from every hosts file that it modified. Return a message for each failure."""
     remembered = directory / REMEMBERED
     if not remembered.exists():
         return ()
@@ -83,7 +86,7 @@ def forget(directory: Path) -> tuple[str, ...]:
             _change(Path(path), "", directory)
         except RuntimeRefusal as refused:
             left.append(
-                f"names of members in {path} ({refused.problem}; see `drillyard connect --remove-hosts {path}`)"
+                f"member host names in {path} ({refused.problem}; run `drillyard connect --remove-hosts {path}`)"
             )
     if not left:
         remembered.unlink()
@@ -96,15 +99,15 @@ def _change(path: Path, block: str, directory: Path | None = None) -> None:
     try:
         with path.open(encoding="utf-8", errors="surrogateescape", newline="") as file:
             if _changed(before := file.read(), block, directory) == before:
-                return  # this needs no right to write
+                return  # nothing to change, so write permission is not needed
         with locks.holding(path), path.open("r+", encoding="utf-8", errors="surrogateescape", newline="") as file:
             text = _changed(file.read(), block, directory)
             file.seek(0)
             file.write(text)
             file.truncate()
     except OSError as error:
-        fix = 'name a file that you may change, or put `sudo env HOME="$HOME"` before the command'
-        raise RuntimeRefusal(f"{path} cannot be changed: {error.strerror}", fix) from error
+        fix = 'choose a writable file, or prefix the command with `sudo env HOME="$HOME"`'
+        raise RuntimeRefusal(f"cannot modify {path}: {error.strerror}", fix) from error
 
 
 def _changed(text: str, block: str, directory: Path | None) -> str:

@@ -1,7 +1,8 @@
-"""Read and write single keys of a running deployment (RawKV), for a quick check without a program.
+"""Read and write RawKV keys on a running cluster, for quick checks without a client program.
 
-Rules: what certainly did not happen is tried again for some seconds, so a new leader is no failure. A write that may
-have happened is never repeated. Only the deployment's own cluster is asked, because ports are used again.
+A request that definitely had no effect is retried for a few seconds, so a leader change does not cause an error. A
+write with an unknown outcome is never retried. The cluster ID is checked, because another cluster may have reused the
+ports.
 """
 
 from __future__ import annotations
@@ -25,7 +26,7 @@ Pairs = tuple[tuple[bytes, bytes], ...]
 
 
 async def get(cluster: ClusterAccess, key: bytes) -> bytes | None:
-    """The value of the key, or None if there is no such key."""
+    """Return the key's value, or None if the key does not exist."""
     return (await _served(cluster, "read", lambda client: client.get(key))).value
 
 
@@ -36,17 +37,17 @@ async def put(cluster: ClusterAccess, key: bytes, value: bytes) -> None:
 
 
 async def scan(cluster: ClusterAccess, start: bytes, end: bytes, limit: int) -> Pairs:
-    """Up to `limit` keys from `start` up to `end` (empty: no end), with their values."""
+    """Return up to `limit` key-value pairs in the range [start, end). An empty `end` means no upper bound."""
     if limit < 1:
-        raise Misuse(f"a scan of {limit} keys reads nothing", "give a limit from 1 on")
+        raise Misuse(f"invalid scan limit {limit}", "use a limit of at least 1")
     if end and end <= start:
-        raise Misuse("the end of the range is not behind its start", "give the smaller key first")
+        raise Misuse("the end key must be greater than the start key", "give the smaller key first")
     return (await _served(cluster, "read", lambda client: client.scan(start, end, min(limit, 1 << 31)))).pairs
 
 
 async def _served(cluster: ClusterAccess, what: str, ask: Callable[[RawClient], Awaitable[CallResult]]) -> CallResult:
-    """The answer to a request. `what` says what is done to the keys."""
-    # Imported late: the RPC library is not cheap.
+    """Run a request with retries and return its result. `what` is "read" or "written", for the error message."""
+    # Imported lazily, because the RPC library is slow to load.
     from drillyard.clients.tikv import ERROR
 
     await cluster.running()
@@ -58,11 +59,11 @@ async def _served(cluster: ClusterAccess, what: str, ask: Callable[[RawClient], 
             is_tried_again = outcome.result is AttemptResult.FAILED and outcome.kind != ERROR and patience.left_s
             return None if is_tried_again else outcome
 
-        outcome = await until(attempt, Deadline(cluster.clock, math.inf))  # an attempt ends by itself
+        outcome = await until(attempt, Deadline(cluster.clock, math.inf))  # each attempt has its own timeout
     assert outcome is not None
     if outcome.is_ok:
         return outcome
-    problem = f"could not be {what}" if outcome.result is AttemptResult.FAILED else f"may or may not be {what}"
+    problem = f"could not be {what}" if outcome.result is AttemptResult.FAILED else f"may or may not have been {what}"
     raise NotServed(
-        f"it {problem}: {outcome.reason}", f"`drillyard verify{name_option(cluster.name)}` says what is wrong"
+        f"the data {problem}: {outcome.reason}", f"run `drillyard verify{name_option(cluster.name)}` to find the cause"
     )

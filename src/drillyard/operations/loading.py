@@ -1,4 +1,4 @@
-"""Load on a deployment: its process finds the members the way that this machine does."""
+"""Run a load generator against a cluster. Its subprocess reaches the members by the same routes as this process."""
 
 from __future__ import annotations
 
@@ -19,14 +19,18 @@ from drillyard.load.properties import BANK
 from drillyard.model.deployment import RuntimeEventKind, TidbPresence, name_option
 from drillyard.system import locks
 
-LOCK_S = 3.0  # other loads hold a lock for a moment when they search for unused files
+LOCK_S = 3.0  # lock timeout: other load generators briefly hold the lock while they look for unused files
 
 
 @asynccontextmanager
 async def loading(cluster: ClusterAccess, plan: LoadPlan) -> AsyncIterator[RunningLoad]:
-    """The load for the block. Its history is kept under the home, with those of the last loads, unless the plan names a
-    file. Raises `BadPlan`, `NoSuchDeployment`, and `WrongState` when nothing of it runs. Somebody else may have
-    the ports of members that are down, so only its own cluster is asked."""
+    """Run a load generator for the duration of the `async with` block.
+
+    The operation history is saved in the Drillyard home directory, unless the plan specifies a file. The load
+    generator checks the cluster ID, because another cluster may have taken over the ports of stopped members.
+
+    Raises `BadPlan`, `NoSuchDeployment`, or `WrongState` if no member is running.
+    """
     plan.core()
     name, deployment = cluster.name, await cluster.refresh()
     is_raw = plan.workload != BANK
@@ -35,7 +39,7 @@ async def loading(cluster: ClusterAccess, plan: LoadPlan) -> AsyncIterator[Runni
     else:
         cluster.check_writes()
     if not deployment.is_up:
-        raise WrongState(f"deployment {name!r} is not running", f"start it with `drillyard up{name_option(name)}`")
+        raise WrongState(f"cluster {name!r} is not running", f"start it with `drillyard up{name_option(name)}`")
     with _files(cluster, plan.history) as (history, copy):
         plan = replace(plan, history=history)
         job = plan.workload if plan.workload == BANK else f"ycsb-{plan.workload}"
@@ -56,12 +60,12 @@ async def loading(cluster: ClusterAccess, plan: LoadPlan) -> AsyncIterator[Runni
 
 @contextlib.contextmanager
 def _files(cluster: ClusterAccess, history: str | None) -> Iterator[tuple[str, BinaryIO]]:
-    """A load's history and the file for its lines. No other load removes or overwrites them during the block."""
+    """Yield the history path and the open output file, locked so that no other load generator can remove them."""
     folder, name = feed.folder_of(cluster.home), cluster.name
     if history is None:
         history = str(feed.new_file(folder, f"{name}-{cluster.clock.stamp()}-", ".history"))
     with contextlib.ExitStack() as held:
-        with contextlib.suppress(OSError):  # the load reports a history that cannot be written
+        with contextlib.suppress(OSError):  # the load generator itself reports an unwritable history file
             held.enter_context(locks.holding(Path(history), LOCK_S))
         lines = feed.new_file(folder, feed.prefix_of(name), feed.SUFFIX)
         with locks.holding(lines), lines.open("wb", buffering=0) as copy:
@@ -69,7 +73,10 @@ def _files(cluster: ClusterAccess, history: str | None) -> Iterator[tuple[str, B
 
 
 async def _abort_when_tidb_appears(cluster: ClusterAccess, load: RunningLoad) -> None:
-    """A PD outage does not end the load, because observing an outage is one of its uses."""
+    """Abort the load if TiDB starts using the cluster.
+
+    Errors from PD are ignored, because the load must keep running through a PD outage in order to measure it.
+    """
     while cluster.deployment.tidb is not TidbPresence.PRESENT:
         await asyncio.sleep(cluster.deployment.poll_s)
         with contextlib.suppress(RuntimeRefusal):
@@ -81,7 +88,10 @@ async def _abort_when_tidb_appears(cluster: ClusterAccess, load: RunningLoad) ->
 
 
 async def _redial(cluster: ClusterAccess, load: RunningLoad) -> None:
-    """A container that is started again can have another address, even that of another member."""
+    """Send updated addresses to the load generator whenever a member starts.
+
+    A restarted container can get a new IP address, even one that previously belonged to another member.
+    """
     if cluster.deployment.network is None:
         return
     with contextlib.suppress(RuntimeRefusal):
@@ -93,7 +103,7 @@ async def _redial(cluster: ClusterAccess, load: RunningLoad) -> None:
 
 
 def _dials(cluster: ClusterAccess) -> dict[str, str]:
-    """Where the members are reached; empty for one that is not."""
+    """Map each member address to the address to connect to from this machine, or to "" if it is unreachable."""
     found = {address: "" for member in cluster.deployment.members for address in member.addresses.values()}
     for address in found:
         with contextlib.suppress(OSError):

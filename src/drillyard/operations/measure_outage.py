@@ -1,16 +1,16 @@
-"""Measuring an outage: do something to a member, and measure what clients lose by it.
+"""Stop, restart, kill or pause a member, and measure the outage that clients experience.
 
-Rules: outage clients ask for every region's writes, and for timestamps when the member is a PD, before the operation,
-through it, and until each is served steadily again or the time is over; what was found is judged by `health.outage`.
-Nothing is done to a cluster that is not served to begin with. The operation is carried out as without measuring, and
-never undone. The clients' keys are deleted at the end, also of an interrupted measurement; what could not be deleted is
-reported.
+Probe clients write to each region, and also request timestamps if the member is a PD. They start before the operation
+and run until service is stable again or the timeout expires. `health.outage` then evaluates their histories. The
+operation is refused if the cluster is already unavailable, and it is never undone. The probe keys are deleted
+afterwards, even after an interruption, and any keys that could not be deleted are reported.
 
-The watch ends as soon as every client is steady, whether or not PD has noticed by then: PD calls a store Disconnected
-after 20 s, and nobody waits for that unasked. `watch_s` asks: so long after the operation PD's notice is waited for.
+By default the measurement ends as soon as service is stable, even if PD has not detected the failure yet: PD takes 20
+s to mark a store Disconnected. Set `watch_s` to wait for PD as well.
 
-Of many regions a bounded number is measured, those that the member leads first; all clients together write at most so
-often a second, so that the measurement is no load of its own. With many, each is coarser; the report says how coarse.
+The number of measured regions is capped, and regions that the member leads take priority. The total write rate is
+capped too, so that the measurement adds little load. More regions therefore mean a longer interval between writes,
+which the report states.
 """
 
 from __future__ import annotations
@@ -45,19 +45,22 @@ if TYPE_CHECKING:
 MEASURED = (Operation.STOP, Operation.RESTART, Operation.KILL, Operation.PAUSE)
 MOST_REGIONS = 64
 MOST_SCANNED = 1024
-PACE_S = 0.005  # a client rests so long between two writes, or longer where there are many
+PACE_S = 0.005  # minimum pause between a client's writes
 MOST_WRITES_S = 400
-WARM_WRITES = 5  # in a row, and it counts as served
+WARM_WRITES = 5  # consecutive successful requests that each client needs before the operation starts
 WARM_S = 30.0
-FINISH_S = 10.0  # for the last read, and for the deletion of a key, where the region was served
+FINISH_S = 10.0  # timeout for the final read and for deleting each probe key
 MOST_NAMES = 5
 DONE = {Operation.STOP: "stopped", Operation.RESTART: "restarted", Operation.KILL: "killed", Operation.PAUSE: "paused"}
 
 
 @dataclass(frozen=True, slots=True)
 class OutageRequest:
-    """The operation and its measurement. `timeout_s` is how long after it the service may be away, `watch_s` how long
-    PD's notice is waited for."""
+    """An operation whose outage is to be measured.
+
+    After the operation, the measurement waits up to `timeout_s` for service to recover, and up to `watch_s` for PD to
+    detect the failure.
+    """
 
     deployment: str
     operation: Operation
@@ -68,24 +71,24 @@ class OutageRequest:
     def check(self) -> None:
         if self.operation not in MEASURED:
             fix = f"measure one of: {', '.join(MEASURED)}"
-            raise Misuse(f"{self.operation} takes no service away", fix)
+            raise Misuse(f"{self.operation} causes no outage to measure", fix)
         if not self.timeout_s > 0 or self.watch_s < 0:
-            raise Misuse("--timeout must be above 0, and --watch 0 or more", "give a number of seconds")
+            raise Misuse("--timeout must be above 0, and --watch must not be negative", "give a number of seconds")
 
 
 @dataclass(frozen=True, slots=True)
 class OutageReport:
-    """The cost of an operation for the cluster's clients."""
+    """The measured effect of an operation on the cluster's clients."""
 
     order: OutageRequest
     strike: Disruption
-    row: MemberRow  # the member afterwards
+    row: MemberRow  # the member's state after the operation
     regions: tuple[Outage, ...]
-    timestamps: Outage | None  # None: the member is no PD
+    timestamps: Outage | None  # None unless the member is a PD
     changes: tuple[PdChange, ...]
     watched_s: float
     pace_s: float
-    left_out: int  # regions
+    left_out: int  # number of regions that were not measured
     keys_left: tuple[bytes, ...]
 
     @property
@@ -107,17 +110,17 @@ class OutageReport:
         away = [name_of(one) for one in self.outages if not one.is_served]
         lacks = []
         if lost:
-            lacks.append(f"{lost} acknowledged {'write is' if lost == 1 else 'writes are'} lost")
+            lacks.append(f"{lost} acknowledged {'write was' if lost == 1 else 'writes were'} lost")
         if fallen:
-            lacks.append(f"{fallen} {'timestamp' if fallen == 1 else 'timestamps'} went back")
+            lacks.append(f"{fallen} {'timestamp' if fallen == 1 else 'timestamps'} went backwards")
         if away:
-            lacks.append(f"not served again within {self.order.timeout_s:g} s: {_some(away)}")
+            lacks.append(f"service did not stabilise within {self.order.timeout_s:g} s: {_some(away)}")
         next_command = f"drillyard verify{name_option(self.order.deployment)}"
         return Problem(self.ending, lacks[0], lacks=tuple(lacks), next_command=next_command)
 
 
 async def measure(cluster: ClusterAccess, order: OutageRequest) -> OutageReport:
-    """Do it, and report what it cost. Refuses when the cluster is not served before."""
+    """Run the operation and report the outage. Raises RuntimeRefusal if the cluster is already unavailable."""
     order.check()
     deployment = await cluster.refresh()
     check_host(cluster, deployment.member(order.member).name)
@@ -143,8 +146,8 @@ async def measure(cluster: ClusterAccess, order: OutageRequest) -> OutageReport:
 async def _ruler(
     cluster: ClusterAccess, order: OutageRequest, deployment: Deployment, opened: AsyncExitStack
 ) -> _Measurement:
-    """Find the regions and make the outage clients."""
-    # Imported late: the RPC library costs a quarter of a second, which no other command pays for.
+    """List the regions and create the probe clients."""
+    # Imported lazily, so that other commands do not spend 0.25 s loading the RPC library.
     from drillyard.clients.calls import CallFailed
     from drillyard.clients.tikv import RawClient, Stores
     from drillyard.probes.outage_clients import ATTEMPT_S, PdWatch, Stage, TimestampReader
@@ -152,7 +155,7 @@ async def _ruler(
     base = cluster.clock.now() - cluster.clock.monotonic()
 
     def now() -> float:
-        """The time of day when the measurement began, and from there without its jumps."""
+        """Return the wall-clock time, ignoring any clock adjustments since the measurement began."""
         return base + cluster.clock.monotonic()
 
     await cluster.connect()
@@ -168,7 +171,7 @@ async def _ruler(
         await pd.begin()
         found, count = await pd.regions(MOST_SCANNED)
     except CallFailed as failed:
-        raise _not_served(order, f"PD does not list its regions: {failed.text}") from failed
+        raise _not_served(order, f"PD did not list the regions: {failed.text}") from failed
     found = sorted(found, key=lambda one: pd.member_of(one[1]) != order.member)[:MOST_REGIONS]
     pace_s = max(PACE_S, len(found) / MOST_WRITES_S)
     stage = Stage(stores, pd.addresses, names, now, pace_s)
@@ -191,8 +194,10 @@ def _writers(stage: Stage, found: Iterable[tuple[metapb.Region, int]]) -> list[R
 
 
 def _not_served(order: OutageRequest, why: str) -> RuntimeRefusal:
-    fix = f"see `drillyard verify{name_option(order.deployment)}`, or do it without --measure"
-    return RuntimeRefusal(f"nothing was done to {order.member}, because there is no outage to measure: {why}", fix)
+    fix = f"run `drillyard verify{name_option(order.deployment)}` to find the cause, or omit --measure"
+    return RuntimeRefusal(
+        f"{order.member} was not {DONE[order.operation]}, because requests are already failing ({why})", fix
+    )
 
 
 @dataclass(frozen=True, slots=True)
@@ -205,7 +210,7 @@ class _Context:
 
 @dataclass(frozen=True, slots=True)
 class _OutageClients:
-    """The clients, how long each rests between two writes, and how many regions have none."""
+    """The probe clients, the pause between their writes, and the number of unmeasured regions."""
 
     regions: tuple[RegionWriter, ...]
     timestamps: TimestampReader | None
@@ -218,7 +223,10 @@ class _OutageClients:
 
 
 class _Measurement:
-    """One measurement: warm up, strike, watch, finish, in this order; finish from anywhere."""
+    """A single outage measurement.
+
+    Its steps run in the order defined below, but `finish` may be called at any time.
+    """
 
     def __init__(self, tools: _Context, order: OutageRequest, clients: _OutageClients) -> None:
         self._tools = tools
@@ -233,10 +241,10 @@ class _Measurement:
         self._keys_left: tuple[bytes, ...] = ()
         self._reported = _Reported()
 
-    # --- the steps ---------------------------------------------------------------------------------------------------
+    # ---- Steps ----
 
     async def warm_up(self) -> None:
-        """Begin, and wait until every client is served."""
+        """Start the probe clients and wait until their requests succeed."""
         self._clients = [asyncio.create_task(client.run()) for client in self._outage_clients.all]
         self._pd = asyncio.create_task(self._tools.pd.follow(self._outage_clients.regions))
 
@@ -245,23 +253,26 @@ class _Measurement:
             return not self._cold() or None
 
         if not await until(check, Deadline.after(self._tools.cluster.clock, min(WARM_S, self._order.timeout_s))):
-            raise _not_served(self._order, f"not served: {_some(self._cold())}")
-        self._note(f"served before: {_some(self._names(self._outage_clients.all))}")
+            raise _not_served(self._order, f"unavailable: {_some(self._cold())}")
+        self._note(f"available before the operation: {_some(self._names(self._outage_clients.all))}")
 
     async def strike(self) -> None:
-        """The operation itself, as without measuring."""
+        """Run the operation and record its start and end times."""
         order, cluster = self._order, self._tools.cluster
-        self._note(f"{order.member} is to be {DONE[order.operation]}", order.member)
+        self._note(f"about to {order.operation} {order.member}", order.member)
         self._asked_at = self._tools.now()
         try:
             await operate(cluster, order.operation, order.member)
         finally:
             self._done_at = self._tools.now()
-        self._note(f"{order.member} is {DONE[order.operation]}", order.member)
+        self._note(f"{order.member} was {DONE[order.operation]}", order.member)
         await cluster.refresh()
 
     async def watch(self) -> None:
-        """Until all clients are served steadily and PD's notice was waited for, or the time is over."""
+        """Wait until service is stable or the timeout expires.
+
+        With `watch_s`, also wait for PD to detect the failure.
+        """
         longest_s = max(self._order.timeout_s, self._order.watch_s)
         began = self._tools.cluster.clock.monotonic()
 
@@ -277,7 +288,7 @@ class _Measurement:
         self._until = self._tools.now()
 
     async def finish(self) -> None:
-        """End the clients, each with a last read where it is served, delete their keys, and check the member."""
+        """Stop the clients, do a final read where possible, delete the probe keys and record the member's state."""
         from drillyard.probes.outage_clients import ATTEMPT_S, ROUND_S
 
         if self._row is not None:
@@ -302,9 +313,9 @@ class _Measurement:
         self._row = next(row for row in member_rows(deployment) if row.name == self._order.member)
 
     async def _delete(self, writer: RegionWriter, key: bytes, patience_s: float) -> bytes | None:
-        """The key, if it could not be deleted. Where nobody serves, one attempt says so.
+        """Delete a probe key, retrying for up to `patience_s`. Return the key on failure, otherwise None.
 
-        PD is asked for the region only if the writer's store refuses: the operation may have taken PD away.
+        The writer's last known store is tried before any lookup in PD, because the operation may have taken PD down.
         """
 
         async def check() -> bool | None:
@@ -314,7 +325,7 @@ class _Measurement:
         is_deleted = await until(check, Deadline.after(clock, patience_s)) if patience_s else await check()
         return None if is_deleted else key
 
-    # --- what came of it ---------------------------------------------------------------------------------------------
+    # ---- Results ----
 
     def report(self) -> OutageReport:
         assert self._asked_at is not None
@@ -341,21 +352,21 @@ class _Measurement:
         )
 
     def interruption(self) -> Problem:
-        """The report of a measurement that was interrupted."""
+        """Return the partial results of an interrupted measurement."""
         done = DONE[self._order.operation]
         if self._asked_at is None:
             return Problem(
                 ReportOutcome.INTERRUPTED, f"interrupted before {self._order.member} was {done}: nothing was done"
             )
         report = self.report()
-        text = f"interrupted; {self._order.member} is {done}, and {report.watched_s:.3f} s were watched"
+        text = f"interrupted {report.watched_s:.3f} s after {self._order.member} was {done}"
         next_command = f"drillyard verify{name_option(self._order.deployment)}"
         return Problem(ReportOutcome.INTERRUPTED, text, lacks=(text, *lines_of(report)), next_command=next_command)
 
-    # --- on the way --------------------------------------------------------------------------------------------------
+    # ---- Progress tracking ----
 
     def _cold(self) -> list[str]:
-        """The services that are not yet served WARM_WRITES times in a row."""
+        """Return the names of the clients that have not yet had WARM_WRITES consecutive successes."""
         return self._names(client for client in self._outage_clients.all if not _is_warm(client))
 
     def _names(self, clients: Iterable[RegionWriter | TimestampReader]) -> list[str]:
@@ -378,13 +389,13 @@ class _Measurement:
                 task.result()
 
     def _report_changes(self) -> None:
-        """The changes since the last report, for whoever waits."""
+        """Send progress messages for any changes in PD's view or in availability since the last call."""
         for change in self._tools.pd.changes[self._reported.changes :]:
             self._note(f"PD: {_change_words(change)}")
         self._reported.changes = len(self._tools.pd.changes)
         away = self._names(client for client in self._outage_clients.all if not client.is_served)
         if away != self._reported.away:
-            self._note(f"not served: {_some(away)}" if away else "all are served again")
+            self._note(f"unavailable: {_some(away)}" if away else "service restored")
             self._reported.away = away
 
     def _note(self, text: str, member: str = "") -> None:
@@ -393,7 +404,7 @@ class _Measurement:
 
 @dataclass(slots=True)
 class _Reported:
-    """What was reported to the listener so far."""
+    """The progress already sent to the listener, kept to avoid duplicate messages."""
 
     changes: int = 0
     away: list[str] = field(default_factory=list)
@@ -404,7 +415,7 @@ def _is_warm(client: RegionWriter | TimestampReader) -> bool:
     return len(last) == WARM_WRITES and all(attempt.result is AttemptResult.OK for attempt in last)
 
 
-# --- words -----------------------------------------------------------------------------------------------------------
+# ---- Formatting ----
 
 
 def name_of(one: Outage) -> str:
@@ -412,23 +423,23 @@ def name_of(one: Outage) -> str:
 
 
 def lines_of(report: OutageReport) -> tuple[str, ...]:
-    """The report as text, a line for each service."""
+    """Format the report as text, with one line per region and one for timestamps."""
     strike, order = report.strike, report.order
     took_s = strike.done_at - strike.asked_at
-    head = f"{order.member} {DONE[order.operation]} at {_time(strike.asked_at)}, done +{took_s:.3f} s"
-    head += f", watched for {report.watched_s:.3f} s after that; one write every {report.pace_s * 1000:.0f} ms"
+    head = f"{order.member} {DONE[order.operation]} at {_time(strike.asked_at)} (took {took_s:.3f} s)"
+    head += f", then observed for {report.watched_s:.3f} s with one write every {report.pace_s * 1000:.0f} ms"
     lines = [head, *(_line(one, report) for one in report.outages)]
     if report.left_out:
         total = report.left_out + len(report.regions)
-        lines.append(f"{report.left_out} of {total} regions were not measured")
+        lines.append(f"not measured: {report.left_out} of {total} {'region' if total == 1 else 'regions'}")
     if report.keys_left:
         keys = ", ".join(key.hex().upper() for key in report.keys_left)
-        lines.append(f"keys of ours that may be left, because they could not be deleted (hexadecimal): {keys}")
+        lines.append(f"probe keys that could not be deleted (hexadecimal): {keys}")
     return tuple(lines)
 
 
 def _some(names: Sequence[str]) -> str:
-    """A list of names that fits a line."""
+    """Join the first few names with commas, and summarise the rest as "and N more"."""
     rest = len(names) - MOST_NAMES
     return ", ".join(names[:MOST_NAMES]) + (f" and {rest} more" if rest > 0 else "")
 
@@ -441,7 +452,7 @@ def _line(one: Outage, report: OutageReport) -> str:
     else:
         parts.append(f"last good {thing} {_time(one.gap.begins)} ({_after(one.gap.begins, asked_at)})")
     if one.noticed is None:
-        parts.append("PD did not notice by then")
+        parts.append("PD reported no change")
     else:
         parts.append(f"PD noticed {_after(one.noticed.at, asked_at)} ({_notice_words(one.noticed)})")
     if one.moved is not None:
@@ -449,35 +460,35 @@ def _line(one: Outage, report: OutageReport) -> str:
     if one.gap is not None and one.gap.ends is not None:
         parts.append(f"first good {thing} {_after(one.gap.ends, asked_at)}, outage {one.gap.length_s:.3f} s")
     elif one.gap is not None:
-        parts.append(f"not served again within {report.watched_s:.3f} s")
+        parts.append(f"still unavailable after {report.watched_s:.3f} s")
     text = f"{name_of(one)}: {', '.join(parts)}"
     if one.further:
         together_s = sum(gap.length_s for gap in one.further)
-        text += f"; {len(one.further)} more interruptions, {together_s:.3f} s together"
+        text += f"; other interruptions: {len(one.further)} ({together_s:.3f} s in total)"
     if not one.is_steady and (one.gap is None or one.gap.ends is not None):
-        text += "; not served steadily by then"
-    lost = "not known, for nothing was read since" if one.lost is None else str(one.lost)
-    return f"{text}; {'acknowledged writes lost' if one.region_id else 'timestamps that went back'}: {lost}"
+        text += "; not yet stable when the measurement ended"
+    lost = "unknown (could not read them back)" if one.lost is None else str(one.lost)
+    return f"{text}; {'acknowledged writes lost' if one.region_id else 'timestamps that went backwards'}: {lost}"
 
 
 def _notice_words(change: PdChange) -> str:
     match change.word:
         case PdChangeKind.REGION_LEADER:
-            return f"led by {change.after}"
+            return f"new leader {change.after}"
         case PdChangeKind.STORE_STATE:
             return f"store {change.after}"
         case PdChangeKind.PD_LEADER:
-            return f"PD led by {change.after}"
+            return f"new PD leader {change.after}"
 
 
 def _change_words(change: PdChange) -> str:
     match change.word:
         case PdChangeKind.REGION_LEADER:
-            return f"region {change.subject} is led by {change.after}, was {change.before}"
+            return f"region {change.subject} leader changed from {change.before} to {change.after}"
         case PdChangeKind.STORE_STATE:
-            return f"{change.subject} is {change.after}, was {change.before}"
+            return f"{change.subject} changed from {change.before} to {change.after}"
         case PdChangeKind.PD_LEADER:
-            return f"PD is led by {change.after}, was {change.before}"
+            return f"the PD leader changed from {change.before} to {change.after}"
 
 
 def _after(at: float, asked_at: float) -> str:
@@ -485,5 +496,5 @@ def _after(at: float, asked_at: float) -> str:
 
 
 def _time(at: float) -> str:
-    """Of day, on this machine's clock."""
+    """Format a Unix timestamp as local time of day, with milliseconds."""
     return datetime.fromtimestamp(at).strftime("%H:%M:%S.%f")[:-3]

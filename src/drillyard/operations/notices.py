@@ -1,4 +1,4 @@
-"""Notices about a deployment, as lines of JSON in its directory. They go with its data."""
+"""Store notices about a cluster in a JSON Lines file, which is deleted together with the cluster's data."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ def post(cluster: ClusterAccess, text: str, ago_s: float = 0.0) -> None:
 
 
 def read(cluster: ClusterAccess) -> list[tuple[float, str]]:
-    """Each with its time, the newest first. A damaged line is left out."""
+    """Return the latest notices as (time, text) pairs, newest first. Corrupt lines are skipped."""
     path, found = cluster.deployment.directory / FILE, []
     for line in read_lines(path) if path.exists() else ():
         with suppress(ValueError, TypeError):

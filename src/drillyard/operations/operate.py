@@ -1,8 +1,7 @@
-"""Act on a deployment: one member, or take the whole down.
+"""Run an operation on one member, or stop, adopt or attach a whole cluster.
 
-Rules: an operation on a member is carried out and recorded by the runtime, and reported with the state it left. `down`
-saves the evidence of an end that nobody asked for before it stops anything, also when the command that should have
-done so was killed; it proves that nothing is left, and says what stays on purpose.
+The runtime performs and records each member operation. Before `down` stops anything, it saves an evidence bundle for
+any crash that has none yet. Afterwards it verifies that all resources were released, and reports which files it kept.
 """
 
 from __future__ import annotations
@@ -26,13 +25,18 @@ from drillyard.system.waiting import to_its_end
 
 
 async def operate(cluster: ClusterAccess, operation: Operation, member: str) -> MemberRow:
-    """Do it, to its end also when interrupted (half a restart is a stop), and report its state afterwards. Raises
-    NotSupported before anything is done, when the deployment's runtime cannot do it."""
+    """Run an operation on a member and return the member's new state.
+
+    The operation is shielded from cancellation, because an interrupted restart would leave the member stopped. Raises
+    NotSupported, without changing anything, if the runtime does not support the operation.
+    """
     deployment = await cluster.refresh()
     check_host(cluster, member)
     if operation not in deployment.abilities:
         able = ", ".join(one.value for one in Operation if one in deployment.abilities)
-        raise NotSupported(f"the {deployment.runtime} runtime cannot {operation} a member", f"it can: {able}")
+        raise NotSupported(
+            f"the {deployment.runtime} runtime cannot {operation} a member", f"supported operations: {able}"
+        )
     try:
         done = await to_its_end(cluster.runtime.act(cluster.name, member, operation))
     except WrongState as refused:
@@ -42,7 +46,7 @@ async def operate(cluster: ClusterAccess, operation: Operation, member: str) -> 
 
 
 def _fix(deployment: Deployment, operation: Operation, name: str) -> str:
-    """The command that changes the state which refused the operation; empty when none surely does."""
+    """Suggest a command to run after an operation was rejected because of the member's state, or return ""."""
     member, option = deployment.member(name), name_option(deployment.name)
     if deployment.is_stopping or is_in_trial(deployment.directory):
         return ""
@@ -56,10 +60,11 @@ def _fix(deployment: Deployment, operation: Operation, name: str) -> str:
 
 
 async def down(cluster: ClusterAccess, *, delete_data: bool = False, saves_evidence: bool = True) -> DownReport:
-    """Stop everything and prove that nothing of it is left. Its faults are healed first, while that can be done."""
+    """Heal any faults, stop all members, and verify that their resources were released."""
     name = cluster.name
-    if cluster.runtime.is_attached(name):  # it is not even asked
-        names = () if delete_data else hosts_file.forget(cluster.runtime.home.directory(name))  # else it is refused
+    if cluster.runtime.is_attached(name):  # detach without contacting the cluster
+        # stop() rejects deletion
+        names = () if delete_data else hosts_file.forget(cluster.runtime.home.directory(name))
         kept = (await cluster.runtime.stop(name, delete_data=delete_data)).kept
         return DownReport(name, is_clean=not names, left=names, kept=tuple(map(str, kept)), is_detached=True)
     await heal_faults(cluster)
@@ -67,12 +72,12 @@ async def down(cluster: ClusterAccess, *, delete_data: bool = False, saves_evide
         saved = await _save_unseen_end(cluster) if saves_evidence else ""
     except evidence.EvidenceLost as lost:
         saved, delete_data = f"{lost}; data and logs are kept", False
-    await cluster.disconnect()  # a relay would keep the network
+    await cluster.disconnect()  # a running relay container would prevent removal of the network
     left_names = hosts_file.forget(cluster.runtime.home.directory(name))
     try:
         report = await cluster.runtime.stop(name, delete_data=delete_data)
     except asyncio.CancelledError:
-        text = f"{name}: interrupted; it was taken down to the end all the same"
+        text = f"{name}: interrupted, but the shutdown was completed"
         cluster.listener.cut_short(
             Problem(ReportOutcome.INTERRUPTED, text, next_command=f"drillyard down{name_option(name)}")
         )
@@ -100,20 +105,20 @@ async def down(cluster: ClusterAccess, *, delete_data: bool = False, saves_evide
 
 
 async def down_all(scope: Scope, *, delete_data: bool = False) -> tuple[DownReport, ...]:
-    """Every deployment, one after the other. One that refuses is reported as left, and the others go on."""
+    """Stop every cluster in turn. If a cluster cannot be stopped, report the failure and continue."""
     done = []
     for name in scope.runtime.names():
         try:
             done.append(await down(scope.access(name), delete_data=delete_data))
         except NoSuchDeployment:
-            continue  # somebody else removed it meanwhile
+            continue  # another process removed the cluster in the meantime
         except RuntimeRefusal as refused:
             done.append(DownReport(name, is_clean=False, left=(str(refused),)))
     return tuple(done)
 
 
 async def down_orphans(scope: Scope) -> tuple[DownReport, ...]:
-    """Take down, with their data, the deployments whose owner was killed. What cannot be now is left for later."""
+    """Stop and delete the clusters whose owning process was killed. Failures are left for a later call to retry."""
     done = []
     for orphan in await asyncio.to_thread(scope.runtime.orphans):
         with contextlib.closing(orphan), contextlib.suppress(RuntimeRefusal):
@@ -125,7 +130,7 @@ async def down_orphans(scope: Scope) -> tuple[DownReport, ...]:
 
 
 async def adopt(cluster: ClusterAccess, project: str, context: str | None, namespace: str | None) -> DeploymentStatus:
-    """Take a Compose project, or a cluster of TiDB Operator, as a deployment, and report its state."""
+    """Start managing an existing Compose project or TiDB Operator cluster, and return its status."""
     if context is None and namespace is None:
         await cluster.runtime.adopt(project, cluster.name)
     else:
@@ -134,21 +139,21 @@ async def adopt(cluster: ClusterAccess, project: str, context: str | None, names
 
 
 async def attach(cluster: ClusterAccess, request: AttachRequest) -> DeploymentStatus:
-    """Remember a cluster that runs elsewhere, and report its state."""
+    """Register an externally managed cluster and return its status."""
     await cluster.runtime.attach(request)
     return await standing(cluster)
 
 
 async def save_evidence(cluster: ClusterAccess, reason: str) -> Path:
-    """A bundle of how the deployment is now; what the members answer is in PD's view and their logs."""
+    """Save an evidence bundle with the cluster's current state and logs, without running the health checks."""
     deployment = await cluster.refresh()
     return await evidence.save(cluster.runtime, evidence.Subject(reason, deployment), cluster.clock.now())
 
 
 async def _save_unseen_end(cluster: ClusterAccess) -> str:
-    """The bundle's directory, when a member ended unexpectedly and no bundle was written since; else empty."""
+    """Save an evidence bundle if a member has crashed since the last bundle. Return its directory, or ""."""
     try:
         deployment = await cluster.refresh()
     except RuntimeRefusal:
-        return ""  # a damaged plan or a stuck keeper: there is no picture to save, and `down` must still go on
+        return ""  # the plan is corrupt or the keeper is stuck, but `down` must still proceed
     return await evidence.save_unseen_end(cluster.runtime, deployment, cluster.clock.now())

@@ -1,8 +1,8 @@
-"""The start of a PD that joins the others.
+"""Start a new PD member and have it join the existing ones.
 
-The etcd in a real PD adds a member only when all others have been connected for five seconds. No request shows whether
-they have, and a PD that is refused exits. So that time is waited for after a recent start, and a PD that is refused all
-the same is started again.
+A real PD's embedded etcd accepts a new member only after all existing members have been connected for five seconds.
+No API exposes this condition, and a rejected PD exits. This module therefore waits if any PD started recently, and
+restarts the new PD if it is rejected anyway.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ LINES = 20
 
 
 async def join(cluster: ClusterAccess, start: Callable[[], Awaitable[object]], timeout_s: float) -> Report:
-    """Call `start`, which starts one new PD, and return the proof of the cluster with it."""
+    """Call `start` to launch one new PD, wait for it to join, and return the cluster's health report."""
     quiet = cluster.quiet()
     others = [pd for pd in (await cluster.refresh()).of_role(Role.PD) if pd.running]
     if len(others) > 1 and any(pd.kind == REAL and cluster.clock.now() - pd.began_at < RECENT_S for pd in others):
@@ -38,17 +38,17 @@ async def join(cluster: ClusterAccess, start: Callable[[], Awaitable[object]], t
         member = await _refused(cluster, report)
         if not member:
             break
-        text = f"the other PDs have not been connected for long enough to add {member}; it is started again"
+        text = f"restarting {member}: it could not join because the other PDs had not been connected for long enough"
         cluster.notify(text, member)
         await asyncio.sleep(CONNECTED_S)
-        with suppress(WrongState):  # its restart policy was quicker
+        with suppress(WrongState):  # the restart policy has already restarted the member
             await cluster.runtime.act(cluster.name, member, Operation.START)
         report = await verify(quiet, timeout_s)
     return report
 
 
 async def _refused(cluster: ClusterAccess, report: Report) -> str:
-    """The PD that exited because the others did not add it; empty when none did."""
+    """Return the name of the PD that exited because its join was rejected, or "" if there is none."""
     if report.ending is not ReportOutcome.MEMBER_EXITED:
         return ""
     for pd in reversed((await cluster.refresh()).of_role(Role.PD)):

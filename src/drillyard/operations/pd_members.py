@@ -1,4 +1,4 @@
-"""PD's members, each in its own words, and their leader. Each is asked once: its silence is the result."""
+"""Query each PD member for its health and its view of the leader. Failed queries are reported, not retried."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from drillyard.model.topology import Role
 
 ANSWER_S, TIMESTAMP_S = 2.0, 0.4
 LINES = 5000
-LEADS = "leader is ready to serve"  # PD logs it at the start of each leadership; its API has no such time
+LEADS = "leader is ready to serve"  # logged by each new PD leader; the API does not expose the election time
 
 
 async def pd_members(cluster: ClusterAccess) -> dict[str, Any]:
@@ -38,7 +38,7 @@ async def pd_members(cluster: ClusterAccess) -> dict[str, Any]:
 
 
 async def _ahead_s(cluster: ClusterAccess, leader: DeployedMember) -> int | None:
-    """Of this machine's clock."""
+    """Return how many seconds PD's timestamps are ahead of the local clock, or None if the request fails."""
     with suppress(CallFailed), closing(PdClient(leader.name, leader.address, cluster.dial)) as client:
         ((physical_ms, _),) = await client.timestamps(cluster.cluster_id, 1, timeout_s=TIMESTAMP_S)
         return round(physical_ms / 1000 - cluster.clock.now())
@@ -67,6 +67,6 @@ async def _row(cluster: ClusterAccess, pd: DeployedMember) -> dict[str, Any]:
 
 
 async def _leads_since(cluster: ClusterAccess, leader: str) -> float:
-    """0 when the end of its log does not say."""
+    """Return the time at which the PD became leader, or 0 if its recent log lines do not show it."""
     tails = await cluster.runtime.tails(cluster.name, leader, LINES)
     return max((logged_at(line, 0.0) for tail in tails for line in tail.lines if LEADS in line), default=0.0)

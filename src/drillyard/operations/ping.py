@@ -1,12 +1,13 @@
-"""Round trips from a member to the others and to clients, as `ping` on its host would show them.
+"""Report round-trip times from a member to the other members and to clients, like `ping` on the member's host.
 
-A round trip is the same from both ends. That to clients is measured from here. That between two members is measured
-through one of them that is a store, less the way to that store. Where this is not possible, the samples are drawn from
-the link's conditions: between two PDs, when an end does not answer though its host would, and when the way from here to
-each of its stores has conditions of its own.
+Round trips are symmetric, so the time to clients is measured from this process. Between two members, a request is
+forwarded through whichever one is a store, and the time to reach that store is subtracted.
 
-A host answers a ping without the member's process. So a measured time is cut to the longest that the link can take: on
-a busy machine the rest is a wait for the CPU.
+If a link cannot be measured, samples are simulated from its injected delay and loss. This applies between two PDs,
+when a member is unresponsive but its host is up, and when the route to the forwarding store has a fault of its own.
+
+Measured times are capped at the link's maximum delay. Any excess is time that the member spent waiting for the CPU,
+which would not affect a real ping.
 """
 
 from __future__ import annotations
@@ -29,12 +30,12 @@ from drillyard.system import environment
 
 SAMPLES = 5
 INTERVAL_S = 0.1
-CONNECT_S = 0.7  # for a first call, which makes the connections and does not count
+CONNECT_S = 0.7  # timeout for the warm-up call, which opens the connections and is not counted
 ANSWER_S = 1.6
 LEAST_MS = 0.1
-PLAIN_MS = (0.3, 1.5)  # a round trip without conditions
+PLAIN_MS = (0.3, 1.5)  # range of round-trip times on a healthy link
 
-Samples = Sequence[float | None]  # milliseconds; None: no answer
+Samples = Sequence[float | None]  # round-trip times in milliseconds; None means no response
 
 
 async def ping(cluster: ClusterAccess, name: str) -> dict[str, dict[str, Any]]:
@@ -89,7 +90,7 @@ def _ways(conditions: Conditions, one: str, other: str) -> list[LinkCondition]:
 
 
 def _of_link(measured: Samples, ways: list[LinkCondition]) -> Samples:
-    if any(way.loss for way in ways):  # a call waits for the lost packet, however long that takes
+    if any(way.loss for way in ways):  # retransmissions can take arbitrarily long, so apply no cap
         return measured
     longest_ms, chance = sum(way.delay_ms + way.jitter_ms for way in ways), environment.random()
     return [None if took is None else min(took, longest_ms + chance.uniform(*PLAIN_MS)) for took in measured]

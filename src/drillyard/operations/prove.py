@@ -1,8 +1,8 @@
-"""The whole procedure in one command: bring a new deployment up, prove it from outside, take it down, prove that too.
+"""The `prove` command: start a new cluster, run the health checks, stop it, and verify the clean-up.
 
-Rules: it works on a deployment of its own, that did not exist before, and removes it with its data whatever happened;
-evidence is saved before that and stays. The checks of the original request (PD's health by its body, every store `Up`)
-are named beside the gates they belong to.
+The cluster is removed whether or not the checks pass, but any evidence bundle is kept. In addition to the health
+checks, the checklist states whether PD's health endpoint reports every member healthy and whether every store is
+`Up`.
 """
 
 from __future__ import annotations
@@ -21,10 +21,10 @@ from drillyard.system.waiting import to_its_end
 
 
 async def prove(cluster: ClusterAccess, request: UpRequest) -> ProofReport:
-    """Up, six gates, down; one report. The deployment must not exist."""
+    """Start, verify and remove a temporary cluster. No cluster with the requested name may exist yet."""
     if cluster.runtime.remembered(request.name) is not None:
-        fix = f"give another name, or take it down with its data first ({removal_of(request.name)})"
-        raise Misuse(f"deployment {request.name!r} exists, and a proof starts from nothing", fix)
+        fix = f"choose another name, or remove the cluster first with {removal_of(request.name)}"
+        raise Misuse(f"cluster {request.name!r} already exists, but `prove` needs to create a new one", fix)
     with cluster.runtime.own(request.name):
         try:
             report = await up(cluster, request)
@@ -37,24 +37,27 @@ async def prove(cluster: ClusterAccess, request: UpRequest) -> ProofReport:
 
 
 def checks_of(report: Report, taken: DownReport | None) -> tuple[tuple[str, bool], ...]:
-    """The list of what was asked for, each with whether it was found."""
+    """Return the checklist as (description, passed) pairs."""
     holds = {row.gate for row in report.gates if row.status == CheckStatus.HOLDS}
     roles = [row.role for row in report.members]
-    gates = tuple((f"gate {gate.value}", gate.value in holds) for gate in HealthCheck)
+    gates = tuple((f"health check {gate.value}", gate.value in holds) for gate in HealthCheck)
     return (
-        ("no member ended", report.ending is not ReportOutcome.MEMBER_EXITED and HealthCheck.PROCESSES in holds),
+        ("no member exited", report.ending is not ReportOutcome.MEMBER_EXITED and HealthCheck.PROCESSES in holds),
         (
-            f"PD health 200, {roles.count('pd')} of {roles.count('pd')} healthy in the body",
+            f"PD health endpoint returns 200 with {roles.count('pd')} of {roles.count('pd')} healthy",
             HealthCheck.PD_QUORUM in holds,
         ),
-        (f"{roles.count('tikv')} stores Up", HealthCheck.STORES_UP in holds),
+        (
+            f"{roles.count('tikv')} {'store' if roles.count('tikv') == 1 else 'stores'} Up",
+            HealthCheck.STORES_UP in holds,
+        ),
         *gates,
-        ("taken down, nothing left", taken is not None and taken.is_clean and taken.is_data_deleted),
+        ("stopped and cleaned up", taken is not None and taken.is_clean and taken.is_data_deleted),
     )
 
 
 async def _take_down(cluster: ClusterAccess, *, delete_data: bool = True) -> DownReport | None:
-    """Down, with the data unless that is the only evidence. An interruption waits for it: half a clean-up is worst."""
+    """Stop the cluster if it exists. This is shielded from cancellation, so the clean-up always completes."""
     if cluster.runtime.remembered(cluster.name) is None:
         return None
     return await to_its_end(down(cluster, delete_data=delete_data))
@@ -62,5 +65,7 @@ async def _take_down(cluster: ClusterAccess, *, delete_data: bool = True) -> Dow
 
 def _down_words(taken: DownReport | None) -> str:
     if taken is None:
-        return "nothing to take down"
-    return "down, nothing left" if taken.is_clean else f"down, but left: {', '.join(taken.left)}"
+        return "nothing to stop"
+    return (
+        "stopped and cleaned up" if taken.is_clean else f"clean-up incomplete; still present: {', '.join(taken.left)}"
+    )

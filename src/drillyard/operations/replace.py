@@ -1,8 +1,7 @@
-"""`replace`: a member whose data is lost, damaged or out of date comes back as a new, empty one.
+"""The `replace` command: replace a member whose data is lost, corrupt or stale with a new, empty member.
 
-Rules: its old data is moved aside, never deleted. The others are notified first that the old member is gone for good:
-PD fills a new store from the other replicas, and a new PD member joins the others. That is refused while PD or a region
-would lose its quorum by it.
+The old member is first removed from PD. Its data is moved aside, never deleted. PD then replicates regions to a new
+store, or a new PD joins the existing ones. The replacement is refused if PD or any region would lose quorum.
 """
 
 from __future__ import annotations
@@ -33,7 +32,7 @@ REMOVAL_S = 30.0
 
 
 async def replace_member(cluster: ClusterAccess, name: str) -> Report:
-    """The report on the cluster afterwards. Raises Misuse before anything is done, when it cannot be done now."""
+    """Replace the member and return a health report. Raises Misuse, without changing anything, if that is unsafe."""
     await check_replacement(cluster, name)
     member, resizing = cluster.member(name), cluster.runtime.resizing(cluster.name)
     with resizing.alone():
@@ -44,7 +43,10 @@ async def replace_member(cluster: ClusterAccess, name: str) -> Report:
 
 
 async def _renew(cluster: ClusterAccess, member: DeployedMember, resizing: Resizing) -> None:
-    """Half of this would leave a member that PD has removed, with data that PD refuses. A PD is started later."""
+    """Remove the member from PD and move its data aside. A store is restarted here; the caller restarts a PD.
+
+    This must not be cancelled, because PD rejects a removed member that still has its old data.
+    """
     name, quiet = member.name, cluster.quiet()
     if member.running:
         await operate(quiet, Operation.STOP, name)
@@ -55,13 +57,16 @@ async def _renew(cluster: ClusterAccess, member: DeployedMember, resizing: Resiz
             if store.address == member.address:
                 await cluster.pd.remove_store(store.store_id, is_destroyed=True)
     if aside := await resizing.renew(name, f"replaced-{cluster.clock.stamp()}"):
-        cluster.notify(f"the old data of {name} is in {aside}", name)
+        cluster.notify(f"moved {name}'s old data to {aside}", name)
     if member.role is Role.TIKV:
         await operate(quiet, Operation.START, name)
 
 
 async def _until_filled(cluster: ClusterAccess, name: str) -> Report:
-    """Wait as long as the new store gets replicas. A real PD that was just elected may give it none for minutes."""
+    """Wait until the cluster is healthy, extending the wait while the new store keeps receiving replicas.
+
+    A newly elected real PD may schedule no replicas for several minutes, so an initial lack of progress is tolerated.
+    """
     scheduling, replicas = Deadline.after(cluster.clock, LONGEST_LOADING_S), 0
     while True:
         report = await verify(cluster, BACK_S)
@@ -71,34 +76,36 @@ async def _until_filled(cluster: ClusterAccess, name: str) -> Report:
         before, replicas = replicas, (await cluster.store_of(name)).region_count
         if replicas == before and not scheduling.left_s:
             return report
-        cluster.notify(f"PD has given {name} {replicas} replicas so far", name)
+        cluster.notify(f"{name} has received {replicas} {'replica' if replicas == 1 else 'replicas'} so far", name)
 
 
 async def _is_listed(cluster: ClusterAccess, pds: list[str]) -> bool:
-    """After --force-new-cluster the others are no members any more."""
+    """True if PD still lists any of `pds` as a member, or does not respond. --force-new-cluster drops members."""
     with suppress(CallFailed):
         return any(one.name in pds for one in await cluster.pd.members())
     return True
 
 
 async def check_replacement(cluster: ClusterAccess, name: str) -> None:
-    """Raises Misuse when the member cannot be replaced now."""
+    """Raise Misuse if the member cannot be replaced safely right now."""
     deployment = await cluster.refresh()
     member, option = deployment.member(name), name_option(deployment.name)
     check_release(deployment)
     check_host(cluster, name)
     if Ability.REPLACE not in member.abilities:
         removal = "`pd-ctl member delete name`" if member.role is Role.PD else FORCED_DELETE
-        fix = f"stop it, delete it in PD ({removal}) and empty its volume yourself"
+        fix = f"stop the member, remove it from PD ({removal}) and empty its volume manually"
         raise NotSupported(f"{name} cannot {Ability.REPLACE} on the {deployment.runtime} runtime", fix)
     if len(deployment.of_role(member.role)) == 1:
-        fix = f"start without any data: `drillyard down --delete-data{option}`, then `drillyard up{option}`"
-        raise Misuse(f"{name} is the only {member.role.title}: no other has its data", fix)
-    fix = f"bring the other members back first (`drillyard verify{option}` says which)"
+        fix = f"start again with an empty cluster: `drillyard down --delete-data{option}`, then `drillyard up{option}`"
+        raise Misuse(f"{name} is the only {member.role.title}, so there is no other copy of its data", fix)
+    fix = f"restore the other members first (`drillyard verify{option}` shows which are unhealthy)"
     away = [pd.name for pd in deployment.of_role(Role.PD) if pd.name != name and (pd.paused or not pd.running)]
     if member.role is Role.PD and member.kind == REAL and away and await _is_listed(cluster, away):
-        raise Misuse(f"{name} cannot be replaced now: a real PD adds no member while {away[0]} is away", fix)
+        raise Misuse(
+            f"{name} cannot be replaced now: a real PD accepts no new members while {away[0]} is unavailable", fix
+        )
     margin = survivability_of(await cluster.observe()).of(member.role)
     if margin.may_fail is None or margin.lost.count or any(loss.member == name for loss in margin.critical):
         what = "PD" if member.role is Role.PD else "a region"
-        raise Misuse(f"{name} cannot be replaced now: {what} might lose its quorum, and with it its data", fix)
+        raise Misuse(f"{name} cannot be replaced now: {what} might lose its quorum and its data", fix)

@@ -1,15 +1,15 @@
-"""Warm reset: a running deployment as it was when it was new, without starting it anew. Every member runs, no key is
-left, all six gates are open.
+"""Reset a cluster without recreating it: afterwards all members run, all keys are gone and all health checks pass.
 
-Rules: the evidence of an end that nobody asked for is saved before anything else. Members that are down are started,
-those that are paused go on, and `verify` waits for the gates. A member that ends meanwhile is started once more,
-because it may have been about to end when the reset began. Then all keys go, region by region through the leaders,
-in every column family that RawKV of API version 1 can name: `default`, and `write` and `lock`, where transactions keep
-theirs. Emptiness is proven by a scan and never concluded from a deletion; as long as the scan finds a key (somebody
-still writes, a leader moves) it is deleted again until the time is over. What a store refuses to delete, as one with
-API version 2 does, is reported as a cluster that could not be emptied.
+The reset first saves evidence of any crash. It then starts stopped members, resumes paused members and waits for the
+health checks. A member that exits during this wait is started once more, because it may already have been exiting
+when the reset began.
 
-What stays: how regions are split, ids, timestamps, PD's configuration, the logs.
+Keys are deleted from every column family that RawKV API V1 can address: `default`, plus the transactional families
+`write` and `lock`. A scan then confirms that each family is empty. If the scan finds a key, for example because a
+client is still writing, the deletion is repeated until the timeout. If a store rejects the deletion, as it does with
+API V2, the reset fails.
+
+Region boundaries, IDs, timestamps, PD's configuration and the logs are not reset.
 """
 
 from __future__ import annotations
@@ -37,14 +37,16 @@ if TYPE_CHECKING:
 
 FAMILIES = ("default", "write", "lock")
 CALL_S = 5.0
-POLL_S = 0.01  # from a deletion to the scan that proves it
+POLL_S = 0.01  # pause between a deletion and the scan that confirms it
 
 
 async def reset(cluster: ClusterAccess, timeout_s: float = TIMEOUT_S) -> ResetReport:
-    """Reset the deployment. If it does not come back in time, the report says so and names the evidence."""
+    """Reset the cluster. If it does not become healthy in time, the report points to an evidence bundle."""
     deadline = Deadline.after(cluster.clock, timeout_s)
     if cluster.runtime.is_attached(cluster.name):
-        raise NotSupported(f"{cluster.name} is attached, and its keys are never deleted", "reset a cluster of your own")
+        raise NotSupported(
+            f"{cluster.name} is attached, so Drillyard will not delete its keys", "use a cluster that Drillyard manages"
+        )
     deployment = await cluster.refresh()
     check_no_trial(deployment.directory)
     if deployment.is_up:
@@ -65,13 +67,13 @@ async def reset(cluster: ClusterAccess, timeout_s: float = TIMEOUT_S) -> ResetRe
 
 
 async def _come_back(cluster: ClusterAccess, deadline: Deadline) -> ResetReport:
-    """Start and resume, and wait for the gates."""
+    """Save evidence of any crash, get all members running, and wait for the health checks to pass."""
     deployment = await cluster.refresh()
     try:
         saved = await evidence.save_unseen_end(cluster.runtime, deployment, cluster.clock.now())
     except evidence.EvidenceLost as lost:
         raise RuntimeRefusal(
-            f"{cluster.name} is left as it is: {lost}", "make room for its evidence, then try again"
+            f"{cluster.name} was not reset: {lost}", "free some disk space for the evidence bundle, then try again"
         ) from lost
     started = tuple(member.name for member in deployment.members if not member.running)
     resumed = tuple(member.name for member in deployment.members if member.running and member.paused)
@@ -84,7 +86,7 @@ async def _come_back(cluster: ClusterAccess, deadline: Deadline) -> ResetReport:
 
 
 async def _bring_back(cluster: ClusterAccess, deployment: Deployment) -> None:
-    """Start and resume; a member that got there by itself meanwhile is as it should be."""
+    """Start stopped members and resume paused members, ignoring any that have recovered in the meantime."""
 
     async def one(member: DeployedMember) -> None:
         operation = Operation.RESUME if member.running else Operation.START
@@ -95,16 +97,16 @@ async def _bring_back(cluster: ClusterAccess, deployment: Deployment) -> None:
 
 
 class _Emptying:
-    """The deletion of all keys. Clients are imported late, because the RPC library costs a quarter of a second."""
+    """Deletes all keys in a cluster. The client modules are imported lazily, because they take 0.25 s to load."""
 
     def __init__(self, cluster: ClusterAccess) -> None:
         self._cluster = cluster
-        self._wrong = "the scan was not answered"
+        self._wrong = "the scan got no response"
         self._is_refused = False
         self.has_deleted = False
 
     async def run(self, deadline: Deadline) -> str:
-        """Delete until a scan finds nothing: why that was not to be had, or empty."""
+        """Delete keys until a scan finds none. Return the reason for a failure, or "" on success."""
         await self._cluster.refresh()
         async with self._cluster.raw(CALL_S) as client:
 
@@ -121,10 +123,10 @@ class _Emptying:
 
     async def _has_no_transactions(self, client: RawClient) -> bool:
         deletion = await client.delete_transactions()
-        return deletion.is_ok or self._failed("the data of transactions could not be deleted", deletion)
+        return deletion.is_ok or self._failed("transactional data could not be deleted", deletion)
 
     async def _empty(self, client: RawClient, family: str) -> bool:
-        """Whether a scan finds no key in the family; what it finds is deleted."""
+        """Return True if the column family is already empty. Otherwise delete its keys and return False."""
         from drillyard.clients.tikv import NO_SUCH_FAMILY
 
         scan = await client.scan(b"", b"", 1, family)
@@ -133,25 +135,25 @@ class _Emptying:
         if scan.kind == NO_SUCH_FAMILY and family != FAMILIES[0]:
             return True
         if not scan.is_ok:
-            return self._failed(f"a scan of family {family} failed", scan)
+            return self._failed(f"a scan of column family {family} failed", scan)
         deletion = await client.delete_range(b"", b"", family)
         if not deletion.is_ok:
-            return self._failed(f"the keys of family {family} could not be deleted", deletion)
+            return self._failed(f"the keys in column family {family} could not be deleted", deletion)
         self.has_deleted = True
-        self._wrong = f"family {family} had a key again after all were deleted: a client is writing"
+        self._wrong = f"new keys appeared in column family {family} after the deletion: a client is writing"
         return False
 
     def _failed(self, what: str, outcome: CallResult) -> bool:
         from drillyard.clients.tikv import ERROR, NO_SUCH_FAMILY
 
         self._wrong = f"{what}: {outcome.reason}"
-        if outcome.kind in (ERROR, NO_SUCH_FAMILY):  # the same wherever and whenever one asks
+        if outcome.kind in (ERROR, NO_SUCH_FAMILY):  # permanent errors, so a retry would not help
             self._is_refused = True
         return False
 
 
 async def _not_empty(cluster: ClusterAccess, report: Report, wrong: str) -> Report:
-    """The report of a cluster that works and could not be emptied."""
+    """Save evidence and return the failure report for a healthy cluster whose keys could not be deleted."""
     name = report.deployment
     deployment = await cluster.refresh()
     trouble = Problem(

@@ -1,9 +1,8 @@
-"""`restart --rolling`: restart all members one after the other, while clients go on working.
+"""The `restart --rolling` command: restart the members one at a time while the cluster keeps serving clients.
 
-Rules: a member is restarted only while the cluster tolerates its loss, and the next one only when all gates are open
-again. Before that, its work is moved away: a store's leaders, or the leadership of PD, which is restarted last. What is
-changed in PD for that is undone in any case, and an eviction that was there before stays. The first member that
-does not come back ends it.
+A member is restarted only if all health checks pass and the cluster can tolerate its loss. Before a store restarts,
+its region leaders are evicted. The PD leader resigns before its restart and goes last. Evictions added here are
+always removed again, while existing evictions are kept. The restart stops at the first member that fails to recover.
 """
 
 from __future__ import annotations
@@ -25,13 +24,15 @@ from drillyard.runtimes.releases import check_start
 from drillyard.system.locks import command_lock
 from drillyard.system.waiting import Deadline, to_its_end, until
 
-BACK_S = 120.0  # for one member
-MOVE_S = 30.0  # for its leaders to move away; a store that cannot be relieved is restarted all the same
+BACK_S = 120.0  # timeout for each member to recover
+MOVE_S = 30.0  # timeout for leader transfers, after which the member is restarted anyway
 
 
 async def restart_all(cluster: ClusterAccess) -> Report:
-    """The report on the cluster afterwards; with a trouble, if a member did not come back. Raises WrongState before
-    anything is done, when the cluster cannot lose a member now."""
+    """Restart every member and return a health report, which describes the problem if a member did not recover.
+
+    Raises WrongState if the cluster cannot currently tolerate the loss of a member.
+    """
     deployment = await cluster.refresh()
     if deployment.is_attached:
         check_host(cluster, deployment.members[0].name)
@@ -56,21 +57,21 @@ async def _restart_each(cluster: ClusterAccess) -> Report:
 
 
 def _check_margin(report: Report, roles: set[Role]) -> None:
-    """Refuse where the loss of one more member would cost a quorum."""
+    """Raise WrongState if losing one more member with any of these roles would break a quorum."""
     seen = report.survivability
     for margin in (seen.pd, seen.tikv) if seen is not None else ():
         if margin.role in roles and not margin.may_fail:
             title = margin.role.title
-            wrong = f"{report.deployment} cannot lose a {title} now, so a restart of one would interrupt clients"
+            wrong = f"{report.deployment} cannot lose a {title} now, so restarting one would cause an outage"
             raise WrongState(
                 wrong,
-                f"restart members by name, if that may be (`drillyard restart MEMBER{name_option(report.deployment)}`)",
+                f"if an outage is acceptable, run `drillyard restart MEMBER{name_option(report.deployment)}`",
             )
 
 
 @asynccontextmanager
 async def _resigned(cluster: ClusterAccess, pd: str) -> AsyncIterator[None]:
-    """Another member leads PD when the block begins."""
+    """If `pd` is the PD leader, make it resign and wait for a new leader before entering the block."""
 
     async def has_resigned() -> bool | None:
         return await cluster.pd.leader() not in ("", pd) or None
@@ -83,7 +84,7 @@ async def _resigned(cluster: ClusterAccess, pd: str) -> AsyncIterator[None]:
 
 @asynccontextmanager
 async def _evicted(cluster: ClusterAccess, store: str) -> AsyncIterator[None]:
-    """For the length of the block, the store leads nothing."""
+    """Evict all region leaders from the store for the duration of the block."""
     pd, store_id = cluster.pd.patient(), (await cluster.store_of(store)).store_id
 
     async def leads_nothing() -> bool | None:
@@ -99,5 +100,5 @@ async def _evicted(cluster: ClusterAccess, store: str) -> AsyncIterator[None]:
             if not was_evicted:
                 await to_its_end(pd.allow_leaders(store_id))
         except CallFailed as failed:
-            wrong = f"PD does not remove {EVICTION}-{store_id}: {failed.text}"
-            raise RuntimeRefusal(wrong, "remove it later, with the action remove-scheduler") from failed
+            wrong = f"could not remove {EVICTION}-{store_id} from PD: {failed.text}"
+            raise RuntimeRefusal(wrong, "remove it later with the remove-scheduler action") from failed

@@ -1,9 +1,9 @@
-"""`scale`: a running cluster gets more members, or fewer, and keeps its data.
+"""The `scale` command: add members to a running cluster, or remove members, without losing data.
 
-Rules: a size is changed only while all gates are open, and PDs one at a time, with a proof after each. Members come
-by the servers' own ways: a TiKV registers with PD, a PD joins. A TiKV leaves when PD has moved its regions away and
-calls it a tombstone, a PD when the others have removed it; only then are they stopped and their data deleted. What an
-interrupted change left behind is finished or undone by the next one.
+Scaling requires all health checks to pass. PDs are added or removed one at a time, and the cluster is verified after
+each change. A departing member is stopped and its data deleted only after it has left the cluster: a store must be a
+tombstone, and a PD must be gone from the member list. If scaling is interrupted, the next run completes or reverts
+the unfinished change.
 """
 
 from __future__ import annotations
@@ -34,16 +34,16 @@ if TYPE_CHECKING:
     from drillyard.runtimes.contract import Resizing
 
 TIMEOUT_S = 120.0
-READY_S = 20.0  # for a cluster that was left alone: it may just have lost a leader
+READY_S = 20.0  # how long to wait for a healthy cluster before scaling, in case an election is in progress
 POLL_S = 0.5
 
 
 async def up_to_size(cluster: ClusterAccess, request: UpRequest) -> Report:
-    """`up`. A deployment with data that is down starts as it was, and then grows to the members that are asked for."""
+    """Like `up`, but a stopped cluster that has data is started at its old size and then scaled out as requested."""
     runtime, before = cluster.runtime, cluster.runtime.remembered(cluster.name)
     size = size_to_grow(before.topology, request.topology) if before and request.topology else None
     if size is not None and request.topology is not None:
-        runtime.resizing(cluster.name).check_growth(request.topology)  # refuses before anything is started
+        runtime.resizing(cluster.name).check_growth(request.topology)  # fail before starting anything
         if await runtime.has_data(cluster.name) and not (await cluster.refresh()).is_up:
             report = await up(cluster, replace(request, topology=None))
             return report if report.trouble is not None else await scale(cluster, size, request.timeout_s)
@@ -51,8 +51,11 @@ async def up_to_size(cluster: ClusterAccess, request: UpRequest) -> Report:
 
 
 async def scale(cluster: ClusterAccess, size: Size, timeout_s: float = TIMEOUT_S) -> Report:
-    """Change the size and return the proof of the cluster as it is then. `timeout_s` is how long a step may go on
-    without progress. Raises WrongState before anything is done when the cluster cannot have this size now."""
+    """Resize the cluster and return its health report.
+
+    `timeout_s` limits how long each step may run without progress. Raises WrongState, without resizing anything, if
+    the requested size is not currently possible.
+    """
     if not timeout_s > 0:
         raise Misuse(f"the timeout must be above 0, not {timeout_s:g}", "give a number of seconds")
     name = cluster.name
@@ -67,7 +70,7 @@ async def scale(cluster: ClusterAccess, size: Size, timeout_s: float = TIMEOUT_S
         try:
             return await _Scaling(cluster, name, size, timeout_s, resizing, cluster.pd).run()
         except asyncio.CancelledError:
-            text = f"{name}: interrupted while its size was changed; the same command continues"
+            text = f"{name}: scaling was interrupted; run the same command again to continue"
             again = f"drillyard scale{size.options}{name_option(name)}"
             cluster.listener.cut_short(Problem(ReportOutcome.INTERRUPTED, text, next_command=again))
             raise
@@ -90,7 +93,7 @@ class _Scaling:
         return replace(report, timeline=tuple(timeline), elapsed_s=self.cluster.clock.monotonic() - began)
 
     async def _begin(self) -> Report:
-        """The proof that the cluster is whole, after what an interrupted change has left behind is settled."""
+        """Recover from any interrupted resize and return a passing health report. Raises WrongState if unhealthy."""
         report = await self._verify(None)
         if not report.is_ready:
             try:
@@ -110,7 +113,7 @@ class _Scaling:
                 break
         return report
 
-    # --- growing -----------------------------------------------------------------------------------------------------
+    # ---- Scaling out ----
 
     async def _grow_pd(self) -> Report | None:
         report = None
@@ -125,35 +128,35 @@ class _Scaling:
         there = len((await self._topology()).of_role(Role.TIKV))
         if self.size.tikv is None or self.size.tikv <= there:
             return None
-        self._log(f"adding {self.size.tikv - there} TiKV to {there}")
+        self._log(f"scaling TiKV from {there} to {self.size.tikv} stores")
         await self.resizing.add(Role.TIKV, self.size.tikv)
         return await self._verify(self.timeout_s)
 
-    # --- replicas ----------------------------------------------------------------------------------------------------
+    # ---- Replica count ----
 
     async def _check_replicas(self) -> None:
-        """Raises WrongState when fewer stores would be left than each region has to have replicas."""
+        """Raise WrongState if there would be fewer stores than replicas per region."""
         now = await self.pd.max_replicas()
         stores = self.size.tikv
         if stores is None or replicas_of(await self._topology(), stores, now) <= stores:
             return
         command = f"drillyard act set setting=replication.max-replicas value={stores}{name_option(self.name)}"
-        wrong = f"{stores} TiKV cannot hold {now} replicas of each region, which PD is set to keep (max-replicas)"
-        raise WrongState(wrong, f"keep {now} TiKV, or have fewer replicas first: `{command}`")
+        wrong = f"{stores} TiKV cannot hold {now} replicas of each region, as PD's max-replicas setting requires"
+        raise WrongState(wrong, f"keep {now} TiKV stores, or lower the replica count first: `{command}`")
 
     async def _set_replicas(self) -> Report | None:
-        """Each region has as many replicas as in a new cluster of this size, unless another number was set."""
+        """Set max-replicas to the default for the new cluster size, unless the user has customised it."""
         if self.size.tikv is None:
             return None
         now = await self.pd.max_replicas()
         wanted = replicas_of(await self._topology(), self.size.tikv, now)
         if wanted == now:
             return None
-        self._log(f"each region gets {wanted} {'replica' if wanted == 1 else 'replicas'} instead of {now}")
+        self._log(f"changing replicas per region from {now} to {wanted}")
         await self.pd.change_setting("replication.max-replicas", wanted)
         return await self._verify(self.timeout_s)
 
-    # --- shrinking ---------------------------------------------------------------------------------------------------
+    # ---- Scaling in ----
 
     async def _shrink_tikv(self) -> Report | None:
         going = leaving(await self._topology(), Role.TIKV, self.size.tikv)
@@ -163,32 +166,32 @@ class _Scaling:
         for store in await self._stores():
             if store.address in addresses and not store.is_tombstone and not store.is_leaving:
                 await self.pd.remove_store(store.store_id)
-        self._log(f"PD moves the regions of {', '.join(addresses.values())} to the other stores")
+        self._log(f"PD is moving regions from {', '.join(addresses.values())} to the other stores")
         await self._until_empty(addresses)
         for member in going:
-            self._log(f"{member.name} is empty and is removed", member.name)
+            self._log(f"removing {member.name}, which is now empty", member.name)
             await self.resizing.remove(member.name)
         await self.pd.remove_tombstones()
         return await self._verify(self.timeout_s)
 
     async def _until_empty(self, addresses: Mapping[str, str]) -> None:
-        """Wait until PD calls all of them tombstones, as long as regions move."""
+        """Wait until the stores at these addresses are tombstones. Raises RuntimeRefusal if regions stop moving."""
         left: Mapping[str, int] | None = None
 
         async def has_moved() -> Mapping[str, int] | None:
             now: dict[str, int] = {}
-            for store in await self._stores():  # a member that was replaced has two
+            for store in await self._stores():  # a replaced member has two stores at the same address
                 if (member := addresses.get(store.address)) and not store.is_tombstone:
                     now[member] = now.get(member, 0) + store.region_count
             return now if now != left else None
 
         while left != {}:
             found = await until(has_moved, Deadline.after(self.cluster.clock, self.timeout_s), poll_s=POLL_S)
-            counts = ", ".join(f"{name} {regions}" for name, regions in (found or left or {}).items())
+            counts = ", ".join(f"{regions} on {name}" for name, regions in (found or left or {}).items())
             if found is None:
-                wrong = f"PD has moved no region for {self.timeout_s:g} s; regions left: {counts}"
+                wrong = f"PD has not moved any region for {self.timeout_s:g} s; regions left: {counts}"
                 again = f"`drillyard scale{self.size.options}{name_option(self.name)}`"
-                raise RuntimeRefusal(wrong, f"{again} waits on; with the old size it takes the stores back")
+                raise RuntimeRefusal(wrong, f"run {again} to keep waiting, or scale back to the old size to cancel")
             if found:
                 self._log(f"regions left: {counts}")
             left = found
@@ -197,7 +200,7 @@ class _Scaling:
         report = None
         for member in leaving(await self._topology(), Role.PD, self.size.pd):
             left = len((await self._topology()).of_role(Role.PD)) - 1
-            self._log(f"removing {member.name}, {left} PD (quorum {quorum(left)}) stay", member.name)
+            self._log(f"removing {member.name}, leaving {left} PD (quorum {quorum(left)})", member.name)
             await self.pd.remove_member(member.name, self.timeout_s)
             await self.resizing.remove(member.name)
             report = await self._verify(self.timeout_s)
@@ -205,11 +208,14 @@ class _Scaling:
                 break
         return report
 
-    # --- what an interrupted change left -----------------------------------------------------------------------------
+    # ---- Recovering from an interrupted resize ----
 
     async def _take_up(self) -> bool:
-        """Forget members that PD has removed, take back stores that were leaving, and start members that never ran;
-        whether there was any of that."""
+        """Clean up after an interrupted resize. Return True if there was anything to do.
+
+        This deletes members that PD has already removed, cancels pending store removals, and starts members that were
+        added but never started.
+        """
         topology, stores = await self._topology(), await self._stores()
         deployment = await self.cluster.refresh()
         held_back = {member.name for member in deployment.members if member.is_held_back}
@@ -221,7 +227,7 @@ class _Scaling:
             else:
                 is_gone = store is not None and store.is_tombstone
             if is_gone:
-                self._log(f"{member.name} is no longer in the cluster and is removed", member.name)
+                self._log(f"removing {member.name}, which has already left the cluster", member.name)
                 await self.resizing.remove(member.name)
             elif member.role is Role.TIKV and store is not None and store.is_leaving:
                 await self._take_back(member.name, store.store_id)
@@ -229,29 +235,35 @@ class _Scaling:
                 continue
             is_resumed = True
         for role in [one for one in Role if any(topology.member(name).role is one for name in held_back)]:
-            self._log(f"{role.title} members are started that an earlier change has added")
+            self._log(f"starting the {role.title} members that an interrupted `scale` added")
             await self.resizing.add(role, 0)
             is_resumed = True
         return is_resumed
 
     async def _take_back(self, name: str, store_id: int) -> None:
-        """PD removes an empty store at any moment, also after it was listed as leaving."""
+        """Cancel a store's removal.
+
+        If PD has made the store a tombstone in the meantime, delete the member instead.
+        """
         try:
             await self.pd.keep_store(store_id)
         except RuntimeRefusal:
             if not any(one.store_id == store_id and one.is_tombstone for one in await self._stores()):
                 raise
-            self._log(f"{name} is no longer in the cluster and is removed", name)
+            self._log(f"removing {name}, which has already left the cluster", name)
             await self.resizing.remove(name)
         else:
-            self._log(f"{name} was leaving and is taken back", name)
+            self._log(f"cancelled the pending removal of {name}", name)
 
     async def _is_removed(self, pd: Member) -> bool:
-        """Whether PD's group is without it. One that runs may be about to join, so it is stopped before that counts."""
+        """True if this PD is missing from PD's member list.
+
+        An unlisted PD that is running might be about to join, so it is stopped and the list is checked again.
+        """
         url = pd.url(Purpose.PEER)
         if url in await self._peer_urls():
             return False
-        with suppress(WrongState):  # it does not run
+        with suppress(WrongState):  # already stopped
             await self.cluster.runtime.act(self.name, pd.name, Operation.STOP)
         if url not in await self._peer_urls():
             return True
@@ -259,9 +271,9 @@ class _Scaling:
         return False
 
     def _not_ready(self, report: Report) -> WrongState:
-        reason = report.trouble.text if report.trouble is not None else "a gate is closed"
-        wrong = f"{self.name} is not scaled, because it is not ready: {reason}"
-        return WrongState(wrong, f"`drillyard diagnose{name_option(self.name)}` says what is wrong with it")
+        reason = report.trouble.text if report.trouble is not None else "a health check failed"
+        wrong = f"cannot scale an unhealthy cluster: {reason}"
+        return WrongState(wrong, f"run `drillyard diagnose{name_option(self.name)}` to find the cause")
 
     async def _stores(self) -> tuple[StoreSeen, ...]:
         return await self.pd.stores(with_tombstones=True)

@@ -1,9 +1,11 @@
-"""Simulated clusters, seed by seed: run by processes of the emulator, judged here.
+"""Run deterministic cluster simulations in subprocesses, one simulation per seed, and check the results.
 
-Rules: the emulator simulates and watches its invariants; the histories of the clients come back and are judged by
-`consistency.linearizability`, which shares no code with it. A seed fails by either, and every failure is reported with the seed,
-the version and the command that replays it. Seeds go to as many processes as wanted, a few at a time and in order, so
-that a run that is ended early has run a range of seeds without large holes. Nothing outlives the run.
+The emulator checks its own invariants and returns the client history. `consistency.linearizability`, which shares no
+code with the emulator, then checks that history. A seed fails if either check fails, and the report includes the
+Drillyard version and a replay command.
+
+Seeds are handed out in order and in small batches, so a run that stops early still covers a nearly contiguous range.
+No subprocess outlives the run.
 """
 
 from __future__ import annotations
@@ -24,7 +26,7 @@ from drillyard.consistency import linearizability
 from drillyard.errors import Misuse, RuntimeRefusal
 from drillyard.system.waiting import Clock
 
-BATCH = 5  # seeds that a process is given at a time: in the end one waits for the last of another
+BATCH = 5  # seeds per batch; kept small so that all workers finish at about the same time
 STEPS_PER_KEY = 100_000
 LINE_BYTES = 64 << 20
 COUNTS = ("events", "messages", "elections", "splits", "merges", "moves", "steps", "crashes", "lost_batches", "calls")
@@ -34,19 +36,19 @@ ENDLESS = 1 << 40
 
 @dataclass(frozen=True, slots=True)
 class SimulationOrder:
-    """Which seeds, for how long, on how many processes. Without an end the seeds go on until the time is over."""
+    """The seed range, time limit and parallelism of a run. Without `last`, the run continues until the time limit."""
 
     first: int
     last: int = ENDLESS
     minutes: float | None = None
-    jobs: int = 0  # 0: one for each core
-    stores: int | None = None  # None: each seed draws it
+    jobs: int = 0  # 0 means one worker per CPU core
+    stores: int | None = None  # None means a random number of stores for each seed
 
     def check(self) -> None:
         if self.last < self.first:
-            raise Misuse(f"{self.first}..{self.last} is no range of seeds", "give the lower one first")
+            raise Misuse(f"{self.first}..{self.last} is not a valid seed range", "put the lower seed first")
         if self.last == ENDLESS and self.minutes is None:
-            raise Misuse("the seeds have no end", "give --seed, --seeds or --minutes")
+            raise Misuse("the run needs a last seed or a time limit", "give --seed, --seeds or --minutes")
         if self.minutes is not None and self.minutes <= 0:
             raise Misuse("--minutes must be above 0", "give a larger number")
 
@@ -54,28 +56,28 @@ class SimulationOrder:
 def order_of(
     seed: int | None, seeds: str | None, minutes: float | None, jobs: int = 0, stores: int | None = None
 ) -> SimulationOrder:
-    """The order that the options of a command line give."""
+    """Validate the command-line options and build a `SimulationOrder` from them."""
     if (seed is not None) + (seeds is not None) + (minutes is not None and seeds is None) != 1:
-        raise Misuse("which seeds are meant is not clear", "give one of --seed N, --seeds A..B, --minutes MINUTES")
+        raise Misuse("missing or conflicting seed options", "give one of --seed N, --seeds A..B, --minutes MINUTES")
     if seed is not None:
         return SimulationOrder(seed, seed, jobs=jobs, stores=stores)
     if seeds is None:
         return SimulationOrder(secrets.randbelow(ENDLESS >> 10), minutes=minutes, jobs=jobs, stores=stores)
     first, dots, last = seeds.partition("..")
     if not (first.isdecimal() and dots and last.isdecimal()) or len(seeds) > 200:
-        raise Misuse(f"{seeds!r:.60} is no range of seeds", "give the first and the last, such as --seeds 0..99")
+        raise Misuse(f"{seeds!r:.60} is not a valid seed range", "give the first and last seed, as in --seeds 0..99")
     return SimulationOrder(int(first), int(last), minutes, jobs, stores)
 
 
 @dataclass(frozen=True, slots=True)
 class SeedReport:
-    """The result of one seed. `invariant` names the promise that was broken; the log is for reading."""
+    """The result of one seed. `invariant` is the name of the violated invariant, or empty if the seed passed."""
 
     seed: int
     trace: str
     virtual_s: float
     counts: dict[str, int]
-    stores: int | None = None  # that were asked for
+    stores: int | None = None  # the value of --stores, if given
     invariant: str = ""
     text: str = ""
     log: tuple[tuple[float, str], ...] = ()
@@ -92,17 +94,17 @@ class SeedReport:
 
 @dataclass(slots=True)
 class SimulationReport:
-    """The seeds that were run, and those that failed."""
+    """The totals and failures of a simulation run."""
 
     order: SimulationOrder
     version: str = __version__
     seeds: int = 0
-    undecided: int = 0  # histories that the judge gave up on
+    undecided: int = 0  # number of histories on which the linearizability checker hit its step limit
     elapsed_s: float = 0.0
     virtual_s: float = 0.0
     totals: Counter[str] = field(default_factory=Counter)
     failures: list[SeedReport] = field(default_factory=list)
-    only: SeedReport | None = None  # if it was one seed
+    only: SeedReport | None = None  # set only if the run had a single seed
 
     @property
     def has_passed(self) -> bool:
@@ -110,14 +112,14 @@ class SimulationReport:
 
     @property
     def times_real_time(self) -> float:
-        """Seconds that went by inside the clusters for each one here, by all processes together."""
+        """Simulated seconds per wall-clock second, summed over all workers."""
         return self.virtual_s / self.elapsed_s if self.elapsed_s else 0.0
 
 
 async def simulate(
     order: SimulationOrder, clock: Clock, on_progress: Callable[[SimulationReport], None] = lambda report: None
 ) -> SimulationReport:
-    """Runs the seeds; `on_progress` receives the report as it grows, after each seed."""
+    """Simulate the requested seeds, calling `on_progress` with the updated report after each seed."""
     order.check()
     report = SimulationReport(order)
     began = clock.monotonic()
@@ -155,7 +157,7 @@ def _batches(order: SimulationOrder) -> Iterator[tuple[int, int]]:
 
 @contextlib.asynccontextmanager
 async def _simulator(order: SimulationOrder) -> AsyncIterator[_Simulator]:
-    """A process that is there for the block."""
+    """Start a simulator subprocess, and kill it when the block exits."""
     arguments = ["--seeds", "-", "--history"]
     if order.first == order.last:
         arguments.append("--log")
@@ -177,13 +179,13 @@ async def _simulator(order: SimulationOrder) -> AsyncIterator[_Simulator]:
 
 
 class _Simulator:
-    """A process that simulates the seeds it is given."""
+    """A subprocess that reads seed ranges from stdin and writes one JSON result per seed."""
 
     def __init__(self, process: asyncio.subprocess.Process) -> None:
         self._process = process
 
     async def run(self, batch: tuple[int, int]) -> AsyncIterator[dict[str, Any]]:
-        """The documents of a batch, as they come."""
+        """Simulate an inclusive range of seeds and yield each result as it arrives."""
         wanted, answers = self._process.stdin, self._process.stdout
         assert wanted is not None
         assert answers is not None
@@ -192,8 +194,8 @@ class _Simulator:
             line = await answers.readline()
             if not line:
                 code = await self._process.wait()
-                wrong = f"the simulation of seed {seed} ended with exit code {code} and said nothing"
-                raise RuntimeRefusal(wrong, f"see what it says: drillyard sim --seed {seed}")
+                wrong = f"the simulator exited with code {code} before reporting a result for seed {seed}"
+                raise RuntimeRefusal(wrong, f"reproduce it with `drillyard sim --seed {seed}`")
             yield json.loads(line)
 
 
@@ -210,7 +212,7 @@ def _take(report: SimulationReport, result: dict[str, Any]) -> None:
 
 
 def _judged(result: dict[str, Any], stores: int | None) -> tuple[SeedReport, bool]:
-    """The report on a seed, and whether its history could be decided."""
+    """Check one seed's result. Return its report and whether the linearizability check was conclusive."""
     invariant, text = result.get("invariant", ""), result.get("text", "")
     verdict = linearizability.HistoryVerdict.LINEARIZABLE
     if not invariant:
@@ -248,22 +250,22 @@ def _operation(call: list[Any]) -> linearizability.ClientOperation:
 
 
 def lines_of(report: SimulationReport) -> list[str]:
-    """The report for a person: the log of a single seed, the failures, and the sum."""
+    """Format the report as text: the event log (for a single seed), the failures and the totals."""
     lines: list[str] = []
     if report.only is not None:
         lines += [f"{at:9.3f} s  {text}" for at, text in report.only.log]
         lines += ["", f"trace {report.only.trace}"]
     for failure in report.failures:
         lines += [
-            f"seed {failure.seed} fails, version {report.version}: {failure.text}",
+            f"seed {failure.seed} failed on version {report.version}: {failure.text}",
             f"  replay: {failure.replay}",
         ]
     lines.append(progress_of(report))
     totals = report.totals
-    parts = [f"{totals[name]:,} {name.replace('_', ' ')}" for name in COUNTS if totals[name]]
+    parts = [f"{name.replace('_', ' ')}: {totals[name]:,}" for name in COUNTS if totals[name]]
     lines.append(", ".join(parts))
     if report.undecided:
-        lines.append(f"{report.undecided} histories were too hard to decide")
+        lines.append(f"histories too complex for the linearizability check: {report.undecided}")
     return lines
 
 
@@ -271,6 +273,7 @@ def progress_of(report: SimulationReport) -> str:
     rate = 60 * report.seeds / report.elapsed_s if report.elapsed_s else 0.0
     failed = f", {len(report.failures)} failed" if report.failures else ""
     return (
-        f"{report.seeds:,} seeds{failed}: {report.virtual_s:,.0f} s of virtual time in {report.elapsed_s:,.1f} s "
-        f"({report.times_real_time:,.0f} times real time, {rate:,.0f} seeds a minute)"
+        f"{report.seeds:,} {'seed' if report.seeds == 1 else 'seeds'}{failed}: {report.virtual_s:,.0f} s of "
+        f"virtual time in {report.elapsed_s:,.1f} s ({report.times_real_time:,.0f}x real time, {rate:,.0f} "
+        "seeds/min)"
     )

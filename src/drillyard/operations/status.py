@@ -1,9 +1,8 @@
-"""Inspect without gates: how deployments and members are, what may still fail, what the logs say, where to connect.
+"""Report member states, failure tolerance, logs and connection details without running the health checks.
 
-Rules: how members are is the runtime's word alone, so these answer at once, also about a deployment that hangs. Only
-`status` asks members something, for what may still fail: one observation with a second for each answer. The rest is
-reported as not known. `connection` tries whether an address can be reached, and asks nothing there. Following a log
-ends with the caller.
+Member states come from the runtime, so these functions return promptly even if the cluster hangs. Only `status`
+queries the members, to compute failure tolerance. It allows one second per response and reports anything missing as
+unknown. `connection` tests whether an address is reachable but sends no request.
 """
 
 from __future__ import annotations
@@ -24,13 +23,13 @@ from drillyard.model.member import DeployedMember
 from drillyard.monitoring.scraping import ScrapeTls, Targets, server_name
 from drillyard.operations.hosts import check_host
 
-MOST_LINES = 100_000  # of one log
+MOST_LINES = 100_000  # maximum number of lines to read from one log
 _ESCAPE_CODE = re.compile(r"\x1b\[[0-9;?]*[ -/]*[@-~]")
 
 
 @dataclass(frozen=True, slots=True)
 class DeploymentStatus:
-    """How one deployment stands."""
+    """The current state of a deployment and its members."""
 
     name: str
     runtime: str
@@ -38,8 +37,8 @@ class DeploymentStatus:
     directory: Path
     members: tuple[MemberRow, ...]
     pd_endpoints: tuple[str, ...]
-    network: Network | None = None  # None: the members listen on this machine itself
-    survivability: Survivability | None = None  # None: no member was asked
+    network: Network | None = None  # None if the members run directly on this machine
+    survivability: Survivability | None = None  # None if the members were not queried
     tiflash: tuple[TiFlashStore, ...] = ()
     tidb: TidbPresence = TidbPresence.ABSENT
 
@@ -50,8 +49,11 @@ class DeploymentStatus:
 
 @dataclass(frozen=True, slots=True)
 class DeploymentList:
-    """Every deployment; of those in `unreadable` only the name is known, because their plan is damaged, of those in
-    `unreachable` the name and why their runtime cannot be asked."""
+    """The status of all deployments.
+
+    `unreadable` names the deployments whose stored plan is corrupt. `unreachable` has a (name, error) pair for each
+    deployment whose runtime could not be queried.
+    """
 
     standings: tuple[DeploymentStatus, ...]
     unreadable: tuple[str, ...] = ()
@@ -60,19 +62,19 @@ class DeploymentList:
 
 @dataclass(frozen=True, slots=True)
 class LogLine:
-    """One line of a member's log or output, as it was written."""
+    """One line of a member's log or console output."""
 
     member: str
     text: str
 
 
 async def standing(cluster: ClusterAccess) -> DeploymentStatus:
-    """By the runtime's word alone."""
+    """Return the status that the runtime reports, without querying the members."""
     return _standing(await cluster.refresh())
 
 
 async def status(cluster: ClusterAccess) -> DeploymentStatus:
-    """By the runtime's word, and what may still fail; of a deployment that is down nobody is asked."""
+    """Return the cluster's status, including its failure tolerance if it is running."""
     deployment = await cluster.refresh()
     if not deployment.is_up:
         return _standing(deployment)
@@ -82,10 +84,10 @@ async def status(cluster: ClusterAccess) -> DeploymentStatus:
 
 @dataclass(frozen=True, slots=True)
 class Connection:
-    """Where clients connect: the PD endpoints, and for members in a network what works from this machine."""
+    """Connection details for clients: the PD endpoints and whether this machine can reach them."""
 
     standing: DeploymentStatus
-    is_reachable: bool  # whether the addresses (in a network: the containers') answer from here
+    is_reachable: bool  # whether this machine can connect directly to the member or container addresses
 
 
 async def connection(cluster: ClusterAccess) -> Connection:
@@ -96,16 +98,16 @@ async def connection(cluster: ClusterAccess) -> Connection:
 
 @contextlib.asynccontextmanager
 async def forwarding(cluster: ClusterAccess) -> AsyncIterator[Connection]:
-    """For the block, clients on this machine reach members that are pods."""
+    """Forward local ports to the cluster's Kubernetes pods for the duration of the block."""
     deployment = await cluster.running()
     if deployment.network is None or not deployment.network.is_forwarded:
-        raise NotSupported(f"the members of {cluster.name!r} are no pods", "leave --forward out")
+        raise NotSupported(f"the members of {cluster.name!r} are not Kubernetes pods", "omit --forward")
     async with cluster.runtime.forward(deployment):
         yield Connection(_standing(deployment), is_reachable=True)
 
 
 def scrape_tls(targets: Targets) -> dict[str, ScrapeTls]:
-    """What Prometheus needs for each address that speaks TLS."""
+    """Return the Prometheus TLS settings for each scrape target that uses TLS."""
     from drillyard.wire import tls
 
     return {
@@ -134,8 +136,11 @@ async def listing(scope: Scope) -> DeploymentList:
 async def logs(
     cluster: ClusterAccess, member: str | None, lines: int, since: float | None = None
 ) -> tuple[LogLine, ...]:
-    """The last lines of one member's logs, or of every member's; of a member's logs the one that was written to last is
-    printed last, because lines of an output carry no time. `since` leaves out what was written before that time."""
+    """Return the last log lines of one member or of all members, omitting lines written before `since`.
+
+    Console output has no timestamps, so a member's logs cannot be interleaved. Its most recently written log comes
+    last.
+    """
     deployment = await cluster.refresh()
     found: list[LogLine] = []
     for one in _chosen(deployment, member):
@@ -150,21 +155,21 @@ async def logs(
 
 
 def _written_since(lines: tuple[str, ...], at: float) -> tuple[str, ...]:
-    """From the first line on that has such a time. A log in which no line has a time stays whole."""
+    """Drop the lines before the first one logged at or after `at`. A log without timestamps is returned unchanged."""
     times = [logged_at(line, 0.0) for line in lines]
     first = next((number for number, time in enumerate(times) if time >= at), len(lines))
     return lines[first:] if any(times) else lines
 
 
 async def follow(cluster: ClusterAccess, member: str | None) -> AsyncIterator[LogLine]:
-    """Every line that is written from now on, until the caller has enough."""
+    """Yield new log lines as they are written, like `tail -f`."""
     async with contextlib.aclosing(cluster.runtime.follow(cluster.name, member)) as lines:  # type: ignore[type-var]
         async for one, text in lines:
             yield LogLine(one, without_escape_codes(text))
 
 
 def without_escape_codes(text: str) -> str:
-    """A line without the colours that some servers write, which mean nothing outside a terminal."""
+    """Strip ANSI escape codes, which some servers use to colour their output."""
     return _ESCAPE_CODE.sub("", text)
 
 

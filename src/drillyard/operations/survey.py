@@ -1,4 +1,4 @@
-"""Read what `health.causes.warning_rules` needs. Nothing is written, and all of it together takes at most two seconds."""
+"""Collect the data for `health.causes.warning_rules`. The queries are read-only and time out after two seconds."""
 
 from __future__ import annotations
 
@@ -31,11 +31,14 @@ from drillyard.watch.metric_history import MOST_SCRAPED
 WITHIN_S = 2.0
 CHECKS = ("miss-peer", "down-peer", "empty-region")
 BUSIEST = 16
-MOST_SEARCHED = 128  # regions, for locks
+MOST_SEARCHED = 128  # skip the lock scan on clusters with more regions than this
 
 
 async def concerns(cluster: ClusterAccess) -> tuple[Cause, ...]:
-    """None during a trial, while PD does not answer, and where only a relay reaches the members."""
+    """Return the cluster's warnings.
+
+    The result is empty during a trial, while PD is unavailable, or if the members are reachable only through a relay.
+    """
     deployment = await cluster.refresh()
     is_hidden = is_in_trial(deployment.directory) or not any(pd.running for pd in deployment.of_role(Role.PD))
     if is_hidden or await cluster.cheap_reach() is None:
@@ -54,7 +57,7 @@ async def concerns(cluster: ClusterAccess) -> tuple[Cause, ...]:
         **{one.name: _metrics(cluster, one) for one in stores[:MOST_SCRAPED] if one.running and not one.paused},
     }
     found = dict(zip(asked, await asyncio.gather(*map(_answer, asked.values())), strict=True))
-    with suppress(DrillyardError, LookupError, TypeError, ValueError, AttributeError):  # no PD answers like that
+    with suppress(DrillyardError, LookupError, TypeError, ValueError, AttributeError):  # malformed response from PD
         return concerns_of(_survey(cluster, found))
     return ()
 
@@ -70,7 +73,11 @@ async def _metrics(cluster: ClusterAccess, store: DeployedMember) -> str:
 
 
 async def _transactions(cluster: ClusterAccess) -> tuple[SurveyedTransaction, ...]:
-    """Every region is asked, so only a small cluster of our own is searched, and only while all its members run."""
+    """Find the transactions that hold old locks.
+
+    The scan queries every region, so it is skipped if the cluster is large or attached, or if any member is
+    unavailable.
+    """
     deployment = cluster.deployment
     is_whole = all(one.running and not one.paused for one in deployment.members)
     if deployment.is_attached or not is_whole or await cluster.pd.region_count() > MOST_SEARCHED:
@@ -87,8 +94,10 @@ async def _transactions(cluster: ClusterAccess) -> tuple[SurveyedTransaction, ..
 
 
 async def _refused(cluster: ClusterAccess) -> dict[str, str]:
-    """The stores that ended because PD knows their address by another id. Each with another directory of its own that
-    has files, if there is one."""
+    """Find the stores that exited because PD has a different store ID registered at their address.
+
+    Each store's name maps to another non-empty data directory of the same member, or to "" if there is none.
+    """
     deployment, found = cluster.deployment, {}
     for store in deployment.of_role(Role.TIKV):
         if store.running or not store.files or store.exit is None or store.exit.asked:

@@ -1,11 +1,13 @@
-"""Bring a deployment up and wait until it is proven, or check one that is there.
+"""The `up`, `verify` and `diagnose` commands: start a cluster and run its health checks.
 
-`up`: plan, start, wait by gates, report. On a deployment that runs already it starts nothing and waits only for the
-proof. `verify`: one check, or a wait. `diagnose`: one check, kept as evidence whatever it found. Rules: members that
-the runtime holds back are started when PD grants timestamps; a member that ends during a wait ends the wait at once,
-also if a restart policy brings it back. One end is ignored once: that of a TiKV which asked for a timestamp too early.
-A wait that fails or is interrupted saves its evidence before it returns; members that run are left running, for they
-are evidence too, and the report says so.
+`up` starts the cluster if necessary and waits until all checks pass. `verify` checks once or waits. `diagnose` checks
+once and always saves an evidence bundle.
+
+Members whose start the runtime has deferred are started once PD serves timestamps. If a member exits during a wait,
+the wait fails immediately, even if a restart policy restarts the member. The exception is a TiKV that exits because
+it requested a timestamp before PD was ready, which gets one retry.
+
+A failed or interrupted wait saves an evidence bundle and leaves the members running, so that they can be inspected.
 """
 
 from __future__ import annotations
@@ -49,15 +51,15 @@ if TYPE_CHECKING:
 
 
 async def up(cluster: ClusterAccess, request: UpRequest) -> Report:
-    """Start what does not run yet and wait for all six gates."""
+    """Start the cluster if it is not running, and wait until all health checks pass."""
     began = cluster.clock.now()
     if request.topology is not None and not request.topology.of_role(Role.TIKV):
-        raise Misuse("the topology has no TiKV", "add at least one: without a store no gate after PD's can open")
+        raise Misuse("the topology has no TiKV", "add at least one; a cluster needs a store to become healthy")
     plan = await cluster.runtime.prepare(request)
     deployment = await cluster.refresh()
     entries: list[TimelineEntry] = []
     if not deployment.is_up:
-        with contextlib.suppress(evidence.EvidenceLost):  # a start removes nothing
+        with contextlib.suppress(evidence.EvidenceLost):  # safe to ignore, because starting deletes no logs or data
             await evidence.save_unseen_end(cluster.runtime, deployment, cluster.clock.now())
         await _start(cluster, plan, entries)
     is_over = partial(_is_cut_short, since=began)
@@ -65,7 +67,7 @@ async def up(cluster: ClusterAccess, request: UpRequest) -> Report:
 
 
 async def verify(cluster: ClusterAccess, wait_s: float | None = None) -> Report:
-    """Judge a deployment from one observation, or wait up to `wait_s` for it to become ready."""
+    """Run the health checks once, or wait up to `wait_s` for them to pass."""
     began = cluster.clock.now()
     deployment = await cluster.refresh()
     if wait_s is not None:
@@ -75,7 +77,7 @@ async def verify(cluster: ClusterAccess, wait_s: float | None = None) -> Report:
 
 
 async def diagnose(cluster: ClusterAccess) -> Diagnosis:
-    """One observation with every question asked, as `verify` has it, and a bundle of all that can be known."""
+    """Run all health checks once and save an evidence bundle, even if they pass."""
     began = cluster.clock.now()
     await cluster.refresh()
     report, picture = await _check_once(cluster, began)
@@ -87,7 +89,7 @@ async def diagnose(cluster: ClusterAccess) -> Diagnosis:
 
 
 async def _check_once(cluster: ClusterAccess, began: float) -> tuple[Report, ClusterStatus]:
-    # Imported late: the RPC library costs a quarter of a second, which the start of the members does not wait for.
+    # Imported lazily, so that loading the RPC library (0.25 s) does not delay starting the members.
     from drillyard.watch.observer import SINGLE_CHECK_PATIENCE_S, Observer
 
     async with Observer(cluster, since=began, patience_s=SINGLE_CHECK_PATIENCE_S) as observer:
@@ -96,7 +98,7 @@ async def _check_once(cluster: ClusterAccess, began: float) -> tuple[Report, Clu
     report = report_of(picture, observer.timeline, {}, ending)
     if ending is ReportOutcome.OK:
         return report, picture
-    pace = replace(observer.pace, waited_s=0.0, quiet_s=0.0)  # one check has waited for nothing
+    pace = replace(observer.pace, waited_s=0.0, quiet_s=0.0)  # a one-off check involves no waiting
     trouble = await explain(cluster, picture, pace, ending)
     return replace(report, trouble=trouble), picture
 
@@ -107,7 +109,7 @@ class _Wait:
     began: float
     timeout_s: float
     is_over: Callable[[ClusterStatus], bool]
-    entries: tuple[TimelineEntry, ...] = ()  # what was received before the wait began
+    entries: tuple[TimelineEntry, ...] = ()  # timeline entries from before the wait
 
 
 async def _wait(cluster: ClusterAccess, wait: _Wait) -> Report:
@@ -133,7 +135,7 @@ async def _wait(cluster: ClusterAccess, wait: _Wait) -> Report:
 
 
 async def _until_proven(cluster: ClusterAccess, wait: _Wait, observer: Observer) -> tuple[ClusterStatus, bool]:
-    """The picture that ends the wait, and whether it was over before its time."""
+    """Wait for the health checks. Return the final cluster status and whether the wait ended before its timeout."""
     deadline = Deadline.after(cluster.clock, wait.timeout_s)
     rest = _Rest(cluster.runtime, wait.deployment.name)
     try:
@@ -149,7 +151,7 @@ async def _until_proven(cluster: ClusterAccess, wait: _Wait, observer: Observer)
 
 
 class _Rest:
-    """The members that are held back. Their start is a task of its own, because an observation may be cancelled."""
+    """Starts the members that are waiting for PD. Uses a separate task, because an observation may be cancelled."""
 
     def __init__(self, runtime: Runtimes, name: str) -> None:
         self._runtime = runtime
@@ -157,25 +159,29 @@ class _Rest:
         self._starting: asyncio.Future[None] | None = None
 
     def start_when_due(self, picture: ClusterStatus) -> bool:
-        """Start them once, as soon as PD grants timestamps; whether that has failed."""
+        """Start the deferred members as soon as PD serves timestamps. Return True if starting them has failed."""
         is_due = picture.readiness.of(HealthCheck.TIMESTAMPS).status is CheckStatus.HOLDS
         if self._starting is None and is_due and any(member.is_held_back for member in picture.deployment.members):
             self._starting = asyncio.ensure_future(to_its_end(self._runtime.start_rest(self._name)))
         return self._starting is not None and self._starting.done() and self._starting.exception() is not None
 
     def check(self) -> None:
-        """Raise what their start raised."""
+        """Re-raise any exception from the start task."""
         if self._starting is not None and self._starting.done():
             self._starting.result()
 
     async def settle(self) -> None:
-        """Half a start has no defined state."""
+        """Wait for the start task to finish, because abandoning it would leave the members in an undefined state."""
         if self._starting is not None:
             await asyncio.gather(self._starting, return_exceptions=True)
 
 
 async def _start_again(cluster: ClusterAccess, wait: _Wait, observer: Observer, picture: ClusterStatus) -> bool:
-    """Whether every end in the picture is a TiKV's first loss of the race for a timestamp; those run again then."""
+    """Restart stores that exited because they requested a timestamp before PD was ready. Return True if there were
+    any.
+
+    Nothing is restarted if a member exited for another reason or has already been retried.
+    """
     races = []
     for member in picture.deployment.members:
         if not has_fallen(picture, member, wait.began):
@@ -190,21 +196,21 @@ async def _start_again(cluster: ClusterAccess, wait: _Wait, observer: Observer, 
         assert member.exit is not None
         assert cause is not None
         observer.ignore_exit(member.name, member.exit.at)
-        observer.note(f"{cause.text}; it is started once more", member=member.name)
+        observer.note(f"{cause.text}; restarting it once", member=member.name)
         if not member.running:
-            with contextlib.suppress(WrongState):  # its restart policy was quicker
+            with contextlib.suppress(WrongState):  # the restart policy has already restarted the member
                 await cluster.runtime.act(picture.deployment.name, member.name, Operation.START)
     return bool(races)
 
 
 async def _start(cluster: ClusterAccess, plan: StoredPlan, entries: list[TimelineEntry]) -> None:
-    """Start the members. A start that is refused or interrupted on the way saves the evidence of what was made."""
+    """Start the members. If the start fails or is interrupted partway, save an evidence bundle."""
 
     def log(text: str) -> None:
         entries.append(cluster.notify(text))
 
     for left in await asyncio.to_thread(hosts_file.forget, plan.directory):
-        log(f"what was left: {left}")
+        log(f"left over from the previous run: {left}")
     try:
         cluster.update(await cluster.runtime.start(plan, log))
     except (asyncio.CancelledError, RuntimeRefusal) as error:
@@ -219,14 +225,14 @@ async def _start(cluster: ClusterAccess, plan: StoredPlan, entries: list[Timelin
 async def _save_cut_short(
     cluster: ClusterAccess, deployment: Deployment, cause: str, observer: Observer | None = None
 ) -> None:
-    """The evidence of a wait that does not come to its end, and a word to the listener about where it is."""
+    """Save an evidence bundle for an aborted wait, and report its location to the listener."""
     now = cluster.clock.now()
     with contextlib.suppress(RuntimeRefusal):
         deployment = await cluster.refresh()
     entries = (*(observer.timeline if observer else ()), TimelineEntry(now, cause))
     picture = observer.last if observer else None
     if cluster.runtime.home.is_owned(deployment.name):
-        trouble = Problem(ReportOutcome.INTERRUPTED, f"{deployment.name}: {cause}; the cluster is removed")
+        trouble = Problem(ReportOutcome.INTERRUPTED, f"{deployment.name}: {cause}; the cluster will be removed")
     else:
         trouble = Problem(
             ReportOutcome.INTERRUPTED,
@@ -243,7 +249,7 @@ async def _save(cluster: ClusterAccess, subject: evidence.Subject) -> SavedEvide
 
 
 def _is_cut_short(picture: ClusterStatus, since: float) -> bool:
-    """Nobody who waits for a start wants to wait on when a member is down, however it came to that."""
+    """True if `up` should stop waiting, because a member is down for any reason or has crashed after `since`."""
     members = picture.deployment.members
     seen = [picture.observation.answer(Probe.PROCESS, member.name, DeployedMember) for member in members]
     is_down = any(one is not None and not one.running and one.ended_at and not one.is_attached for one in seen)

@@ -60,7 +60,7 @@ def test_a_second_deployment_takes_the_place_of_the_first(tmp_path: Path, file: 
 def test_names_that_nobody_could_use_are_refused(tmp_path: Path, file: Path) -> None:
     async def run() -> None:
         async with StubCluster(tmp_path) as stub:
-            with pytest.raises(NotSupported, match="listen on this machine itself"):
+            with pytest.raises(NotSupported, match="run directly on this machine"):
                 await hosts_file.write(stub.access(), file)
 
     asyncio.run(run())
@@ -83,7 +83,7 @@ def test_down_removes_the_names_of_its_own_deployment(tmp_path: Path, file: Path
     file.write_text(f"{BEGIN} {b}\n")
     report = down("b")
     assert not report.is_clean
-    assert f"names of members in {file}" in report.left[0]
+    assert f"member host names in {file}" in report.left[0]
     file.write_text(block)
     assert down("b").is_clean
     assert text_of(file) == ""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import re
 import time
 from collections.abc import Callable
 from pathlib import Path
@@ -88,7 +89,7 @@ def test_acknowledged_writes_that_are_gone_are_counted_though_later_ones_hide_th
     assert report.regions[0].is_served
     assert report.ending is ReportOutcome.WRITES_LOST
     assert report.trouble is not None
-    assert report.trouble.text == "3 acknowledged writes are lost"
+    assert report.trouble.text == "3 acknowledged writes were lost"
 
 
 def test_a_member_that_nobody_misses(tmp_path: Path) -> None:
@@ -119,8 +120,8 @@ def test_not_served_again_is_a_result(tmp_path: Path) -> None:
     (one,) = report.regions
     assert (one.is_served, one.lost, report.ending) == (False, None, ReportOutcome.NOT_READY)
     assert report.trouble is not None
-    assert report.trouble.text == "not served again within 2 s: region 2"
-    assert "not served again within " in lines_of(report)[1]
+    assert report.trouble.text == "service did not stabilise within 2 s: region 2"
+    assert "still unavailable after " in lines_of(report)[1]
     assert stub.world.keys == {}
 
 
@@ -159,7 +160,7 @@ def test_timestamps_that_go_back_are_told(tmp_path: Path) -> None:
     assert report.timestamps is not None
     assert (report.timestamps.lost, report.ending) == (1, ReportOutcome.WRITES_LOST)
     assert report.trouble is not None
-    assert report.trouble.text == "1 timestamp went back"
+    assert report.trouble.text == "1 timestamp went backwards"
 
 
 def test_many_regions_are_measured_in_part_and_that_is_told(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -172,7 +173,7 @@ def test_many_regions_are_measured_in_part_and_that_is_told(tmp_path: Path, monk
     report, stub = measured(tmp_path, lambda stub: seen.update(stub.world.keys), prepare=prepare)
     assert [one.region_id for one in report.regions] == [*range(2, 10)]
     assert report.left_out == 2
-    assert "2 of 10 regions were not measured" in lines_of(report)
+    assert "not measured: 2 of 10 regions" in lines_of(report)
     assert report.pace_s > measure_outage.PACE_S, "all together write no more often than few"
     assert len({key for key in seen if key.endswith(b"/0")}) == 8, "each has a key of its own"
     assert stub.world.keys == {}
@@ -181,14 +182,14 @@ def test_many_regions_are_measured_in_part_and_that_is_told(tmp_path: Path, monk
 @pytest.mark.parametrize(
     ("prepare", "why"),
     [
-        (lambda stub: setattr(stub.world, "refusal", NOT_LEADER), "not served: region 2"),
+        (lambda stub: setattr(stub.world, "refusal", NOT_LEADER), "unavailable: region 2"),
         (lambda stub: stub.world.leader.update(dict.fromkeys(PDS, "")), "no PD member names a leader"),
     ],
     ids=["a region that refuses", "no PD leader"],
 )
 def test_nothing_is_done_to_what_is_not_served_before(tmp_path: Path, prepare: Strike, why: str) -> None:
     struck: list[StubCluster] = []
-    with pytest.raises(RuntimeRefusal, match=f"nothing was done to tikv0.*{why}"):
+    with pytest.raises(RuntimeRefusal, match=f"tikv0 was not killed.*{why}"):
         measured(tmp_path, struck.append, order(timeout_s=1.0), prepare)
     assert struck == []
 
@@ -201,14 +202,14 @@ def test_an_interruption_tells_what_is_known_and_leaves_nothing_behind(tmp_path:
             task = asyncio.create_task(measure_outage.measure(stub.access(heard), order()))
 
             async def is_told() -> bool | None:
-                return any(entry.text == "not served: region 2" for entry in heard.entries) or None
+                return any(entry.text == "unavailable: region 2" for entry in heard.entries) or None
 
             assert await until(is_told, Deadline.after(Clock(), PATIENCE_S))
             task.cancel()
             with pytest.raises(asyncio.CancelledError):
                 await task
             assert heard.trouble is not None
-            assert heard.trouble.text.startswith("interrupted; tikv0 is killed, and ")
+            assert re.fullmatch(r"interrupted [\d.]+ s after tikv0 was killed", heard.trouble.text)
             assert any("region 2: last good write " in line for line in heard.trouble.lacks)
             assert stub.world.keys == {}
 
@@ -239,7 +240,7 @@ def test_an_interruption_before_the_operation_does_nothing(tmp_path: Path) -> No
 @pytest.mark.parametrize(
     ("wanted", "error", "told"),
     [
-        (order(operation=Operation.START), Misuse, "start takes no service away"),
+        (order(operation=Operation.START), Misuse, "start causes no outage to measure"),
         (order(timeout_s=0), Misuse, "must be above 0"),
         (order("tikv9"), NoSuchMember, "no member 'tikv9'"),
     ],

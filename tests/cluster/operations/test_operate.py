@@ -20,7 +20,7 @@ def test_what_the_runtime_cannot_do_is_refused_before_it_is_tried(tmp_path: Path
             with pytest.raises(NotSupported) as raised:
                 await operate(stub.access(), Operation.PAUSE, "tikv1")
             assert raised.value.problem == "the stub runtime cannot pause a member"
-            assert raised.value.fix == "it can: start, stop, restart, kill, resume"
+            assert raised.value.fix == "supported operations: start, stop, restart, kill, resume"
             assert stub.runtime.operated == []
             assert (await operate(stub.access(), Operation.KILL, "tikv1")).name == "tikv1"
             assert stub.runtime.operated == [("kill", "tikv1")]

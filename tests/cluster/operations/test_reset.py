@@ -60,13 +60,13 @@ NOT_EMPTIED = [
         "a store that refuses",
         lambda stub: setattr(stub.world, "scan_refusal", "api version in the request, V1, does not match"),
         PATIENCE_S,
-        "a scan of family default failed: api version in the request, V1, does not match",
+        "a scan of column family default failed: api version in the request, V1, does not match",
     ),
     (
         "somebody who goes on writing",
         lambda stub: setattr(stub.world, "returning_keys", 1 << 60),
         2.0,
-        "family default had a key again after all were deleted: a client is writing",
+        "new keys appeared in column family default after the deletion: a client is writing",
     ),
 ]
 
@@ -133,7 +133,7 @@ def test_without_room_for_evidence_nothing_is_changed(tmp_path: Path) -> None:
         async with StubCluster(tmp_path) as stub:
             stub.world.keys[b"a"] = b"1"
             stub.runtime.change("tikv2", running=False, pid=None, exit=Exit(1, None, False, time.time()))
-            with pytest.raises(RuntimeRefusal, match="stub is left as it is: evidence could not be saved"):
+            with pytest.raises(RuntimeRefusal, match="stub was not reset: evidence could not be saved"):
                 await reset(stub.access())
             assert stub.runtime.started_again == []
             return stub.world

@@ -27,7 +27,7 @@ RACE = (
 FILES = (
     '[FATAL] ["the maximum number of open file descriptors is too small, got 20000, expect greater or equal to 123880"]'
 )
-ONCE_MORE = "asked for a timestamp before PD could grant one, and gave up; it is started once more"
+ONCE_MORE = "asked for a timestamp before PD could grant one, and gave up; restarting it once"
 Set = Callable[[StubCluster], None]
 
 
@@ -147,7 +147,7 @@ def test_a_refused_start_of_the_rest_ends_the_wait_and_saves_evidence(tmp_path: 
         "stub: the daemon may not give so many open files; raise the daemon's own limit; the members keep running"
     )
     assert trouble.is_saved
-    assert trouble.state.startswith("3 of 6 members run")
+    assert trouble.state.startswith("3 of 6 members running")
     bundle = Path(trouble.evidence)
     assert bundle.name.endswith("-cut-short")
     assert fix in (bundle / "timeline.txt").read_text()
@@ -176,7 +176,7 @@ def test_a_store_that_lost_the_race_for_a_timestamp_is_started_once_more(tmp_pat
     assert report.ending is ReportOutcome.OK
     assert report.trouble is None
     assert stub.runtime.started_again == ["tikv1"]
-    assert told(report, "once more") == [f"tikv1 {ONCE_MORE}"]
+    assert told(report, "restarting it once") == [f"tikv1 {ONCE_MORE}"]
     assert told(report, "tikv1 ended: exit code 1, unexpected")
 
 
@@ -195,14 +195,14 @@ def test_two_stores_that_lost_the_race_are_forgiven_both(tmp_path: Path) -> None
     report, stub = bring_up(tmp_path, set_up)
     assert report.ending is ReportOutcome.OK
     assert sorted(stub.runtime.started_again) == ["tikv1", "tikv2"]
-    assert sorted(told(report, "once more")) == [f"tikv1 {ONCE_MORE}", f"tikv2 {ONCE_MORE}"]
+    assert sorted(told(report, "restarting it once")) == [f"tikv1 {ONCE_MORE}", f"tikv2 {ONCE_MORE}"]
 
 
 def test_a_lost_race_that_a_policy_made_good_is_forgiven_without_a_start(tmp_path: Path) -> None:
     report, stub = bring_up(tmp_path, lambda stub: falling(stub, "tikv1", 1, end_and_run_again))
     assert report.ending is ReportOutcome.OK
     assert stub.runtime.started_again == []
-    assert told(report, "once more") == [f"tikv1 {ONCE_MORE}"]
+    assert told(report, "restarting it once") == [f"tikv1 {ONCE_MORE}"]
     processes = next(row for row in report.gates if row.gate == HealthCheck.PROCESSES)
     assert processes.text == "6 of 6 members run; tikv1 was restarted once by its policy"
 
@@ -211,7 +211,7 @@ def test_a_second_lost_race_ends_the_wait(tmp_path: Path) -> None:
     report, stub = bring_up(tmp_path, lambda stub: falling(stub, "tikv1", 2, end))
     assert report.ending is ReportOutcome.MEMBER_EXITED
     assert stub.runtime.started_again == ["tikv1"]
-    assert told(report, "once more") == [f"tikv1 {ONCE_MORE}"]
+    assert told(report, "restarting it once") == [f"tikv1 {ONCE_MORE}"]
     trouble = trouble_of(report)
     assert trouble.culprit == "tikv1"
     assert trouble.cause is not None
@@ -231,7 +231,7 @@ def test_the_end_of_a_pd_is_never_forgiven(tmp_path: Path, how: Callable[[StubCl
     report, stub = bring_up(tmp_path, set_up, heard)
     assert report.ending is ReportOutcome.MEMBER_EXITED
     assert stub.runtime.started_again == []
-    assert told(report, "once more") == []
+    assert told(report, "restarting it once") == []
     assert trouble_of(report).culprit == "pd1"
 
 
@@ -267,7 +267,7 @@ def test_an_end_that_a_policy_made_good_ends_the_wait_all_the_same(tmp_path: Pat
     assert trouble.gate == "processes"
     assert trouble.lacks == ("tikv1 exited with code 1, and is running again",)
     assert trouble.text == "stub is not ready: tikv1 exited with code 1, and is running again"
-    assert trouble.state == "6 of 6 members run"
+    assert trouble.state == "6 of 6 members running"
     assert trouble.cause is not None
     assert (trouble.cause.name, trouble.cause.members) == ("unknown", ("tikv1",)), "nobody guesses"
 

@@ -413,7 +413,7 @@ def test_an_exit_ends_the_wait_at_once_and_leaves_evidence(tmp_path: Path, monke
     assert trouble.culprit == "tikv1"
     assert trouble.log_lines == ('[INFO] ["Welcome, I am tikv1"]',)
     assert trouble.next_command == "drillyard logs tikv1 --name stub"
-    assert "5 of 6 members run (tikv1 exited)" in trouble.state
+    assert "5 of 6 members running (tikv1 exited)" in trouble.state
     bundle = Path(trouble.evidence)
     assert stat.S_IMODE(bundle.stat().st_mode) == 0o700
     members = json.loads((bundle / "members.json").read_text())
@@ -477,7 +477,7 @@ READINGS: list[tuple[Change, str]] = [
     ),
     (lambda world: world.checks.update({"miss-peer": 1}), r"miss-peer by pd0 at [\d:.]+: 1 \(regions 2\)"),
     (lambda world: setattr(world, "refusal", NOT_LEADER), r"data-path at [\d:.]+: write in region 2: not leader"),
-    (lambda world: world.hanging.add("pd1"), r"pd-members by pd1 at [\d:.]+: no answer: .* within 2000 ms"),
+    (lambda world: world.hanging.add("pd1"), r"pd-members on pd1 at [\d:.]+: no response: .* within 2000 ms"),
 ]
 
 
@@ -503,7 +503,7 @@ def test_an_interruption_saves_evidence_and_stays_an_interruption(tmp_path: Path
     asyncio.run(run())
     assert heard.trouble is not None
     assert heard.trouble.ending is ReportOutcome.INTERRUPTED
-    assert "6 of 6 members run" in heard.trouble.state
+    assert "6 of 6 members running" in heard.trouble.state
     assert (Path(heard.trouble.evidence) / "readings.json").exists()
 
 
