@@ -112,6 +112,8 @@ def _no_members(cluster: ClusterAccess, fault: Fault) -> tuple[str, ...]:
 
 @dataclass(frozen=True, slots=True)
 class FaultKind:
+    """The help text, options and callbacks for one kind of fault. The module docstring describes the callbacks."""
+
     name: str
     about: str
     target: str  # help text: the expected target, such as "a TiKV member"
@@ -127,9 +129,8 @@ class FaultKind:
     hold: Callable[[ClusterAccess, Fault, Undo], Awaitable[bool]] | None = None  # if None, `is_undone` is polled
     hold_every_s: float = 1.0
     was_handled: Callable[[ClusterAccess, Undo], Awaitable[bool]] | None = None
-    unavailable: Callable[[ClusterAccess, Fault], tuple[str, ...]] = (
-        _no_members  # returns the members that cannot vote while the fault is active
-    )
+    # Returns the members that cannot vote while the fault is active.
+    unavailable: Callable[[ClusterAccess, Fault], tuple[str, ...]] = _no_members
     options: tuple[FaultOption, ...] = ()
     effect_within_s: float = 5.0  # how long to wait for a measurable effect
     is_in_data: bool = False  # the fault is stored in the cluster's data, so it survives a shutdown

@@ -174,9 +174,8 @@ async def recover(scope: Scope) -> tuple[InjectedFault, ...]:
         if ledger.is_done():
             return ()
         entries = ledger.open_faults()
-        due = [
-            entry.id for entry in entries if _is_due(entry, scope.clock.now())
-        ]  # computed before any waiting, during which other owners may exit normally
+        # Decide this before waiting, so that a fault whose owner exits normally later is not reported as overdue.
+        due = [entry.id for entry in entries if _is_due(entry, scope.clock.now())]
         left = [entry.id for entry in entries if not await _must_wait(scope, entry)]
         if not left:
             return ()
