@@ -28,7 +28,7 @@ from drillyard.health import outage
 from drillyard.health.outage import Disruption, Outage, WatchedChanges
 from drillyard.health.report import MemberRow, Problem, ReportOutcome, member_rows
 from drillyard.model.deployment import Deployment, Operation, name_option
-from drillyard.model.observation import AttemptResult, PdChange, PdChangeKind
+from drillyard.model.observation import Attempt, AttemptResult, PdChange, PdChangeKind
 from drillyard.model.topology import Role
 from drillyard.operations.hosts import check_host
 from drillyard.operations.operate import operate
@@ -359,7 +359,7 @@ class _Measurement:
                 ReportOutcome.INTERRUPTED, f"interrupted before {self._order.member} was {done}: nothing was done"
             )
         report = self.report()
-        text = f"interrupted {report.watched_s:.3f} s after {self._order.member} was {done}"
+        text = f"interrupted after {self._order.member} was {done}; observed for {report.watched_s:.3f} s"
         next_command = f"drillyard verify{name_option(self._order.deployment)}"
         return Problem(ReportOutcome.INTERRUPTED, text, lacks=(text, *lines_of(report)), next_command=next_command)
 
@@ -375,6 +375,20 @@ class _Measurement:
 
     def _is_steady(self, client: RegionWriter | TimestampReader) -> bool:
         return outage.is_steady(client.history, self._done_at)
+
+    def _is_unavailable(self, client: RegionWriter | TimestampReader) -> bool:
+        """True if the client is in an interruption that the final report will count.
+
+        `client.is_served` is unsuitable here, because it is also False during a slow request that later succeeds.
+        """
+        assert self._asked_at is not None
+        failures: list[Attempt] = []
+        for attempt in reversed(client.history):
+            if outage.is_service(attempt):
+                return any(failure.began >= attempt.ended and failure.ended > self._asked_at for failure in failures)
+            if attempt.result is not AttemptResult.OK:
+                failures.append(attempt)
+        return False
 
     def _is_noticed(self) -> bool:
         assert self._asked_at is not None
@@ -393,7 +407,7 @@ class _Measurement:
         for change in self._tools.pd.changes[self._reported.changes :]:
             self._note(f"PD: {_change_words(change)}")
         self._reported.changes = len(self._tools.pd.changes)
-        away = self._names(client for client in self._outage_clients.all if not client.is_served)
+        away = self._names(client for client in self._outage_clients.all if self._is_unavailable(client))
         if away != self._reported.away:
             self._note(f"unavailable: {_some(away)}" if away else "service restored")
             self._reported.away = away

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import re
 import time
 from collections.abc import Callable
 from pathlib import Path
@@ -17,6 +16,7 @@ from drillyard.model.deployment import Operation
 from drillyard.model.observation import PdChangeKind
 from drillyard.operations import measure_outage
 from drillyard.operations.measure_outage import OutageReport, OutageRequest, lines_of
+from drillyard.probes import outage_clients
 from drillyard.probes.outage_clients import OutageClient, keys_in
 from drillyard.system.waiting import Clock, Deadline, until
 from drillyard.wire import errorpb
@@ -97,6 +97,34 @@ def test_a_member_that_nobody_misses(tmp_path: Path) -> None:
     (one,) = report.regions
     assert (one.gap, one.noticed, one.moved, one.lost, report.ending) == (None, None, None, 0, ReportOutcome.OK)
     assert "region 2: no outage seen: longest gap " in lines_of(report)[1]
+
+
+def test_slow_writes_are_not_reported_as_unavailable(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Progress messages must agree with the final report, which counts only failed requests as an outage."""
+    monkeypatch.setattr(outage_clients, "ATTEMPT_S", PATIENCE_S)  # no write times out, even on a busy machine
+    stall_s = 5 * outage_clients.LATE_S
+    heard, responsive = Heard(), asyncio.Event()
+    responsive.set()
+
+    async def delay_response(store: str) -> None:
+        if store in ("tikv1", "tikv2"):
+            await asyncio.Event().wait()  # followers never accept a write
+        await responsive.wait()
+
+    def stall(member: str) -> None:
+        responsive.clear()
+        asyncio.get_running_loop().call_later(stall_s, responsive.set)
+
+    async def run() -> OutageReport:
+        async with StubCluster(tmp_path) as stub:
+            monkeypatch.setattr(stub, "_gate", delay_response)
+            stub.runtime.at_operation = stall
+            return await measure_outage.measure(stub.access(heard), order("tikv2"))
+
+    report = asyncio.run(run())
+    assert report.regions[0].longest_s > outage_clients.LATE_S
+    assert "region 2: no outage seen" in lines_of(report)[1]
+    assert [entry.text for entry in heard.entries if "unavailable" in entry.text] == []
 
 
 def test_a_stall_after_the_watch_changes_no_result(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -183,7 +211,7 @@ def test_many_regions_are_measured_in_part_and_that_is_told(tmp_path: Path, monk
     ("prepare", "why"),
     [
         (lambda stub: setattr(stub.world, "refusal", NOT_LEADER), "unavailable: region 2"),
-        (lambda stub: stub.world.leader.update(dict.fromkeys(PDS, "")), "no PD member names a leader"),
+        (lambda stub: stub.world.leader.update(dict.fromkeys(PDS, "")), "no PD member reports a leader"),
     ],
     ids=["a region that refuses", "no PD leader"],
 )
@@ -209,7 +237,7 @@ def test_an_interruption_tells_what_is_known_and_leaves_nothing_behind(tmp_path:
             with pytest.raises(asyncio.CancelledError):
                 await task
             assert heard.trouble is not None
-            assert re.fullmatch(r"interrupted [\d.]+ s after tikv0 was killed", heard.trouble.text)
+            assert heard.trouble.text.startswith("interrupted after tikv0 was killed; observed for ")
             assert any("region 2: last good write " in line for line in heard.trouble.lacks)
             assert stub.world.keys == {}
 
