@@ -37,7 +37,7 @@ def test_blocks_are_removed_and_nothing_else() -> None:
     assert without_blocks(f"{OWN}{a}last\n{b}") == f"{OWN}last\n"
     assert without_blocks(f"{a}{OWN}{b}", A) == f"{OWN}{b}"
     for text in (f"{BEGIN} {A}\n127.0.0.1 localhost\n", f"{BEGIN} {A}\n{b}"):
-        with pytest.raises(Misuse, match="no line '# drillyard: end'"):
+        with pytest.raises(Misuse, match="no matching '# drillyard: end'"):
             without_blocks(text)
     assert without_blocks(f"{END}\n") == f"{END}\n"
 
@@ -91,5 +91,5 @@ def test_down_removes_the_names_of_its_own_deployment(tmp_path: Path, file: Path
 
 def test_a_file_that_cannot_be_changed_is_named(tmp_path: Path) -> None:
     (tmp_path / "hosts").mkdir()
-    with pytest.raises(RuntimeRefusal, match="hosts cannot be changed"):
+    with pytest.raises(RuntimeRefusal, match=r"cannot modify .*/hosts:"):
         hosts_file.remove(tmp_path / "hosts")

@@ -464,18 +464,18 @@ def test_a_deadline_names_the_first_closed_gate_the_reading_and_the_next_command
 READINGS: list[tuple[Change, str]] = [
     (
         lambda world: world.health.update(pd2=False),
-        r"pd-health by pd0 at [\d:.]+: pd0 healthy, pd1 healthy, pd2 not healthy",
+        r"pd-health on pd0 at [\d:.]+: pd0 healthy, pd1 healthy, pd2 not healthy",
     ),
     (
         lambda world: world.leader.update(dict.fromkeys(PDS, "")),
-        r"pd-members by pd0 at [\d:.]+: leader unknown, members",
+        r"pd-members on pd0 at [\d:.]+: leader unknown, members",
     ),
-    (lambda world: world.own_health.update(pd1=False), r"pd-self by pd1 at [\d:.]+: healthy false HTTP 503"),
+    (lambda world: world.own_health.update(pd1=False), r"pd-self on pd1 at [\d:.]+: healthy false HTTP 503"),
     (
         lambda world: world.store_state.pop("tikv1"),
-        r"stores by pd0 at [\d:.]+: 127.0.0.1:\d+ Up \(1 of 1 regions led\), 127",
+        r"stores on pd0 at [\d:.]+: 127.0.0.1:\d+ Up \(1 of 1 regions led\), 127",
     ),
-    (lambda world: world.checks.update({"miss-peer": 1}), r"miss-peer by pd0 at [\d:.]+: 1 \(regions 2\)"),
+    (lambda world: world.checks.update({"miss-peer": 1}), r"miss-peer on pd0 at [\d:.]+: 1 \(regions 2\)"),
     (lambda world: setattr(world, "refusal", NOT_LEADER), r"data-path at [\d:.]+: write in region 2: not leader"),
     (lambda world: world.hanging.add("pd1"), r"pd-members on pd1 at [\d:.]+: no response: .* within 2000 ms"),
 ]

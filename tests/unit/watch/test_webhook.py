@@ -92,7 +92,7 @@ def test_a_server_that_is_away_is_reported_once_for_each_message(monkeypatch: py
 
     asyncio.run(interrupted())
     assert [line.split()[1] for line in complaints] == ["store-down/tikv0", "store-down/tikv1"]
-    assert all("nothing listens at 127.0.0.1:" in line for line in complaints)
+    assert all("nothing is listening at 127.0.0.1:" in line for line in complaints)
 
 
 def test_urls() -> None:
