@@ -1,0 +1,1 @@
+"""Runtimes start, stop and inspect clusters: local, Compose, Kubernetes, virtual or attached (externally managed)."""

@@ -1,6 +1,6 @@
-"""Every runtime under one home, as one: a deployment is found by its name, whichever runtime runs it.
+"""Dispatch each call to the runtime that manages the named cluster.
 
-Rules: nothing is decided here but which runtime is meant; a name belongs to one.
+Within a Drillyard home directory, each cluster name belongs to exactly one runtime.
 """
 
 from __future__ import annotations
@@ -38,7 +38,10 @@ from drillyard.runtimes.registry import RuntimeEntry
 
 
 class Runtimes:
-    """`made` are runtimes by their names, to be used instead of new ones."""
+    """A single interface to all runtimes.
+
+    Pass instances in `made`, keyed by runtime name, to override the defaults.
+    """
 
     def __init__(self, home: Path | None = None, **made: Runtime) -> None:
         self.home = Home(home)
@@ -65,14 +68,14 @@ class Runtimes:
         return self.home.orphans()
 
     async def prepare(self, request: UpRequest) -> StoredPlan:
-        """The plan of an existing deployment, or a new one. Raises Misuse, PortTaken."""
+        """Load or create the cluster's plan. Raises Misuse or PortTaken."""
         there = registry.entry_in(self.home.directory(request.name))
         chosen = there if request.runtime is None else registry.entry_named(request.runtime)
         if chosen is not there and request.name in self.names():
-            fix = f"use another name, or take it down with its data first ({removal_of(request.name)})"
-            raise PlanDiffers(f"deployment {request.name!r} exists on the {there.name} runtime", fix)
+            fix = f"use another name, or remove the cluster and its data first ({removal_of(request.name)})"
+            raise PlanDiffers(f"cluster {request.name!r} already exists on the {there.name} runtime", fix)
         if request.context is not None and not chosen.has_contexts:
-            raise Misuse(f"the {chosen.name} runtime takes no context", "add --runtime kubernetes")
+            raise Misuse(f"the {chosen.name} runtime does not support --context", "add --runtime kubernetes")
         return await self._runtime(chosen).prepare(request)
 
     async def start(self, plan: StoredPlan, notify: Notify = lambda _: None) -> Deployment:
@@ -94,25 +97,25 @@ class Runtimes:
         await cast(InContexts, self._runtime(registry.KUBERNETES)).adopt_pods(cluster, name, context, namespace)
 
     def forward(self, deployment: Deployment) -> AbstractAsyncContextManager[Reach]:
-        """Needs `Network.is_forwarded`."""
+        """Forward the members' ports to this machine. Requires `Network.is_forwarded`."""
         return cast(InContexts, self._of(deployment.name)).forward(deployment)
 
     def is_attached(self, name: str) -> bool:
-        """Nobody is asked for it."""
+        """True if the cluster is externally managed. Reads only local files."""
         entry = registry.entry_in(self.home.directory(name))
         with contextlib.suppress(PlanUnreadable):
             return entry.is_attached or (entry.has_contexts and getattr(self.remembered(name), "is_attached", False))
         return False
 
     async def list(self) -> tuple[Deployment, ...]:
-        """Every deployment that can be looked at; `names` also tells the others."""
+        """Return every cluster whose state can be read. Use `names` to include unreadable clusters."""
         found = []
         for name in self.names():
             with contextlib.suppress(RuntimeRefusal):
                 found.append(await self.deployment(name))
         return tuple(found)
 
-    # --- one deployment, on its own runtime --------------------------------------------------------------------------
+    # ---- Calls delegated to the cluster's runtime ----
 
     async def deployment(self, name: str) -> Deployment:
         return await self._of(name).deployment(name)

@@ -1,4 +1,4 @@
-"""The id of a deployment's cluster, kept beside its data: ports are used again, also by other clusters."""
+"""Store the cluster ID next to the data, so that a different cluster on the same ports can be detected."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ def _path_of(deployment: Deployment) -> Path:
 
 
 def recorded_cluster_id(deployment: Deployment) -> int | None:
-    """The cluster id that a first proof recorded beside the data, so that a foreign cluster is recognised."""
+    """Return the cluster ID that was recorded when the cluster first became healthy, or None."""
     return cluster_id_in(deployment.directory)
 
 
@@ -31,7 +31,10 @@ def cluster_id_in(directory: Path) -> int | None:
 
 
 def first_proven_at(deployment: Deployment) -> float:
-    """When its id was recorded, or 0. What is older and has its name is about another cluster."""
+    """Return the time at which the cluster ID was recorded, or 0 if it has not been.
+
+    Older records with the same cluster name belong to a previous cluster.
+    """
     try:
         return _path_of(deployment).stat().st_mtime
     except OSError:

@@ -1,4 +1,4 @@
-"""What members have in containers of any runtime: images, ports, limits, settings and runs. PURE."""
+"""Defaults and helpers shared by the Compose and Kubernetes runtimes."""
 
 from __future__ import annotations
 
@@ -13,20 +13,20 @@ from drillyard.runtimes.contract import Run, RunState
 VERSION = "v8.5.5"
 IMAGES: Mapping[Role, str] = {role: f"pingcap/{role.value}:{VERSION}" for role in Role}
 MEMORY: Mapping[Role, str] = {Role.PD: "512m", Role.TIKV: "1536m"}
-PORTS: Mapping[tuple[Role, Purpose], int] = {  # inside a container everybody has the servers' own ports
+PORTS: Mapping[tuple[Role, Purpose], int] = {  # inside containers, all members use the standard ports
     (Role.PD, Purpose.CLIENT): 2379,
     (Role.PD, Purpose.PEER): 2380,
     (Role.TIKV, Purpose.CLIENT): 20160,
     (Role.TIKV, Purpose.STATUS): 20180,
 }
-# Real PDs that are stopped together mostly take up to 14 s. But one can win the election while it ends, and lose its
-# quorum while it loads the cluster. It then waits 10 s for each of up to four requests to etcd.
+# Real PDs that are stopped together usually exit within 14 s. However, a PD can win the election during shutdown and
+# then lose quorum while loading the cluster. It then waits 10 s for each of up to four etcd requests.
 REAL_PD_GRACE_S = 50
 GRACE_S = {Role.PD: REAL_PD_GRACE_S, Role.TIKV: 20}
 
 
 def settings_of(topology: Topology, member: Member) -> Config:
-    """The content of a container's configuration file. Without any it has no file."""
+    """Return the settings for a container's configuration file. If there are none, no file is mounted."""
     return {**(store_settings.SMALL_MACHINE if member.role is Role.TIKV else {}), **topology.overrides_of(member)}
 
 

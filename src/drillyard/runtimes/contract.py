@@ -1,4 +1,4 @@
-"""The interface of a runtime. The records that it answers with are in `model.deployment`."""
+"""Protocols that runtimes implement. The record types that they return are in `model.deployment`."""
 
 from __future__ import annotations
 
@@ -23,13 +23,14 @@ T = TypeVar("T")
 
 TIMEOUT_S = 60.0
 
-Notify = Callable[[str], None]  # is called with what takes long or should be known
-Run = Mapping[str, Any]  # one run of a member, as JSON; it has the member's name under "member"
+Notify = Callable[[str], None]  # receives progress messages and notices for the user
+# Identifies one run of a member, from start to exit. It is JSON-serialisable, and "member" holds the member's name.
+Run = Mapping[str, Any]
 
 
 @dataclass(frozen=True, slots=True)
 class Images:
-    """The images that were asked for; None leaves it at what was remembered, or the default."""
+    """The requested container images. None selects the previously used image, or the default."""
 
     pd: str | None = None
     tikv: str | None = None
@@ -37,7 +38,7 @@ class Images:
 
 @dataclass(frozen=True, slots=True)
 class UpRequest:
-    """A request to bring up a cluster. A field that is left out keeps its remembered value, or has the default."""
+    """A request to start a cluster. Omitted fields keep their stored values or use the defaults."""
 
     name: str = DEFAULT_NAME
     topology: Topology | None = None
@@ -46,14 +47,14 @@ class UpRequest:
     timeout_s: float = TIMEOUT_S
     runtime: str | None = None
     images: Images | None = None
-    port: int | None = None  # of the first PD, for clients
-    relays: bool = False  # real servers get what they need for `Ability.LINK_RULES`
-    context: str | None = None  # of Kubernetes
+    port: int | None = None  # client port of the first PD
+    relays: bool = False  # put relays in front of real servers, to support `Ability.LINK_RULES`
+    context: str | None = None  # Kubernetes context
 
 
 @dataclass(frozen=True, slots=True)
 class AttachRequest:
-    """A request to remember a cluster that runs elsewhere. Without `pd` it changes the permissions of a known one."""
+    """A request to attach an external cluster. Without `pd`, it updates the permissions of an attached cluster."""
 
     name: str
     pd: tuple[str, ...] = ()
@@ -63,7 +64,7 @@ class AttachRequest:
 
 
 class StoredPlan(Protocol):
-    """What a runtime remembers of a deployment, also while that is down."""
+    """A cluster's persistent configuration, which is kept while the cluster is down."""
 
     @property
     def name(self) -> str: ...
@@ -73,116 +74,124 @@ class StoredPlan(Protocol):
 
     @property
     def topology(self) -> Topology:
-        """Settled: every port is known."""
+        """The topology, with all ports assigned."""
 
     @property
     def claims(self) -> dict[int, str]:
-        """The ports of this machine that it needs, each with its member."""
+        """A mapping from each host port that the cluster reserves to the member that uses it."""
 
 
 class Reach:
-    """How this machine reaches the members' addresses. This one: as they are."""
+    """Translates member addresses to addresses that this machine can connect to.
 
-    words = ""  # how, for people; empty when there is nothing to tell
+    The base class leaves them unchanged.
+    """
+
+    words = ""  # describes the route to the user; empty for a direct connection
 
     def dial(self, address: str) -> str:
-        """Where to connect for `address`, host:port both; raises OSError when there is no way to it now."""
+        """Return the host:port to connect to for `address`. Raises OSError if there is currently no route."""
         return address
 
     def renew(self, deployment: Deployment) -> None:
-        """Take in what changed: a container that was started again may have another address."""
+        """Refresh the routes, because a restarted container may have a new address."""
 
 
 class Runtime(Protocol):
-    """The interface of every runtime. Members and deployments are named by strings; nothing here is a handle to
-    keep."""
+    """Starts, stops and inspects clusters. Clusters and members are identified by name, not by long-lived handles."""
 
     def remembered(self, name: str) -> StoredPlan | None:
-        """None when there is no such deployment. Raises PlanUnreadable."""
+        """Return the stored plan, or None if the cluster does not exist. Raises PlanUnreadable if it is corrupt."""
 
     async def prepare(self, request: UpRequest) -> StoredPlan:
-        """The plan of an existing deployment, or a new one. Raises Misuse for what this runtime does not take."""
+        """Load or create the cluster's plan. Raises Misuse for options that this runtime does not support."""
 
     async def start(self, plan: Any, notify: Notify) -> Deployment:
-        """Start what can be started at once. `plan` is what `prepare` returned."""
+        """Start the members that do not have to wait for PD. `plan` is the result of `prepare`."""
 
     async def deployment(self, name: str) -> Deployment: ...
 
     async def start_rest(self, name: str) -> None:
-        """Start the members that were held back until PD grants timestamps."""
+        """Start the members that were waiting for PD to serve timestamps."""
 
     async def act(self, name: str, member: str, operation: Operation) -> DeployedMember:
-        """Do it, and return how the member is then. Raises WrongState when the member cannot have it done now."""
+        """Apply the operation and return the member's new state. Raises WrongState if its current state forbids it."""
 
     async def stop(self, name: str, *, delete_data: bool = False) -> StopReport: ...
 
     def watch(self, name: str) -> AsyncIterator[MemberEvent]: ...
 
     async def tails(self, name: str, member: str, lines: int, ended_at: float | None = None) -> tuple[LogTail, ...]:
-        """The ends of a member's logs, the one that was written to last at the end. `ended_at` asks for the last words
-        of the run that ended then, where the runtime can tell them from those of a later one."""
+        """Return the last lines of each of a member's logs, with the most recently written log last.
+
+        If `ended_at` is given, return the lines leading up to that exit, provided that the runtime can separate them
+        from later output.
+        """
 
     def follow(self, name: str, member: str | None) -> AsyncIterator[tuple[str, str]]:
-        """(member, line) for every line that is written from now on, of one member or of all."""
+        """Yield (member, line) for each new log line from one member, or from all members if `member` is None."""
 
     async def diagnostics(self, name: str) -> Mapping[str, bytes]:
-        """The runtime's own records of a deployment, for its evidence: relative path -> content, bounded."""
+        """Return the runtime's files for an evidence bundle, keyed by relative path. Their size is capped."""
 
     def reach(self, deployment: Deployment) -> AbstractAsyncContextManager[Reach]:
-        """The way to the members for the block. It may start a relay."""
+        """Provide a route to the members for the duration of the block, starting a relay if necessary."""
 
     async def direct_reach(self, deployment: Deployment) -> Reach | None:
-        """The way that starts nothing; None when this machine does not reach the members so."""
+        """Return a route that needs no relay, or None if the members are not directly reachable."""
 
     async def prepare_faults(self) -> None:
-        """Fetch what `MemberLinks`, `Disks` and `Runs.stutter` need. It may take long the first time."""
+        """Download anything that `MemberLinks`, `Disks` and `Runs.stutter` need. The first call can be slow."""
 
     def runs(self, name: str) -> Runs: ...
 
     def links(self, name: str) -> MemberLinks:
-        """The same object for each call."""
+        """Return the cluster's network fault interface. Every call returns the same object."""
 
     def disks(self, name: str) -> Disks: ...
 
     def strays(self, name: str) -> Strays:
-        """Raises NotSupported unless members have `Ability.HOST`."""
+        """Return the stray process interface. Raises NotSupported unless members have `Ability.HOST`."""
 
     def clocks(self, name: str) -> MemberClocks:
-        """Raises NotSupported unless members can have `Ability.CLOCK`."""
+        """Return the clock fault interface. Raises NotSupported unless members can have `Ability.CLOCK`."""
 
     async def has_data(self, name: str) -> bool:
-        """Whether members of an earlier start have left data."""
+        """True if the cluster has data from an earlier start."""
 
     def resizing(self, name: str) -> Resizing:
-        """Raises NotSupported when the members of the deployment cannot be changed."""
+        """Return the resizing interface. Raises NotSupported if the cluster's members cannot be changed."""
 
 
 class Adopting(Protocol):
     async def adopt(self, project: str, name: str) -> Deployment:
-        """Take a cluster that another program started as a deployment of this name."""
+        """Register a cluster that another program started, under the given name."""
 
 
 class Attaching(Protocol):
     async def attach(self, request: AttachRequest) -> None:
-        """Raises Misuse, and NotServed when no PD answers."""
+        """Attach an external cluster. Raises Misuse for an invalid request, or NotServed if no PD responds."""
 
 
 class InContexts(Attaching, Protocol):
-    """A runtime whose members are elsewhere. Its plans have `is_attached`; `attach` sets the permissions of those."""
+    """A runtime whose members run in a Kubernetes context.
+
+    Its plans have an `is_attached` attribute, and `attach` sets the permissions of clusters for which it is true.
+    """
 
     async def adopt_pods(self, cluster: str, name: str, context: str | None, namespace: str) -> None:
-        """Take a cluster of TiDB Operator as a deployment of this name."""
+        """Register a cluster that TiDB Operator manages, under the given name."""
 
     def forward(self, deployment: Deployment) -> AbstractAsyncContextManager[Reach]:
-        """For the block, this machine has the members' addresses at `Network.hosts`."""
+        """Forward the members' ports to the local addresses in `Network.hosts` for the duration of the block."""
 
 
 class VirtualTime(Protocol):
-    """A runtime with a clock of its own, for one trial. Its clusters are reached only by code that runs on its loop."""
+    """A runtime with a simulated clock, used for one trial. Only code on its event loop can reach its clusters."""
 
     @property
     def home(self) -> Path:
-        """Its own."""
+        """The simulation's private Drillyard home directory."""
 
     @property
     def runtime(self) -> Runtime: ...
@@ -190,13 +199,16 @@ class VirtualTime(Protocol):
     def monotonic(self) -> float: ...
 
     async def run(self, work: Coroutine[Any, Any, T]) -> T:
-        """Do the work on virtual time, and end all that is left. Call it once, on the real loop."""
+        """Run `work` in virtual time, then cancel any remaining tasks. Call this once, from the real event loop."""
 
     def start(self, work: Coroutine[Any, Any, T]) -> asyncio.Future[T]:
-        """More work, during `run`. The future is the real loop's; it is cancelled if `run` ends first."""
+        """Schedule another coroutine while `run` is in progress.
+
+        The returned future belongs to the real event loop, and is cancelled if `run` finishes first.
+        """
 
     def stop_clock(self) -> None:
-        """Nothing happens after the present turn of the loop, until `start_clock`."""
+        """Suspend the simulation after the current loop iteration, until `start_clock` is called."""
 
     def start_clock(self) -> None: ...
 
@@ -208,111 +220,125 @@ class RunState(Enum):
 
 
 class Runs(Protocol):
-    """Single runs of members, for faults. A run is never mistaken for a later run of the same member. What is done here
-    is not recorded as requested: the runtime sees what it sees of a member that ends or stops by itself."""
+    """Lets faults kill, pause and resume a specific run of a member, meaning one process from start to exit.
 
-    poll_s: float  # the least time between two looks at a deployment that are repeated without end
+    An operation never affects a later run of the same member. Operations are not recorded as requested, so the
+    runtime sees them as crashes or hangs.
+    """
+
+    poll_s: float  # minimum interval for continuous polling of the cluster's state
 
     def of(self, member: DeployedMember) -> Run:
-        """The present run."""
+        """Return the member's current run."""
 
     def title(self, run: Run) -> str:
-        """Such as "process 4711"."""
+        """Describe the run for messages, for example "process 4711"."""
 
     def state(self, deployment: Deployment, run: Run) -> RunState: ...
 
     async def send(self, deployment: Deployment, run: Run, operation: Operation) -> bool:
-        """Kill, pause or resume it. False: it was over."""
+        """Kill, pause or resume the run. Return False if it has already exited."""
 
     async def stutter(self, run: Run, stop_s: float, run_s: float) -> None:
-        """Stop and continue it in turn, until it is over or this is cancelled. Needs `Ability.STUTTER`."""
+        """Repeatedly stop and resume the run until it exits or this call is cancelled. Requires `Ability.STUTTER`."""
 
     async def stopped_share(self, run: Run) -> float:
-        """For how much of the time it is stopped while it stutters, as measured: from 0 to 1."""
+        """Return the measured fraction of time, from 0 to 1, that a stuttering run spends stopped."""
 
 
 class MemberLinks(Protocol):
-    """The network between the members of one deployment, and to their clients. Needs `Ability.LINK_RULES`."""
+    """Injects network faults between members, and between members and clients. Requires `Ability.LINK_RULES`."""
 
     @property
     def lock(self) -> AbstractAsyncContextManager[None]:
-        """Hold it from reading the conditions until they are applied."""
+        """The lock that callers must hold from reading the link conditions until they have been applied."""
 
     async def apply(self, deployment: Deployment, conditions: Conditions, *, is_all: bool = False) -> bool:
-        """In the place of all conditions before. Call it again about every second: conditions end when nobody does or
-        this process ends, and a member that starts has none. `is_all` does not rely on what was sent before. False:
-        older conditions may be left."""
+        """Replace all link conditions. Return False if earlier conditions may still be in effect.
+
+        Call this about once a second: conditions expire if they are not renewed or this process exits, and a
+        restarted member has none. `is_all` forces a full update, regardless of what was sent before.
+        """
 
     async def measure(self, deployment: Deployment, ways: Collection[Way]) -> LinkMeasure: ...
 
 
 class Disks(Protocol):
-    """The space that stores find, without filling a disk (`Ability.SPACE_LIMIT`), and how long members' syncs take
-    (`Ability.SYNC_DELAY`)."""
+    """Injects disk faults: simulated space limits (`Ability.SPACE_LIMIT`) and slow fsync (`Ability.SYNC_DELAY`)."""
 
     async def limit(self, member: DeployedMember, limit_bytes: int, capacity_bytes: int) -> None:
-        """Of its capacity the store has only `limit_bytes` for its data."""
+        """Leave the store only `limit_bytes` of its capacity for data, without filling the real disk."""
 
     async def renew(self, member: DeployedMember, limit_bytes: int) -> bool:
-        """Call it about every second, or the limit may end. False: somebody has removed it."""
+        """Renew the limit, which may expire unless renewed about once a second.
+
+        Return False if it has been removed.
+        """
 
     async def free(self, member: DeployedMember) -> bool:
-        """Remove the limit. False: it may be left."""
+        """Remove the limit. Return False if it may still be in effect."""
 
     async def delay_syncs(self, member: DeployedMember, delay_ms: float) -> float:
-        """Each sync of a running member takes so much longer. Call it about every second, or the delay ends. Returns
-        how long one sync took since then, or has taken so far, in ms."""
+        """Add `delay_ms` to every fsync of a running member. The delay expires unless renewed about once a second.
+
+        Return the measured duration of a delayed fsync in milliseconds, or the time so far if it is still in
+        progress.
+        """
 
     async def end_delay(self, member: DeployedMember) -> bool:
-        """False: it may be left."""
+        """Remove the fsync delay. Return False if it may still be in effect."""
 
     def use_of(self, directory: Path) -> DirectoryUse:
-        """Of a data directory of a member that has `files`. It may block."""
+        """Return the disk usage of a local member's data directory. This call may block."""
 
 
 class MemberClocks(Protocol):
     async def shift(self, member: DeployedMember, offset_s: float) -> None:
-        """The clock of a running PD is so far ahead. Call it about every second, or that ends."""
+        """Move a running PD's clock ahead by `offset_s`. The offset expires unless renewed about once a second."""
 
 
 class Strays(Protocol):
-    """A process on a member's host that is no member, and listens on that member's client address. It closes each
-    connection at once."""
+    """Manages stray processes, which occupy a member's client port and close every connection immediately."""
 
     async def start(self, member: DeployedMember) -> None:
-        """Returns when it listens. Nothing is done if it runs."""
+        """Start a stray process, unless one is already running, and wait until it is listening."""
 
     def pid_of(self, member: str) -> int | None:
-        """None unless it runs."""
+        """Return the PID of the stray process on the member's port, or None if there is none."""
 
     async def end(self, member: str) -> None:
-        """Also that of a member which is gone."""
+        """Stop the stray process, even if the member has been removed."""
 
 
 class Resizing(Protocol):
-    """Adds members to a running deployment, and removes them. It does not ask PD whether a member may go."""
+    """Adds and removes members of a running cluster. The caller must check with PD that a removal is safe."""
 
     def alone(self) -> AbstractContextManager[None]:
-        """For the length of the block, nobody else changes the deployment's members."""
+        """Prevent other commands from changing the cluster's members for the duration of the block."""
 
     def check_growth(self, topology: Topology) -> None:
-        """Raises PlanDiffers when the members of this topology do not fit the deployment's data."""
+        """Raise PlanDiffers if the topology is incompatible with the cluster's existing data."""
 
     async def renew(self, member: str, suffix: str) -> str:
-        """Have a member that has ended start as a new one. Its data is moved aside, to a name with this suffix; the
-        result says where, and is empty if it had none. Needs `Ability.REPLACE`."""
+        """Reset a stopped member so that it next starts as a new member. Requires `Ability.REPLACE`.
+
+        Its data directory is renamed with `suffix`. Return the new location, or "" if the member had no data.
+        """
 
     async def set_data_dir(self, member: str, name: str) -> None:
-        """From its next start on, the member has the directory of this name (`data_dirs`). Needs `Ability.DATA_DIR`."""
+        """Set the name of the data directory that the member uses from its next start. Requires `Ability.DATA_DIR`."""
 
     async def configure(self, member: str, config: Config) -> None:
-        """From its next start on, these are the member's own settings. Needs `Ability.CONFIG_FILE`."""
+        """Replace the member's own settings, effective from its next start. Requires `Ability.CONFIG_FILE`."""
 
     async def set_membership(self, member: str, flag: str) -> None:
-        """From its next start on, a PD finds its group by this flag. Needs `Ability.CONFIG_FILE`."""
+        """Set a PD's --join or --initial-cluster flag, effective from its next start.
+
+        Requires `Ability.CONFIG_FILE`.
+        """
 
     async def add(self, role: Role, wanted: int) -> None:
-        """Have as many members of the role as are wanted, and start those that never ran."""
+        """Scale the role out to `wanted` members, and start the new ones."""
 
     async def remove(self, member: str) -> None:
-        """Stop a member, delete its data and forget it. Can be repeated after an interruption."""
+        """Stop a member, delete its data and remove it from the plan. Safe to retry after an interruption."""

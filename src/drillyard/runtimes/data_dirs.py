@@ -1,6 +1,6 @@
-"""The data directories of a member that is a process of this machine.
+"""Find and measure the data directories of local members.
 
-They lie side by side: one has the member's name, and the others that name, a dot and a suffix.
+A member's directories share a parent and are named `<member>` or `<member>.<suffix>`.
 """
 
 from __future__ import annotations
@@ -17,19 +17,19 @@ class DirectoryUse:
     files: int
     size: int  # bytes
     changed_at: float
-    oldest_at: float | None  # the last change of its oldest file
+    oldest_at: float | None  # modification time of the oldest file
 
 
 def is_of(member: str, name: str) -> bool:
-    """Whether a directory of the member can have this name."""
+    """True if `name` is a valid data directory name for the member."""
     return f"{name}.".startswith(f"{member}.") and Path(name).name == name
 
 
 def directories_of(deployment: Deployment, member: str) -> list[Path]:
-    """Those that exist, whether it uses them or not. A link is none."""
+    """Return all of the member's data directories, including unused ones but excluding symlinks."""
 
     def owner_of(path: Path) -> str:
-        """A member's name may have dots too."""
+        """Return the member with the longest matching name, because member names can contain dots."""
         return max((one.name for one in deployment.members if is_of(one.name, path.name)), key=len, default="")
 
     found = deployment.member(member).data_dir.parent.glob("*")
@@ -37,12 +37,12 @@ def directories_of(deployment: Deployment, member: str) -> list[Path]:
 
 
 def use_of(directory: Path) -> DirectoryUse:
-    """Of all files below it. Their size is the space that they take, which is less than the length of a sparse file."""
+    """Return the usage of all files under the directory. Sparse files count with their allocated size."""
     stats, changed_at = [], 0.0
-    with contextlib.suppress(FileNotFoundError):  # it was moved meanwhile
+    with contextlib.suppress(FileNotFoundError):  # the directory may be moved during the scan
         changed_at = directory.stat().st_mtime
         for path in directory.rglob("*"):
-            with contextlib.suppress(FileNotFoundError):  # a member that runs removes files
+            with contextlib.suppress(FileNotFoundError):  # a running member may delete files during the scan
                 if path.is_file():
                     stats.append(path.stat())
     size, times = sum(min(one.st_size, one.st_blocks * 512) for one in stats), [one.st_mtime for one in stats]

@@ -1,8 +1,8 @@
-"""The home: the directory under which every deployment of this user lies, whichever runtime runs it.
+"""The Drillyard home directory, which holds the state of all of a user's clusters.
 
-`home`/deployments/<name>/ holds a deployment. The name of its plan file says which runtime runs it. Rules: a name is
-one deployment's, over all runtimes; so is a port, also while its deployment is down; ports are planned under one lock
-for all.
+Each cluster has a directory `deployments/<name>/`, in which the name of the plan file identifies the runtime. Cluster
+names and ports are unique across runtimes, and a cluster keeps its ports while it is down. Ports are allocated under
+a single lock.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ PLAN_FILES = tuple(entry.plan_file for entry in registry.RUNTIMES.values())
 
 
 def default_home() -> Path:
-    """DRILLYARD_HOME, or the place the system has for the state of programs."""
+    """Return DRILLYARD_HOME if it is set, otherwise the platform's user state directory."""
     asked = os.environ.get("DRILLYARD_HOME")
     if asked:
         return Path(asked).expanduser().absolute()
@@ -39,7 +39,7 @@ def default_home() -> Path:
 
 def check_name(name: str) -> str:
     if not DEPLOYMENT_NAME.fullmatch(name):
-        raise Misuse(f"{name!r} is not a valid deployment name", "use 1 to 32 lowercase letters, digits, '-' or '_'")
+        raise Misuse(f"{name!r} is not a valid cluster name", "use 1 to 32 lowercase letters, digits, '-' or '_'")
     return name
 
 
@@ -53,16 +53,16 @@ class Home:
 
     @property
     def has_faults(self) -> bool:
-        """Whether any fault is open; the ledger keeps this file, so that nobody has to read the ledger to know."""
+        """True if any fault is active. The ledger maintains a marker file so that this check is cheap."""
         return (self.root / "faults.open").exists()
 
     def names(self, *files: str) -> tuple[str, ...]:
-        """Every deployment with one of these plan files (all runtimes' when none is named), readable or not."""
+        """Return the names of the clusters that have one of these plan files (default: any), even if it is corrupt."""
         found = {path.parent.name for file in files or PLAN_FILES for path in self.root.glob(f"deployments/*/{file}")}
         return tuple(sorted(found))
 
     def reserved(self, but: str) -> dict[int, str]:
-        """The ports of every other deployment. One whose plan is damaged cannot say, and is passed over."""
+        """Return the ports reserved by all clusters except `but`, skipping clusters with a corrupt plan."""
         reserved: dict[int, str] = {}
         for name in self.names():
             if name != but:
@@ -70,7 +70,7 @@ class Home:
                 with contextlib.suppress(PlanUnreadable):
                     plan: StoredPlan | None = registry.entry_in(directory).module("plans").load(directory)
                     owned = plan.claims if plan else {}
-                reserved |= {port: f"{member} of deployment {name!r}" for port, member in owned.items()}
+                reserved |= {port: f"{member} of cluster {name!r}" for port, member in owned.items()}
         return reserved
 
     @contextmanager
@@ -81,12 +81,15 @@ class Home:
 
     @contextmanager
     def own(self, name: str, *, may_exist: bool = False) -> Iterator[None]:
-        """A deployment that is to be, or its members and data, live no longer than this process; what is still there
-        at the end of the block stays."""
+        """Tie a cluster's lifetime to this process for the duration of the block.
+
+        If the process dies inside the block, the cluster's members and data are cleaned up. Anything that still
+        exists when the block ends is kept.
+        """
         directory = self.directory(name)
         with self.planning():
             if not may_exist and name in self.names():
-                raise Busy(f"deployment {name!r} is another program's", "use another name")
+                raise Busy(f"cluster {name!r} belongs to another program", "use another name")
             ownership = self._owned[name] = Ownership(directory)
         try:
             yield
@@ -96,11 +99,11 @@ class Home:
             ownership.release()
 
     def is_owned(self, name: str) -> bool:
-        """Whether the deployment is this process's own, and is removed with it."""
+        """True if this process owns the cluster, so that the cluster is removed when the process dies."""
         return name in self._owned and self._owned[name].is_valid
 
     def keep(self, name: str) -> None:
-        """A deployment whose owner is gone is used again, so it must not be removed as an orphan."""
+        """Clear a dead owner's record, so that a cluster that is being reused is not removed as an orphan."""
         directory = self.directory(name)
         if name not in self._owned and (directory / owners.FILE).exists():
             with self.planning():
@@ -110,11 +113,11 @@ class Home:
                     orphan.forget()
 
     def lifeline(self, name: str) -> int | None:
-        """The open file that comes to its end when the deployment's owner does; None when we own it not."""
+        """Return a file descriptor that reaches EOF when this process exits, or None if it does not own the cluster."""
         return self._owned[name].lifeline if name in self._owned else None
 
     def orphans(self) -> tuple[Orphan, ...]:
-        """Every deployment whose owner is gone. Close each."""
+        """Return the clusters whose owner has exited. The caller must close each one."""
         if not any(self.root.glob(f"deployments/*/{owners.FILE}")):
             return ()
         with self.planning():
@@ -123,16 +126,21 @@ class Home:
 
 
 def aside_of(directory: Path) -> Path:
-    """Where faults keep data of the deployment in this directory: outside it, where an operator does not look."""
+    """Return the directory to which faults move data.
+
+    It is outside the cluster directory, hidden from the operator.
+    """
     return directory.parents[1] / "aside" / directory.name
 
 
 def remove_data(directory: Path, report: StopReport) -> StopReport:
-    """Remove everything but evidence that was gathered; the plan and whose it was last, so that a break on the way can
-    be taken up."""
+    """Delete everything in the cluster directory except evidence bundles.
+
+    The plan and the owner file are deleted last, so that an interrupted removal can be resumed.
+    """
     shutil.rmtree(aside_of(directory), ignore_errors=True)
     evidence = directory / "evidence"
-    with contextlib.suppress(OSError):  # it is not empty
+    with contextlib.suppress(OSError):  # fails if there is any evidence
         evidence.rmdir()
     kept = (evidence,) if evidence.is_dir() else ()
     parts = sorted(path for path in directory.iterdir() if path != evidence)
@@ -143,6 +151,6 @@ def remove_data(directory: Path, report: StopReport) -> StopReport:
         else:
             path.unlink(missing_ok=True)
     left = tuple(path for path in parts if path.name not in last and path.exists())
-    with contextlib.suppress(OSError):  # something stays, or another command uses the name already
+    with contextlib.suppress(OSError):  # fails if files remain, or another command has already reused the name
         directory.rmdir()
     return replace(report, data_deleted=not left, left_paths=left, kept=kept)

@@ -1,8 +1,10 @@
-"""The journal: what the keeper did and saw, one JSON object a line, durable before anything is reported.
+"""The journal: an append-only JSON Lines log of member starts, stops and exits.
 
-Rules: append only; a request to end a member is written before it is carried out; the state of the members is a fold
-over the records, the same for the keeper that writes them and for a command that finds the keeper gone. A line that is
-damaged, as by a power cut, is passed over. Standard library only: the keeper lives on this.
+Each record is fsynced before the event is reported, and a stop request is recorded before it is carried out. Member
+state is rebuilt by replaying the records, so a command can recover it after the keeper has died. Corrupt lines, for
+example after a power failure, are skipped.
+
+The keeper imports this module, so it may use only the standard library.
 """
 
 from __future__ import annotations
@@ -22,19 +24,19 @@ if TYPE_CHECKING:
 
 KEEPER_STARTED = "keeper-started"
 KEEPER_STOPPED = "keeper-stopped"
-KEEPER_LOST = "keeper-lost"  # written by the command that finds it gone
+KEEPER_LOST = "keeper-lost"  # written by the command that discovers that the keeper has died
 STARTED = "started"
 STOPPING = "stopping"
 ESCALATED = "escalated"
 EXITED = "exited"
 PAUSED = "paused"
 RESUMED = "resumed"
-REMOVED = "removed"  # the member left the deployment
-NEVER_STARTED = "not started"  # by what a run ended that could not be started
+REMOVED = "removed"  # the member was removed from the cluster
+NEVER_STARTED = "not started"  # the "by" value for a process that failed to start
 
 MOST_LINE_BYTES = 1 << 20
-LATEST = 1e11  # of times; later ones are in no calendar
-NEEDED = {  # the fields without which a record of the keeper is damaged
+LATEST = 1e11  # upper bound on timestamps; larger values indicate corruption
+NEEDED = {  # required fields for each record type
     KEEPER_STARTED: "keeper identity",
     STARTED: "member pid identity",
     STOPPING: "member by",
@@ -51,10 +53,10 @@ _TYPES: dict[str, Any] = {
 
 
 class Journal:
-    """The writing end. One keeper (or one sweeping command) holds it at a time; a lock elsewhere sees to that.
+    """Appends records to a journal. The caller must hold a lock to ensure that there is only one writer.
 
-    When the disk refuses a record, it is kept in memory and goes out before the next one: the keeper must not end, and
-    its members with it, because a disk is full.
+    If a write fails, the record is buffered and retried before the next one. A full disk must not crash the keeper,
+    because that would take down its members.
     """
 
     def __init__(self, path: Path) -> None:
@@ -62,10 +64,10 @@ class Journal:
         self._unwritten = b""
         size = os.fstat(self._file).st_size
         if size and os.pread(self._file, 1, size - 1) != b"\n":
-            self._unwritten = b"\n"  # end the torn line, so that ours is whole
+            self._unwritten = b"\n"  # terminate a partially written line so that the next record is readable
 
     def write(self, what: str, member: str = "", **more: object) -> Record:
-        """Append one record, durable on return unless the disk refuses."""
+        """Append a record and fsync it. If the write fails, buffer the record instead."""
         record: Record = {"at": time.time(), "what": what, **({"member": member} if member else {}), **more}
         self._unwritten += json.dumps(record).encode() + b"\n"
         with contextlib.suppress(OSError):
@@ -79,7 +81,7 @@ class Journal:
 
 
 def read(path: Path) -> list[Record]:
-    """Every whole record, oldest first; none when there is no journal yet."""
+    """Return all valid records, oldest first, or an empty list if the journal does not exist."""
     records = []
     with contextlib.suppress(FileNotFoundError), path.open("rb") as file:
         while line := file.readline(MOST_LINE_BYTES):
@@ -99,19 +101,19 @@ def _is_whole(record: object) -> bool:
 
 
 def complete(records: Iterable[Record], needed: Mapping[str, str]) -> list[Record]:
-    """Those that have the fields which `needed` names for their kind."""
+    """Return the records that have all the fields that `needed` lists for their type."""
     return [one for one in records if all(name in one for name in needed.get(one["what"], "").split())]
 
 
 class State:
-    """The state by the records since the latest start of a keeper."""
+    """Keeper and member state, rebuilt from the records since the keeper last started."""
 
     __slots__ = ("is_closing", "keeper", "runs", "started_at")
 
     def __init__(self) -> None:
-        self.keeper: Record | None = None  # its pid and identity; None when it is known to be gone
+        self.keeper: Record | None = None  # the keeper's PID and identity; None once it is known to have exited
         self.started_at: float | None = None
-        self.is_closing = False  # a living keeper is stopping everything; only it can say so
+        self.is_closing = False  # the keeper is shutting down; reported by the keeper and not journalled
         self.runs: dict[str, Record] = {}
 
     def apply(self, record: Record) -> None:
@@ -147,17 +149,17 @@ def new_run() -> Record:
         "started_at": None,
         "starts": 0,
         "paused": False,
-        "stopping": "",  # by what its end was asked for; empty while nobody did
+        "stopping": "",  # the command that requested the exit, if any
         "escalated": False,
         "exit": None,
     }
 
 
 def end_of(run: Record, code: int, grace_s: float) -> Record:
-    """The fields of the record of its exit. A negative `code` is a signal."""
+    """Return the fields of a run's exit record. A negative `code` means that a signal killed the process."""
     by, is_forced = run["stopping"], run["escalated"]
     how = {"code": None if code < 0 else code, "signal": -code if code < 0 else None}
-    note = by + (f", killed after {grace_s:g} s of grace" if is_forced else "")
+    note = by + (f", killed after the {grace_s:g} s grace period" if is_forced else "")
     return {**how, "asked": bool(by), "by": by, "forced": is_forced, "note": note}
 
 

@@ -1,7 +1,7 @@
-"""Logs that are files: their last lines, and every line that is written from now on.
+"""Tail and follow log files.
 
-Rules: bounded, whatever the file's length; a file that cannot be read has no lines. Following polls, because the
-members write their files themselves.
+Reads are capped regardless of file size, and an unreadable file is treated as empty. Following uses polling, because
+members write directly to their files.
 """
 
 from __future__ import annotations
@@ -12,14 +12,14 @@ from pathlib import Path
 from drillyard.system.waiting import Clock, Deadline, until
 
 TAIL_BYTES = 1 << 20
-HEAD_BYTES = 64 << 10  # a server tells its version and its configuration there, and why it could not start
+HEAD_BYTES = 64 << 10  # the start of a log has the server's version, configuration and start-up errors
 FOLLOW_POLL_S = 0.1
 FOLLOW_SLICE_S = 3600.0
 _CHUNK = 1 << 20
 
 
 def tail(path: Path) -> bytes:
-    """The last mebibyte of a file."""
+    """Return the last 1 MiB of a file."""
     try:
         with path.open("rb") as file:
             file.seek(max(0, path.stat().st_size - TAIL_BYTES))
@@ -29,7 +29,7 @@ def tail(path: Path) -> bytes:
 
 
 def both_ends(path: Path) -> bytes:
-    """The beginning and the end of a file; where something between them is left out, a line says so."""
+    """Return the start and end of a file, with a marker line in place of any omitted middle part."""
     try:
         with path.open("rb") as file:
             size = path.stat().st_size
@@ -43,7 +43,7 @@ def both_ends(path: Path) -> bytes:
 
 
 def shorten(content: bytes, head: int, tail: int) -> bytes:
-    """The first `head` and the last `tail` bytes in whole lines; all of it when it is not longer."""
+    """Shorten the content to the whole lines within its first `head` and last `tail` bytes."""
     if len(content) <= head + tail:
         return content
     return _joined(content[:head], content[len(content) - tail :], len(content))
@@ -52,7 +52,7 @@ def shorten(content: bytes, head: int, tail: int) -> bytes:
 def _joined(head: bytes, tail: bytes, size: int) -> bytes:
     head = head[: head.rfind(b"\n") + 1]
     tail = tail[tail.find(b"\n") + 1 :] if b"\n" in tail[:-1] else tail
-    return b"%s[drillyard: %d bytes are left out here]\n%s" % (head, size - len(head) - len(tail), tail)
+    return b"%s[drillyard: %d bytes omitted]\n%s" % (head, size - len(head) - len(tail), tail)
 
 
 def tail_lines(path: Path, count: int) -> tuple[str, ...]:
@@ -65,7 +65,7 @@ def last_lines(content: bytes, count: int) -> tuple[str, ...]:
 
 
 def by_last_written(paths: Sequence[Path]) -> list[Path]:
-    """The files in the order in which they were written to last; lines of an output carry no time."""
+    """Sort files by modification time, oldest first. Output lines have no timestamps to sort by."""
     return sorted(paths, key=_written_at)
 
 
@@ -78,7 +78,7 @@ def _written_at(path: Path) -> float:
 
 
 async def follow(paths: Sequence[tuple[str, Path]], poll_s: float = FOLLOW_POLL_S) -> AsyncIterator[tuple[str, str]]:
-    """(member, line) for every line that is added to one of the members' files, until the caller has enough."""
+    """Yield (member, line) for each line appended to the files, indefinitely."""
     followed = [_Followed(member, path) for member, path in paths]
 
     async def look() -> list[tuple[str, str]] | None:
@@ -90,7 +90,7 @@ async def follow(paths: Sequence[tuple[str, Path]], poll_s: float = FOLLOW_POLL_
 
 
 class _Followed:
-    """One file from its present end on; a file that was cut or made anew is read from its beginning."""
+    """Reads the lines appended to a file. If the file shrinks, reading restarts from its beginning."""
 
     def __init__(self, member: str, path: Path) -> None:
         self.member = member

@@ -1,4 +1,4 @@
-"""The record of runs that were killed for their memory, where no kernel keeps one: an empty file for each."""
+"""Record simulated out-of-memory kills as marker files, since the kernel has no record of them."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ def _path(directory: Path, member: str, pid: int | None) -> Path:
 
 
 def note(directory: Path, member: str, pid: int | None) -> None:
-    """Before the kill. `directory` is the deployment's."""
+    """Mark a process as OOM-killed, in the given cluster directory. Call this before sending the signal."""
     path = _path(directory, member, pid)
     path.parent.mkdir(mode=0o700, exist_ok=True)
     path.touch()

@@ -1,12 +1,12 @@
-"""Deployments that live no longer than the program that made them.
+"""Tie a cluster's lifetime to the process that created it.
 
-The owner holds the lock on the deployment's `owner.lock` and the writing end of a pipe that the keeper reads. When the
-owner is gone, however it went, the kernel lets go of both: the keeper stops the members at once, and whoever looks for
-orphans next finds the lock free and removes what is left.
+The owning process holds the cluster's `owner.lock` and the write end of a pipe that the keeper reads. The kernel
+releases both when that process exits for any reason. The keeper then stops the members, and the next scan for orphans
+finds the lock free and deletes the remaining files.
 
-Rules: the lock, not a pid, says whether the owner lives. It is taken under the home's planning lock, so that nobody
-sees the file before it is locked, and the file is the last thing of a deployment that is removed. A child that an owner
-forked and that runs no other program holds both on: then the deployment lives as long as the last of them.
+The lock is acquired under the planning lock, so other processes never see the file before it is locked. It is the
+last of a cluster's files to be deleted. A child that forks without exec inherits the lock and the pipe, and keeps the
+cluster alive until it exits too.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ FILE = "owner.lock"
 
 
 class Ownership:
-    """A deployment that is this process's own, until released."""
+    """This process's ownership of a cluster, held until `release` is called."""
 
     def __init__(self, directory: Path) -> None:
         directory.mkdir(mode=0o700, parents=True, exist_ok=True)
@@ -30,26 +30,29 @@ class Ownership:
         try:
             self._lock = os.open(directory / FILE, os.O_RDWR | os.O_CREAT, 0o600)
         except FileNotFoundError:
-            raise Busy(f"deployment {directory.name!r} was just removed by another command", "try again") from None
+            raise Busy(f"cluster {directory.name!r} was just removed by another command", "try again") from None
         if not (locks.take(self._lock) and self.is_valid):
             os.close(self._lock)
-            raise Busy(f"deployment {directory.name!r} is another program's", "use another name")
-        self.lifeline, self._writer = os.pipe()  # the reading end is the keeper's
+            raise Busy(f"cluster {directory.name!r} belongs to another program", "use another name")
+        self.lifeline, self._writer = os.pipe()  # the read end is passed to the keeper
 
     @property
     def is_valid(self) -> bool:
-        """False once the deployment was removed: another program may have its name by now."""
+        """False once the cluster has been removed, after which another program may reuse its name."""
         return locks.is_at(self._lock, self.directory / FILE)
 
     def release(self) -> None:
-        """Own it no longer: what is still there stays."""
+        """Give up ownership without deleting the cluster."""
         _remove_lock(self.directory, self._lock)
         for handle in (self._lock, self.lifeline, self._writer):
             os.close(handle)
 
 
 class Orphan:
-    """A deployment whose owner is gone. Its lock is ours until closed, so that nobody else takes it up too."""
+    """A cluster whose owner has exited.
+
+    This object holds the owner lock until closed, to prevent concurrent cleanup.
+    """
 
     def __init__(self, directory: Path, lock: int) -> None:
         self.name = directory.name
@@ -60,17 +63,18 @@ class Orphan:
         os.close(self._lock)
 
     def forget(self) -> None:
-        """It is no orphan any more: it never came to be, is removed already, or has a new user."""
+        """Delete the owner lock file, for a cluster that was never created, has been removed, or is being reused."""
         _remove_lock(self._directory, self._lock)
 
 
 def orphan_in(directory: Path) -> Orphan | None:
-    """The deployment, if it had an owner and that is gone."""
+    """Return an `Orphan` if the cluster had an owner that has exited, otherwise None."""
     try:
         lock = os.open(directory / FILE, os.O_RDWR)
     except FileNotFoundError:
         return None
-    if not (locks.take(lock) and locks.is_at(lock, directory / FILE)):  # its owner may just have released it
+    # The owner may have just released the cluster and deleted the file.
+    if not (locks.take(lock) and locks.is_at(lock, directory / FILE)):
         os.close(lock)
         return None
     return Orphan(directory, lock)
@@ -79,5 +83,5 @@ def orphan_in(directory: Path) -> Orphan | None:
 def _remove_lock(directory: Path, lock: int) -> None:
     if locks.is_at(lock, directory / FILE):
         (directory / FILE).unlink(missing_ok=True)
-        with contextlib.suppress(OSError):  # there is more in it, or it is gone
+        with contextlib.suppress(OSError):  # the directory is not empty, or is already gone
             directory.rmdir()

@@ -1,8 +1,8 @@
-"""A sparse file that a store counts as used space, and that takes none.
+"""Simulate disk usage with a sparse file, which a store counts as used space.
 
-TiKV adds the lengths of all files in its `snap` directory to what it uses. It does not take a file whose name begins
-with `del_range` for a snapshot. This is also a program for a side container (DATA_DIR BYTES), so it imports the
-standard library only.
+TiKV adds the length of every file in its `snap` directory to its usage, but does not treat `del_range*` files as
+snapshots. This module also runs as a script in a sidecar (arguments: DATA_DIR BYTES), so it imports only the standard
+library.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ def path_in(data_dir: Path) -> Path:
 
 
 def resize(data_dir: Path, size: int) -> None:
-    """0 removes it. Raises OSError, also when the file system would allocate the space."""
+    """Set the placeholder's size, or delete it if `size` is 0. Raises OSError if sparse files are not supported."""
     path = path_in(data_dir)
     if not size:
         path.unlink(missing_ok=True)
@@ -29,7 +29,7 @@ def resize(data_dir: Path, size: int) -> None:
         file.truncate(TRIAL_BYTES)
         if path.stat().st_blocks * 512 >= TRIAL_BYTES // 2:
             path.unlink()
-            raise OSError(errno.ENOTSUP, "the file system has no sparse files", str(path))
+            raise OSError(errno.ENOTSUP, "the file system does not support sparse files", str(path))
         file.truncate(size)
 
 

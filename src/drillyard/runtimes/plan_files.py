@@ -1,6 +1,7 @@
-"""What the plan files of all runtimes have in common.
+"""Helpers for reading and writing plan files, shared by all runtimes.
 
-Rules: files are for their owner only. A plan that cannot be read is refused with its path, never guessed at.
+Plan files are readable only by their owner. A corrupt plan is reported with its path and is never repaired by
+guessing.
 """
 
 from __future__ import annotations
@@ -22,7 +23,7 @@ T = TypeVar("T")
 
 
 def write_private(path: Path, text: str) -> None:
-    """Replace the file whole, readable by its owner only; a crash leaves the old or the new one."""
+    """Atomically replace a file, making it readable only by its owner."""
     draft = path.with_name(f".{path.name}.new")
     with os.fdopen(os.open(draft, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600), "w") as file:
         file.write(text)
@@ -32,43 +33,43 @@ def write_private(path: Path, text: str) -> None:
 
 
 def read_plan(path: Path, known_format: int, parse: Callable[[dict[str, Any]], T]) -> T | None:
-    """The content of a plan file of any runtime; None when there is none. Raises PlanUnreadable."""
+    """Read and parse a plan file, or return None if it does not exist. Raises PlanUnreadable if it is invalid."""
     try:
         content = parse_json(read_text(path, RECORDING_BYTES), "it", endless=True)
         if content["format"] != known_format:
             raise PlanUnreadable(
-                f"{path} has format {quoted(content['format'])}, this version reads {known_format}",
-                "use the version that wrote it, or remove the deployment with its data",
+                f"{path} has format {quoted(content['format'])}, but this version reads format {known_format}",
+                "use the version that wrote it, or remove the cluster and its data",
             )
         return parse(content)
     except Unreadable as error:
         if isinstance(error.__cause__, FileNotFoundError):
             return None
-        raise (error.__cause__ or error) from None  # the home is at fault, not the plan
+        raise (error.__cause__ or error) from None  # an I/O error does not mean that the plan is corrupt
     except (ValueError, OverflowError, KeyError, TypeError, AttributeError, TopologyError) as error:
-        fix = f"restore the file, or remove the deployment with its data ({removal_of(path.parent.name)})"
+        fix = f"restore the file, or remove the cluster and its data ({removal_of(path.parent.name)})"
         why = error.problem if isinstance(error, BadInput) else f"{type(error).__name__}: {error}"
         raise PlanUnreadable(f"{path} is damaged ({why:.300})", fix) from error
 
 
 def refusal_while_up(name: str, before: Topology, asked: Topology | None) -> PlanDiffers:
-    """A deployment that runs keeps its plan; `scale` may give it the members that are asked for."""
+    """Return the error for changing a running cluster's plan. It suggests `scale` if that would make the change."""
     size = size_to_become(before, asked) if asked is not None else None
-    fix = f"`drillyard scale{size.options} --name {name}`" if size else "take it down first, or use another name"
-    return PlanDiffers(f"deployment {name!r} runs with another plan", fix)
+    fix = f"run `drillyard scale{size.options} --name {name}`" if size else "take it down first, or use another name"
+    return PlanDiffers(f"cluster {name!r} is already running with a different configuration", fix)
 
 
 def refusal_of_members(name: str, before: Topology, asked: Topology) -> PlanDiffers:
-    """A deployment with data keeps its members; `scale` may change them once it runs."""
+    """Return the error for changing the members of a cluster that has data. It suggests `scale` where possible."""
     size, option = size_to_become(before, asked), name_option(name)
-    fix = f"use another name, or take it down with its data first ({removal_of(name)})"
+    fix = f"use another name, or remove the cluster and its data first ({removal_of(name)})"
     if size is not None:
-        fix = f"`drillyard up{option}`, then `drillyard scale{size.options}{option}`"
-    return PlanDiffers(f"deployment {name!r} exists with other members", fix)
+        fix = f"run `drillyard up{option}`, then `drillyard scale{size.options}{option}`"
+    return PlanDiffers(f"cluster {name!r} already exists with different members", fix)
 
 
 def topology_out(topology: Topology) -> dict[str, Any]:
-    """A topology as a plan file has it."""
+    """Serialise a topology for a plan file."""
     members = [
         {
             "name": member.name,

@@ -1,7 +1,7 @@
-"""The runtimes that there are. A new one is a folder beside this file, and an entry here.
+"""The registry of runtimes. To add a runtime, create a package next to this file and add an entry here.
 
-A runtime's folder has `runtime.py`, whose `create(home)` returns a `contract.Runtime`, and `plans.py`, whose
-`load(directory)` returns a `contract.StoredPlan` or None. They are imported when they are first used.
+The package needs a `runtime.py` whose `create(home)` returns a `contract.Runtime`, and a `plans.py` whose
+`load(directory)` returns a `contract.StoredPlan` or None. Both are imported on first use.
 """
 
 from __future__ import annotations
@@ -19,22 +19,23 @@ from drillyard.model.topology import Profile
 
 @dataclass(frozen=True, slots=True)
 class RuntimeEntry:
-    """What is known of a runtime before it is loaded."""
+    """Metadata about a runtime that is available without importing it."""
 
-    name: str  # also of its folder
-    plan_file: str  # in the directory of each of its deployments
-    profile: Profile  # the timings of a cluster that asks for none
-    abilities: Mapping[str, frozenset[Ability]]  # of its members, by their kind of server
-    can_adopt: bool = False  # it is also a `contract.Adopting`
-    by_relays: frozenset[Ability] = frozenset()  # what real servers have only with `UpRequest.relays`
+    name: str  # also the name of its package
+    plan_file: str  # name of the plan file in each cluster directory
+    profile: Profile  # the default timing profile
+    abilities: Mapping[str, frozenset[Ability]]  # member abilities, keyed by server kind (real or emulated)
+    can_adopt: bool = False  # implements `contract.Adopting`
+    by_relays: frozenset[Ability] = frozenset()  # abilities that real servers gain with `UpRequest.relays`
     usual_server: str = EMULATED
-    is_virtual: bool = False  # only for trials: `create(home, seed)` of its `world.py` gives a `contract.VirtualTime`
-    is_attached: bool = False  # it is a `contract.Attaching`, and starts nothing
-    has_contexts: bool = False  # it takes `UpRequest.context`, and is also a `contract.InContexts`
-    drill_rate: int | None = None  # operations a second, where the usual load of a drill would be too much
+    # for trials only; `create(home, seed)` in its `world.py` yields a `contract.VirtualTime`
+    is_virtual: bool = False
+    is_attached: bool = False  # implements `contract.Attaching` and never starts members
+    has_contexts: bool = False  # accepts `UpRequest.context` and implements `contract.InContexts`
+    drill_rate: int | None = None  # drill load in operations per second, if the default is too high
 
     def servers_of(self, binary: str | None) -> str:
-        """The kind of server that is expected before a start, with this executable or none."""
+        """Return the expected server kind: real if an executable is given, otherwise the runtime's default."""
         return self.usual_server if binary is None else REAL
 
     def abilities_of(self, kind: str, *, has_relays: bool) -> frozenset[Ability]:
@@ -67,7 +68,7 @@ VIRTUAL = RuntimeEntry(
     Profile.LAPTOP,
     {EMULATED: frozenset(Ability)},
     is_virtual=True,
-    drill_rate=10,  # each operation costs CPU, and no waiting hides it
+    drill_rate=10,  # virtual trials are CPU-bound, so every operation makes them slower
 )
 KUBERNETES = RuntimeEntry(
     "kubernetes",
@@ -76,7 +77,7 @@ KUBERNETES = RuntimeEntry(
     dict.fromkeys((EMULATED, REAL), frozenset({Ability.SPACE_LIMIT})),
     usual_server=REAL,
     has_contexts=True,
-    drill_rate=25,  # each operation passes the API server
+    drill_rate=25,  # every operation goes through the API server
 )
 ATTACHED = RuntimeEntry("attached", "attached.json", Profile.UPSTREAM, {}, usual_server=REAL, is_attached=True)
 RUNTIMES = {entry.name: entry for entry in (LOCAL, COMPOSE, VIRTUAL, KUBERNETES, ATTACHED)}
@@ -84,7 +85,7 @@ DEFAULT = LOCAL
 
 
 def entry_named(name: str | None) -> RuntimeEntry:
-    """One that starts clusters; None is the default runtime. Raises Misuse."""
+    """Return the named runtime, or the default for None. Raises Misuse unless it is a runtime that starts clusters."""
     starting = [one.name for one in RUNTIMES.values() if not one.is_attached]
     if name is not None and name not in starting:
         raise Misuse(f"{name!r} is not a runtime", f"use one of: {', '.join(starting)}")
@@ -92,5 +93,5 @@ def entry_named(name: str | None) -> RuntimeEntry:
 
 
 def entry_in(directory: Path) -> RuntimeEntry:
-    """The runtime of the deployment in this directory; the default one where there is none."""
+    """Return the runtime of the cluster in this directory, or the default runtime if there is no cluster."""
     return next((entry for entry in RUNTIMES.values() if (directory / entry.plan_file).exists()), DEFAULT)

@@ -1,4 +1,4 @@
-"""Members of different releases are never mixed in one deployment."""
+"""Prevent members from different Drillyard releases from running in the same cluster."""
 
 from __future__ import annotations
 
@@ -9,13 +9,16 @@ from drillyard.system import release
 
 
 def check_release(deployment: Deployment) -> None:
-    """Raises OtherRelease when its keeper is of another release than the one that is installed."""
+    """Raise OtherRelease if the cluster's keeper was started by a different Drillyard release."""
     if deployment.release is not None and deployment.release != release.of_members():
         raise other_release(deployment.name)
 
 
 def check_start(deployment: Deployment, *members: str) -> None:
-    """Emulated members of different releases may not understand each other, or apply one command differently."""
+    """Raise OtherRelease if starting these members would mix emulators from different releases.
+
+    Such members might use incompatible messages, or apply the same Raft command differently.
+    """
     if any(one.name in members and one.kind == EMULATED for one in deployment.members):
         check_release(deployment)
 
@@ -23,6 +26,6 @@ def check_start(deployment: Deployment, *members: str) -> None:
 def other_release(name: str) -> OtherRelease:
     option = name_option(name)
     return OtherRelease(
-        f"another release of drillyard started deployment {name!r}, and releases cannot be mixed",
+        f"cluster {name!r} was started by another release of Drillyard, and releases cannot be mixed",
         f"run `drillyard down{option}`, then `drillyard up{option}`; the data is kept",
     )

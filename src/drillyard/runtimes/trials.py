@@ -1,9 +1,10 @@
-"""Which deployments are used for a trial now. The operator has to find what is wrong with them, so no process shows a
-cause, a fix or a record of their faults meanwhile, and none adds or heals a fault for a user. What a real cluster shows
-stays: the states of processes, closed gates with what was seen, logs and metrics.
+"""Track which clusters are running a trial.
 
-Rules: a lock, not a file, says that the trial goes on, so one that was killed hides nothing. `directory` is that of the
-deployment: the file is removed with it.
+The operator must diagnose the problem unaided, so during a trial no command shows causes, fixes or fault records, and
+users cannot add or heal faults. Everything that a real cluster exposes stays visible: process states, failed health
+checks, logs and metrics.
+
+A trial is marked by holding a lock in the cluster directory, so the restrictions end even if the trial is killed.
 """
 
 from __future__ import annotations
@@ -18,7 +19,7 @@ FILE = "trial.lock"
 
 
 def in_trial(directory: Path) -> AbstractContextManager[None]:
-    """For the block. The deployment must exist."""
+    """Mark an existing cluster as running a trial for the duration of the block."""
     return holding(directory / FILE)
 
 
@@ -27,7 +28,7 @@ def is_in_trial(directory: Path) -> bool:
 
 
 def check_no_trial(directory: Path) -> None:
-    """Before faults are shown, added or healed for a user. Raises Misuse, the same for all faults and for none."""
+    """Raise Misuse if a trial is running. The error does not reveal whether any fault is active."""
     if is_in_trial(directory):
-        problem = f"a trial runs on {directory.name!r}, so its faults cannot be shown, added or healed"
-        raise Misuse(problem, "wait for the end of the trial, which shows them")
+        problem = f"a trial is running on {directory.name!r}, so its faults cannot be shown, added or healed"
+        raise Misuse(problem, "wait until the trial ends and reveals them")

@@ -1,4 +1,4 @@
-"""A topology as the vendor's tools take it: TiDB Operator 1 and tiup. PURE. What a tool cannot express is refused."""
+"""Render a topology for TiDB Operator v1 or tiup. Settings that the tool cannot express are rejected."""
 
 from __future__ import annotations
 
@@ -20,9 +20,11 @@ _PORT_KEYS = {Role.PD: ("client_port", "peer_port"), Role.TIKV: ("port", "status
 
 def tidb_cluster(name: str, topology: Topology, version: str | None) -> str:
     if not _NAME.fullmatch(name):
-        raise Misuse(f"{quoted(name)} is no name of a TidbCluster", "use up to 32 lowercase letters, digits and '-'")
+        raise Misuse(
+            f"{quoted(name)} is not a valid TidbCluster name", "use up to 32 lowercase letters, digits and '-'"
+        )
     if version is not None and not _TAG.fullmatch(version):
-        raise Misuse(f"{quoted(version)} is no version", f"write it as in {VERSION}")
+        raise Misuse(f"{quoted(version)} is not a valid version", f"use a version such as {VERSION}")
     spec: dict[str, object] = {
         "version": version or VERSION,
         "pvReclaimPolicy": "Retain",
@@ -33,12 +35,13 @@ def tidb_cluster(name: str, topology: Topology, version: str | None) -> str:
         configs = {render_config(topology.overrides_of(_checked(one, "TiDB Operator"))).lstrip() for one in members}
         if len(configs) > 1 or any(one.host != LOOPBACK or one.ports for one in members):
             raise Misuse(
-                f"TiDB Operator makes all {role.title} alike", "leave out single members' settings, hosts and ports"
+                f"TiDB Operator requires all {role.title} members to be identical",
+                "remove per-member settings, hosts and ports",
             )
         spec[role.value] = {
             "baseImage": f"pingcap/{role.value}",
             "replicas": len(members),
-            "maxFailoverCount": 0,  # it would add members of its own
+            "maxFailoverCount": 0,  # otherwise TiDB Operator adds replacements for failed members
             "requests": {"storage": "10Gi"},
             "config": "".join(configs),
         }
@@ -48,7 +51,7 @@ def tidb_cluster(name: str, topology: Topology, version: str | None) -> str:
 
 
 def tiup_topology(topology: Topology) -> str:
-    """Members on one host get the ports that they would have here."""
+    """Render a tiup topology file. Members that share a host get distinct ports, as on the local runtime."""
     content: dict[str, object] = {"global": {"user": "tidb", "deploy_dir": "/tidb-deploy", "data_dir": "/tidb-data"}}
     taken = {(one.host, port) for one in topology.members for port in one.ports.values()}
     configs = _tiup_configs(topology)
@@ -72,7 +75,10 @@ def tiup_topology(topology: Topology) -> str:
 
 
 def _tiup_configs(topology: Topology) -> dict[str, Config]:
-    """Stores that share a host get the settings for small machines, and a label: tiup refuses them without one."""
+    """Return each member's settings for tiup.
+
+    Stores that share a host get the small-machine settings and, because tiup requires one, a label.
+    """
     configs: dict[str, Config] = {one.name: topology.overrides_of(one) for one in topology.members}
     stores = Counter(one.host for one in topology.of_role(Role.TIKV))
     for one in topology.of_role(Role.TIKV):
@@ -83,18 +89,18 @@ def _tiup_configs(topology: Topology) -> dict[str, Config]:
 
 
 def _location_labels(topology: Topology, configs: Mapping[str, Config]) -> list[str]:
-    """tiup takes them only for all PD together, and wants every label of a store among them."""
+    """Return PD's location labels. tiup requires a single list for all PDs that includes every store label."""
     used = list(dict.fromkeys(name for config in configs.values() for name in _labels(config)))
     first, *others = (configs[one.name].get(LOCATION_LABELS) for one in topology.of_role(Role.PD))
     if any(one != first for one in others):
-        raise Misuse(f"tiup takes one {LOCATION_LABELS} for all PD", "write it under [pd-config]")
+        raise Misuse(f"tiup requires the same {LOCATION_LABELS} on every PD", "set it under [pd-config]")
     if first is None:
         return used
     given = (
         [str(name) for name in first] if isinstance(first, Sequence) and not isinstance(first, str) else [str(first)]
     )
     if missing := [name for name in used if name not in given]:
-        raise Misuse(f"tiup wants the stores' label {quoted(missing[0])} in {LOCATION_LABELS}", "add it there")
+        raise Misuse(f"tiup requires the store label {quoted(missing[0])} in {LOCATION_LABELS}", "add it there")
     return given
 
 
@@ -104,7 +110,7 @@ def _labels(config: Config) -> list[str]:
 
 def _checked(member: Member, tool: str) -> Member:
     if member.flags:
-        raise Misuse(f"{member.name}: {tool} takes no flags", "write them as settings")
+        raise Misuse(f"{member.name}: {tool} does not support command-line flags", "use configuration settings instead")
     if member.tls_paths:
-        raise Misuse(f"{member.name}: {tool} makes TLS in its own way", "leave security.* out")
+        raise Misuse(f"{member.name}: {tool} manages TLS itself", "remove the security.* settings")
     return member

@@ -1,4 +1,4 @@
-"""Values of JSON as YAML that people read. PURE. Files are rendered without any extra, so no library writes them."""
+"""A minimal YAML writer for JSON values, so that `render` needs no optional dependencies."""
 
 from __future__ import annotations
 
@@ -36,6 +36,6 @@ def _lines(value: Mapping[str, object] | list[object]) -> Iterator[str]:
 def _scalar(value: object) -> str:
     if isinstance(value, str) and _PLAIN.fullmatch(value) and value.lower() not in _OTHER_VALUES:
         return value
-    if isinstance(value, float):  # YAML 1.1 wants a dot
+    if isinstance(value, float):  # YAML 1.1 requires a decimal point in floats
         return re.sub(r"^(-?\d+)e", r"\1.0e", repr(value)).replace("inf", ".inf").replace("nan", ".nan")
     return re.sub(r"[^ -~]", lambda found: f"\\U{ord(found[0]):08x}", json.dumps(value, ensure_ascii=False))

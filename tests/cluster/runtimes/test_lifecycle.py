@@ -103,10 +103,10 @@ def test_kill_stop_start_and_restart_of_one_member(runtime: LocalRuntime) -> Non
         deployment = await up(runtime)
         killed = (await runtime.act("a", "tikv0", Operation.KILL)).exit
         assert (killed.signal_name, killed.asked, killed.note) == ("SIGKILL", True, "kill")
-        with pytest.raises(WrongState, match="tikv0 does not run"):
+        with pytest.raises(WrongState, match="tikv0 is not running"):
             await runtime.act("a", "tikv0", Operation.STOP)
         await runtime.act("a", "tikv0", Operation.START)
-        with pytest.raises(WrongState, match="tikv0 runs already"):
+        with pytest.raises(WrongState, match="tikv0 is already running"):
             await runtime.act("a", "tikv0", Operation.START)
         await until_async(lambda: has_served(deployment.member("tikv0").out_path, 2))
         stopped = (await runtime.act("a", "tikv0", Operation.STOP)).exit
@@ -140,7 +140,7 @@ def test_pause_and_resume(runtime: LocalRuntime) -> None:
         await runtime.act("a", "pd0", Operation.PAUSE)
         assert psutil.Process(pid).status() == psutil.STATUS_STOPPED
         assert (await runtime.deployment("a")).member("pd0").paused
-        with pytest.raises(WrongState, match="paused already"):
+        with pytest.raises(WrongState, match="already paused"):
             await runtime.act("a", "pd0", Operation.PAUSE)
         await runtime.act("a", "pd0", Operation.RESUME)
         assert psutil.Process(pid).status() != psutil.STATUS_STOPPED
@@ -214,7 +214,7 @@ def test_a_member_that_ignores_the_request_is_killed_after_its_grace(
     async def scenario() -> None:
         await up(runtime, behaviours={"tikv0": "ignore-term"})
         one = (await runtime.act("a", "tikv0", Operation.STOP)).exit
-        assert (one.signal_name, one.asked, one.note) == ("SIGKILL", True, "stop, killed after 0.3 s of grace")
+        assert (one.signal_name, one.asked, one.note) == ("SIGKILL", True, "stop, killed after the 0.3 s grace period")
         await runtime.act("a", "tikv0", Operation.START)
         out = (await runtime.deployment("a")).member("tikv0").out_path
         await until_async(lambda: has_served(out, 2))
@@ -269,7 +269,7 @@ def test_stop_twice_and_delete(runtime: LocalRuntime) -> None:
         report = await runtime.stop("a", delete_data=True)
         assert (report.data_deleted, report.kept, report.is_clean) == (True, (), True)
         assert not deployment.directory.exists()
-        with pytest.raises(NoSuchDeployment, match="there is none yet"):
+        with pytest.raises(NoSuchDeployment, match="create one with `drillyard up`"):
             await runtime.stop("a")
 
     run(scenario())
@@ -331,9 +331,9 @@ def test_everything_is_for_its_owner_only(runtime: LocalRuntime) -> None:
 def test_misuse_names_what_there_is(runtime: LocalRuntime) -> None:
     async def scenario() -> None:
         await up(runtime)
-        with pytest.raises(NoSuchMember, match="it has: pd0, tikv0"):
+        with pytest.raises(NoSuchMember, match="use one of: pd0, tikv0"):
             await runtime.act("a", "tikv9", Operation.KILL)
-        with pytest.raises(NoSuchDeployment, match="there are: a"):
+        with pytest.raises(NoSuchDeployment, match="existing clusters: a"):
             await runtime.deployment("b")
         await runtime.stop("a")
         with pytest.raises(WrongState, match="is down; bring it up first"):

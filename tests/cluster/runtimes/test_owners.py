@@ -69,7 +69,7 @@ def test_what_has_a_living_owner_or_none_is_no_orphan(runtime: LocalRuntime) -> 
             await up(runtime, "ours")
             assert runtime.home.orphans() == ()
             with (
-                pytest.raises(Busy, match="'ours' is another program's"),
+                pytest.raises(Busy, match="'ours' belongs to another program"),
                 LocalRuntime(runtime.home.root).home.own("ours"),
             ):
                 pass

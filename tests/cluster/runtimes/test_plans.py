@@ -89,7 +89,7 @@ def test_a_plan_never_gives_one_port_twice(monkeypatch: pytest.MonkeyPatch) -> N
 
 def test_an_asked_port_that_is_taken_names_its_owner(runtime: LocalRuntime, taken_port: tuple[int, object]) -> None:
     topology = Topology((Member("pd0", Role.PD, ports={Purpose.CLIENT: taken_port[0]}),))
-    with pytest.raises(PortTaken, match=rf"port {taken_port[0]}, wanted by pd0, is taken by pid {os.getpid()} \("):
+    with pytest.raises(PortTaken, match=rf"pd0 needs port {taken_port[0]}, which is in use by pid {os.getpid()} \("):
         asyncio.run(runtime.plan(topology, "a", STAND_INS))
     assert runtime.names() == ()  # a refused plan leaves nothing to remember
 
@@ -131,7 +131,7 @@ def test_two_deployments_side_by_side(runtime: LocalRuntime) -> None:
         assert not set(ports.claims(first.topology)) & set(ports.claims(third.topology))  # a down deployment owns them
         wanted = next(iter(ports.claims(second.topology)))
         asked = Topology((Member("pd0", Role.PD, ports={Purpose.CLIENT: wanted}),))
-        with pytest.raises(PortTaken, match="is taken by pd0 of deployment 'b'"):
+        with pytest.raises(PortTaken, match="is in use by pd0 of cluster 'b'"):
             await runtime.plan(asked, "d")
 
     run(scenario())
@@ -160,7 +160,7 @@ def test_other_timings_keep_the_ports(runtime: LocalRuntime) -> None:
 def test_a_running_deployment_keeps_its_plan(runtime: LocalRuntime) -> None:
     async def scenario() -> None:
         await up(runtime)
-        with pytest.raises(PlanDiffers, match="runs with another plan"):
+        with pytest.raises(PlanDiffers, match="is already running with a different configuration"):
             await runtime.plan(Topology.of(profile=Profile.UPSTREAM), "a")
 
     run(scenario())
@@ -177,7 +177,7 @@ def test_other_members_are_refused_once_there_is_data(runtime: LocalRuntime) -> 
         data = runtime.home.directory("a") / "data"
         (data / "pd0").mkdir(exist_ok=True)
         await runtime.stop("a")
-        with pytest.raises(PlanDiffers, match=r"exists with other members; .*scale --pd 1 --tikv 2 --name a`$"):
+        with pytest.raises(PlanDiffers, match=r"exists with different members; .*scale --pd 1 --tikv 2 --name a`$"):
             await runtime.plan(Topology.of(1, 2), "a")
         await runtime.stop("a", delete_data=True)
         await runtime.plan(Topology.of(1, 2), "a")
@@ -187,12 +187,12 @@ def test_other_members_are_refused_once_there_is_data(runtime: LocalRuntime) -> 
 
 @pytest.mark.parametrize("name", ["", "A", "../a", "a/b", "a" * 33, "-a", "a b"])
 def test_names_that_are_refused(runtime: LocalRuntime, name: str) -> None:
-    with pytest.raises(Misuse, match="is not a valid deployment name; use 1 to 32 lowercase letters"):
+    with pytest.raises(Misuse, match="is not a valid cluster name; use 1 to 32 lowercase letters"):
         asyncio.run(runtime.plan(name=name))
 
 
 def test_only_loopback(runtime: LocalRuntime) -> None:
-    with pytest.raises(Misuse, match=r"pd0: host '0\.0\.0\.0' is not on this machine's loopback"):
+    with pytest.raises(Misuse, match=r"pd0: host '0\.0\.0\.0' is not a loopback address"):
         asyncio.run(runtime.plan(Topology((Member("pd0", Role.PD, "0.0.0.0"),))))
 
 
@@ -206,7 +206,7 @@ def _set(key: str, value: object) -> Callable[[str], str]:
         (lambda text: text[:100], "is damaged"),
         (lambda text: "", "is damaged"),
         (lambda text: "[]", "is damaged"),
-        (_set("format", 99), "has format 99, this version reads 1"),
+        (_set("format", 99), "has format 99, but this version reads format 1"),
         (_set("topology", None), "is damaged"),
         (_set("executables", {}), "is damaged"),
         (lambda text: text.replace('"peer"', '"pier"'), "is damaged"),
@@ -266,7 +266,7 @@ def test_the_home_is_asked_for_or_the_systems(monkeypatch: pytest.MonkeyPatch, t
 
 def test_real_executables_are_checked_when_named_and_when_started(runtime: LocalRuntime, tmp_path: Path) -> None:
     binary = tmp_path / "pd-server"
-    with pytest.raises(ExecutableUnusable, match="does not exist; name a pd-server"):
+    with pytest.raises(ExecutableUnusable, match="does not exist; give the path to a pd-server"):
         Executable.real(binary)
     binary.write_text("#!/bin/sh\n")
     with pytest.raises(ExecutableUnusable, match="is not executable"):
@@ -279,7 +279,7 @@ def test_real_executables_are_checked_when_named_and_when_started(runtime: Local
         assert plan.argv(plan.topology.member("pd0"))[0] == str(binary)
         assert runtime.remembered("a") == plan
         binary.unlink()
-        with pytest.raises(ExecutableUnusable, match="cannot be run; put it back"):
+        with pytest.raises(ExecutableUnusable, match="cannot be run; restore the file"):
             await runtime.start(plan)
 
     run(scenario())

@@ -90,7 +90,7 @@ def test_an_end_that_was_asked_for_stays_asked_when_the_keeper_is_lost(runtime: 
             if event.kind is RuntimeEventKind.STOPPING:
                 break
         kill_keeper(deployment)
-        with pytest.raises(KeeperFailed, match="was lost on the way"):
+        with pytest.raises(KeeperFailed, match="exited during the request"):
             await stopping
         ends = {m.name: m.exit for m in (await runtime.deployment("a")).members}
         assert {name: end and end.asked for name, end in ends.items()} == {"tikv0": True, "pd0": False}
@@ -230,7 +230,7 @@ def test_a_keeper_without_its_socket_is_named_and_down_ends_it_gently(
     async def scenario() -> None:
         deployment = await up(runtime)
         keeper_socket(deployment.directory).unlink()
-        with pytest.raises(KeeperFailed, match="has no socket; `drillyard down --name a` ends it"):
+        with pytest.raises(KeeperFailed, match="socket is missing; run `drillyard down --name a` to stop it"):
             await runtime.deployment("a")
         report = await runtime.stop("a")
         assert (report.is_clean, set(report.stopped), report.killed) == (True, {"pd0", "tikv0"}, ())
@@ -259,7 +259,7 @@ def test_a_keeper_that_hangs_is_named_and_down_ends_it(runtime: LocalRuntime, mo
         monkeypatch.setattr(keeper_link, "ANSWER_S", 0.2)
         monkeypatch.setattr("drillyard.runtimes.local.runtime.STOP_MARGIN_S", -29.5)
         os.kill(deployment.keeper_pid, signal.SIGSTOP)
-        with pytest.raises(KeeperFailed, match="does not answer"):
+        with pytest.raises(KeeperFailed, match="is not responding"):
             await runtime.deployment("a")
         report = await runtime.stop("a")
         assert report.is_clean
@@ -307,7 +307,7 @@ def test_members_that_a_lost_keeper_left_running_are_swept(runtime: LocalRuntime
             book.write(journal.STARTED, "tikv0", pid=left.pid, identity=identity(left.pid))
             end = (await runtime.deployment("a")).member("tikv0").exit
             assert end is not None
-            assert (end.asked, end.note) == (False, "keeper lost, swept")
+            assert (end.asked, end.note) == (False, "keeper lost, killed during cleanup")
 
         run(scenario())
         assert left.wait(10) == -signal.SIGKILL
@@ -382,7 +382,7 @@ def test_a_start_after_an_abandoned_stop_waits_for_it(runtime: LocalRuntime, mon
         await until_async(lambda: "stopping" in (first.directory / "journal.jsonl").read_text())
         now = await runtime.deployment("a")
         assert (now.is_up, now.is_stopping) == (False, True)
-        with pytest.raises(WrongState, match="the deployment is stopping"):
+        with pytest.raises(WrongState, match="the cluster is stopping"):
             await runtime.act("a", "pd0", Operation.RESTART)
         second = await runtime.start(await runtime.plan(name="a"))
         assert (second.is_up, second.keeper_pid != first.keeper_pid) == (True, True)

@@ -100,7 +100,9 @@ def test_a_store_with_data_moves_only_to_an_address_that_no_other_has(runtime: L
     plan = with_ports(3996, 3997, 3998)
     for name in ("tikv0", "tikv1"):
         (plan.data_dir(name) / "db").mkdir(parents=True)
-    with pytest.raises(PlanDiffers, match="tikv0 cannot listen on port 3997: PD knows tikv1"):
+    with pytest.raises(
+        PlanDiffers, match="tikv0 cannot listen on port 3997: that address is registered in PD for tikv1"
+    ):
         with_ports(3997, 3996, 3998)
     assert runtime.remembered() == plan
     assert with_ports(3995, 3997, 3998) != plan

@@ -39,7 +39,7 @@ def test_members_are_pd_that_started_and_the_newest_tikv_at_each_address():
 
 @pytest.mark.parametrize("address", ["h", "h:0", "h:70000", "h/x:1", "h\n:1"])
 def test_an_address_that_is_none_is_refused(address):
-    with pytest.raises(CallFailed, match="no HOST:PORT"):
+    with pytest.raises(CallFailed, match="HOST:PORT was expected"):
         listed({"id": 1, "address": address})
 
 

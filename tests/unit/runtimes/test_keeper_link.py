@@ -34,5 +34,5 @@ def test_an_answer_that_came_during_a_pause_counts(tmp_path: Path) -> None:
 
 
 def test_a_keeper_that_does_not_answer_is_reported(tmp_path: Path) -> None:
-    with pytest.raises(KeeperFailed, match="does not answer"):
+    with pytest.raises(KeeperFailed, match="is not responding"):
         asyncio.run(asked(tmp_path / "socket", answers=False))

@@ -73,6 +73,6 @@ def test_an_infinite_hard_limit_is_tried_before_a_real_store_starts(tmp_path, mo
     monkeypatch.setattr(file_limits, "open_files_needed", lambda _: 100)
     file_limits.check(plan, members, keeper_pid=1)
     monkeypatch.setattr(file_limits, "_may_raise", lambda limit, needed: False)
-    with pytest.raises(StartRefused, match="tikv0 needs 100 open files, and the system allows fewer") as refused:
+    with pytest.raises(StartRefused, match="tikv0 needs 100 open files, but the system limit is lower") as refused:
         file_limits.check(plan, members)
     assert "kern.maxfilesperproc" in refused.value.fix

@@ -90,9 +90,9 @@ def test_location_labels_of_tiup_are_global_and_have_those_of_the_stores():
 @pytest.mark.parametrize(
     ("render", "member", "why"),
     [
-        (tiup_topology, 'flags = ["--labels=a=b"]', "takes no flags"),
-        (lambda one: tidb_cluster("a", one, None), 'host = "h1"', "alike"),
-        (lambda one: objects_of("a", one, PodSettings()), "client-port = 4000", "its own host and ports"),
+        (tiup_topology, 'flags = ["--labels=a=b"]', "does not support command-line flags"),
+        (lambda one: tidb_cluster("a", one, None), 'host = "h1"', "identical"),
+        (lambda one: objects_of("a", one, PodSettings()), "client-port = 4000", "custom hosts and ports"),
         (lambda one: objects_of("a", one, PodSettings()), 'flags = ["--a\\n--b"]', "line break"),
     ],
 )

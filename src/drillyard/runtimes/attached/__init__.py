@@ -1,1 +1,1 @@
-"""Clusters that run elsewhere, known by their PD."""
+"""Runtime for externally managed clusters, whose members are discovered through PD."""

@@ -1,4 +1,4 @@
-"""The questions by which an attached cluster is discovered. They change nothing."""
+"""Read-only queries that discover the members of an attached cluster."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ NO_STORES: dict[str, Any] = {"stores": []}
 
 @dataclass(slots=True)
 class Discovered:
-    """What some addresses said: one PD of the cluster with its list, or why there is none."""
+    """The result of discovery: the PD that responded and its member list, or the error if no PD responded."""
 
     pd: str = ""
     cluster_id: int = 0
@@ -35,7 +35,10 @@ class Discovered:
 async def discover(
     addresses: Sequence[str], cluster_id: int | None, *, waits_for_all: bool = False, dial: Dial = calls.directly
 ) -> Discovered:
-    """The first PD that answers for this cluster counts; with None, for any."""
+    """Query all addresses concurrently and return the member list from the first PD that responds.
+
+    Responses from a cluster other than `cluster_id` are ignored. If `cluster_id` is None, any cluster is accepted.
+    """
     found, asking = Discovered(), [asyncio.ensure_future(_members_at(address, dial)) for address in addresses]
     try:
         for answer in asyncio.as_completed(asking):
@@ -71,7 +74,7 @@ async def _stores_at(address: str, dial: Dial) -> Any:
 
 
 async def health_at(address: str) -> dict[str, bool]:
-    """Which PD its leader reaches; empty when that is not known."""
+    """Return the health of each PD member as seen by the PD leader, or an empty dict if the request fails."""
     with suppress(CallFailed):
         return dict(bodies.health(await _get(address, "/health")).healthy)
     return {}
@@ -83,7 +86,10 @@ async def _get(address: str, path: str, dial: Dial = calls.directly) -> Any:
 
 
 async def connect_to(addresses: Sequence[str]) -> list[Failure | None]:
-    """For each address, why it takes no connection. Nothing is sent."""
+    """Open a TCP connection to each address without sending data.
+
+    Return the failure for each, or None if it connected.
+    """
     room = asyncio.Semaphore(MOST_CONNECTING)
 
     async def failure_at(address: str) -> Failure | None:

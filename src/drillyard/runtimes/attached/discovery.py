@@ -1,4 +1,7 @@
-"""The members of a cluster, from PD's answers; and whether each runs, from a connection to it and PD's word. PURE."""
+"""Parse PD's responses into a member list, and decide which members are down.
+
+The parsers raise CallFailed if a response is malformed.
+"""
 
 from __future__ import annotations
 
@@ -16,17 +19,18 @@ from drillyard.model.topology import Role, safe_name
 from drillyard.runtimes.attached.plans import KnownMember
 
 ADDRESS = re.compile(r"([A-Za-z0-9_.-]{1,253}|\[[0-9A-Fa-f:.]{2,45}\]):([1-9][0-9]{0,4})")
-_UNADVERTISED = re.compile(r"|0\.0\.0\.0|\[::1?\]|127\.0\.0\.1|localhost")  # a status host that would be this machine
+# Hosts in a store's status address that would resolve to this machine instead of the store.
+_UNADVERTISED = re.compile(r"|0\.0\.0\.0|\[::1?\]|127\.0\.0\.1|localhost")
 STATUS_PORT = "20180"
 SILENT = ("Disconnected", "Down")
 
 
 @dataclass(frozen=True, slots=True)
 class Listed:
-    """What PD says of its cluster. All but `members` is empty while it does not answer."""
+    """The cluster as reported by PD. While PD is unreachable, only `members` is filled in."""
 
     members: tuple[KnownMember, ...]
-    stores: Mapping[str, StoreSeen] = field(default_factory=dict)  # by member
+    stores: Mapping[str, StoreSeen] = field(default_factory=dict)  # keyed by member name
     started_at: Mapping[str, float] = field(default_factory=dict)
     tiflash: tuple[TiFlashStore, ...] = ()
 
@@ -37,12 +41,12 @@ def is_address(text: str) -> bool:
 
 
 def cluster_id_in(members: Any) -> int:
-    """Of the answer to /members. Raises CallFailed, as all here do."""
+    """Return the cluster ID from PD's /members response."""
     return bodies.number(bodies.field(members, "header", "cluster_id"))
 
 
 def listed_in(members: Any, stores: Any) -> Listed:
-    """A store that was replaced is no member, and neither is a PD that has not started yet."""
+    """Parse PD's /members and /stores responses, skipping replaced stores and PDs that have never started."""
     pds = [_pd(one) for one in bodies.items(bodies.field(members, "members")) if bodies.optional(one, "client_urls")]
     entries = {bodies.store(entry): entry for entry in bodies.items(bodies.field(stores, "stores"))}
     newest = {store.address: store for store in sorted(entries, key=lambda one: one.store_id) if not store.is_tombstone}
@@ -75,7 +79,10 @@ def _store(store: StoreSeen, meta: Any) -> KnownMember:
 def _checked(member: KnownMember) -> KnownMember:
     for address in member.addresses.values():
         if not is_address(address):
-            raise CallFailed(calls.MALFORMED, f"PD lists {member.name!r:.70} at {address!r:.70}, which is no HOST:PORT")
+            raise CallFailed(
+                calls.MALFORMED,
+                f"PD reports the address {address!r:.70} for {member.name!r:.70}, but HOST:PORT was expected",
+            )
     return member
 
 
@@ -84,8 +91,12 @@ def _kind(git_hash: object) -> str:
 
 
 def why_down(failure: Failure | None, store: StoreSeen | None, is_healthy: bool | None) -> str:
-    """Empty unless the member counts as down. `failure` is that of a connection to it, `is_healthy` PD's word about a
-    PD. One that only we do not reach runs, and its probes fail."""
+    """Return the reason why a member is considered down, or "" if it is considered running.
+
+    `failure` is the result of connecting to the member. For a PD member, `is_healthy` is the health that the PD
+    leader reports. A member that is unreachable only from this machine is considered running, although its probes
+    fail.
+    """
     if failure is None:
         return ""
     if store is not None and (failure.kind == calls.REFUSED or store.state in SILENT):

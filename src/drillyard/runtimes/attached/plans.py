@@ -1,4 +1,4 @@
-"""What is remembered of an attached cluster: where its PD is, what may be done, and the members that PD listed last."""
+"""The stored plan of an attached cluster: its PD addresses, granted permissions and last known members."""
 
 from __future__ import annotations
 
@@ -23,11 +23,11 @@ class KnownMember(Struct, frozen=True):
     name: str
     role: Role
     kind: str
-    addresses: dict[str, str]  # by purpose
+    addresses: dict[str, str]  # keyed by `Purpose` value
 
 
 class Attachment(Struct, frozen=True):
-    """`pd` are the addresses that the user gave."""
+    """Connection settings and permissions for an attached cluster. `pd` holds the addresses that the user gave."""
 
     pd: tuple[str, ...]
     cluster_id: int
@@ -37,7 +37,7 @@ class Attachment(Struct, frozen=True):
 
 
 class AttachedPlan(Struct, frozen=True):
-    """A `contract.StoredPlan`."""
+    """Implementation of `contract.StoredPlan` for an attached cluster."""
 
     directory: Path
     attachment: Attachment
@@ -57,11 +57,14 @@ class AttachedPlan(Struct, frozen=True):
 
 
 def topology_of(known: Iterable[KnownMember], tls_paths: tuple[str, str, str] | None = None) -> Topology:
-    """With the servers' own timings, because theirs are not known. Raises TopologyError."""
+    """Build a topology from the known members. Raises TopologyError if they are invalid.
+
+    The cluster's actual timing settings are unknown, so the upstream defaults are assumed.
+    """
     return _topology(tuple((one.name, one.role, one.addresses[Purpose.CLIENT.value]) for one in known), tls_paths)
 
 
-@lru_cache(maxsize=8)  # every request to PD reads the plan, and hundreds of members take long to check
+@lru_cache(maxsize=8)  # every PD request loads the plan, and validating hundreds of members is slow
 def _topology(known: tuple[tuple[str, Role, str], ...], tls_paths: tuple[str, str, str] | None) -> Topology:
     members = []
     for name, role, address in known:
@@ -72,7 +75,7 @@ def _topology(known: tuple[tuple[str, Role, str], ...], tls_paths: tuple[str, st
 
 
 def load(directory: Path) -> AttachedPlan | None:
-    """Raises PlanUnreadable."""
+    """Load the plan, or return None if there is none. Raises PlanUnreadable if it is corrupt."""
 
     def parse(content: dict[str, Any]) -> AttachedPlan:
         try:
@@ -81,7 +84,7 @@ def load(directory: Path) -> AttachedPlan | None:
         except msgspec.ValidationError as error:
             raise ValueError(error) from error
         plan = AttachedPlan(directory, attachment, members)
-        _ = plan.topology  # raises for members that cannot be
+        _ = plan.topology  # validates the members
         return plan
 
     return read_plan(directory / ATTACHED.plan_file, FORMAT, parse)

@@ -1,8 +1,8 @@
-"""The attached runtime: a cluster that runs elsewhere and may be somebody's production.
+"""Runtime for an externally managed cluster, which may be in production use.
 
-Rules: nothing is started, stopped or deleted. PD is asked who the members are, and the answer is remembered for when
-it does not answer. A PD of another cluster is not believed, and suspends the permissions. They are read anew each time,
-so a command that runs without end follows a change.
+This runtime never starts, stops or deletes anything. It gets the member list from PD and stores it for use while PD
+is unreachable. If a PD from a different cluster responds, its response is ignored and the write and action
+permissions are suspended. Permissions are reloaded on every call, so long-running commands pick up changes.
 """
 
 from __future__ import annotations
@@ -42,7 +42,7 @@ from drillyard.system import environment
 from drillyard.wire import tls
 
 POLL_S = 3.0
-FRESH_S = 2.0  # one observation asks for the members several times
+FRESH_S = 2.0  # how long to cache the member list, which a single observation reads several times
 MOST_ADDRESSES = 16
 
 
@@ -65,7 +65,7 @@ class AttachedRuntime:
         environment.raise_open_files_limit()  # discovery connects to hundreds of members at once
         self.home = home
         self._seen: dict[str, _Seen] = {}
-        self._tidb: dict[int, tidb.TidbTracker] = defaultdict(tidb.TidbTracker)  # by cluster id
+        self._tidb: dict[int, tidb.TidbTracker] = defaultdict(tidb.TidbTracker)  # keyed by cluster ID
         self._asking = asyncio.Lock()
 
     def remembered(self, name: str) -> AttachedPlan | None:
@@ -76,21 +76,22 @@ class AttachedRuntime:
             raise NoSuchDeployment(name, self.home.names())
         return plan
 
-    # ---- attach and forget ----
+    # ---- Attaching and detaching ----
 
     async def attach(self, request: AttachRequest) -> None:
         name, before = request.name, self.remembered(request.name)
         if before is None and name in self.home.names():
-            raise Misuse(f"there is a deployment {name!r} already", "give another name")
+            raise Misuse(f"cluster {name!r} already exists", "choose another name")
         if before is None and not request.pd:
-            raise Misuse(f"no cluster is attached as {name!r}", "give the address of a PD: --pd HOST:PORT")
+            raise Misuse(f"no cluster is attached as {name!r}", "specify a PD address with --pd HOST:PORT")
         pd = _addresses(request) if before is None or request.pd else before.attachment.pd
         paths = request.tls_paths or (before.attachment.tls_paths if before and not request.pd else None)
         wanted = Attachment(
             pd, before.attachment.cluster_id if before else 0, paths, request.may_write, request.may_act
         )
         if before is not None and (pd, paths) == (before.attachment.pd, before.attachment.tls_paths):
-            plan = replace(before, attachment=wanted)  # a permission can be withdrawn while PD is away
+            # Skip discovery, so that permissions can be revoked while PD is down.
+            plan = replace(before, attachment=wanted)
         else:
             plan = await self._first_plan(name, wanted)
         with self.home.planning():
@@ -104,14 +105,14 @@ class AttachedRuntime:
         try:
             tls.client_context(wanted.pd[0], tls.HTTP)
         except OSError as error:
-            fix = "give a CA, a certificate and its unencrypted key, all in PEM form"
-            raise Misuse(f"the TLS files cannot be used: {error}", fix) from error
+            fix = "provide a CA certificate, a client certificate and its unencrypted key, all in PEM format"
+            raise Misuse(f"cannot load the TLS files: {error}", fix) from error
         found = await asking.discover(wanted.pd, None)
         if found.listed is None:
             fix = "check the addresses; a PD with TLS needs --cacert, --cert and --key"
-            raise NotServed(f"no PD names its members: {found.failure}", fix)
+            raise NotServed(f"cannot get the member list from any PD: {found.failure}", fix)
         if wanted.cluster_id not in (0, found.cluster_id):
-            fix = f"use another name, or forget it first (`drillyard down{name_option(name)}`)"
+            fix = f"use another name, or detach that cluster first with `drillyard down{name_option(name)}`"
             raise PlanDiffers(f"another cluster is attached as {name!r}", fix)
         plan = AttachedPlan(
             self.home.directory(name), replace(wanted, cluster_id=found.cluster_id), found.listed.members
@@ -119,19 +120,22 @@ class AttachedRuntime:
         try:
             _ = plan.topology
         except TopologyError as error:
-            raise NotSupported(f"PD lists members that cannot be used: {error.problem}") from error
+            raise NotSupported(f"PD reports an unsupported topology: {error.problem}") from error
         return plan
 
     async def stop(self, name: str, *, delete_data: bool = False) -> StopReport:
-        """Also with a damaged plan. Only evidence stays."""
+        """Detach the cluster and delete its local files, except evidence bundles.
+
+        Works even if the plan is corrupt.
+        """
         if delete_data:
-            fix = f"`drillyard down{name_option(name)}` forgets it"
-            raise NotSupported(f"{name} is attached, and its data is never deleted", fix)
+            fix = f"run `drillyard down{name_option(name)}` to detach it"
+            raise NotSupported(f"{name} is attached, so Drillyard never deletes its data", fix)
         self._seen.pop(name, None)
         with self.home.planning():
             return StopReport(name, (), (), kept=remove_data(self.home.directory(name), StopReport(name, (), ())).kept)
 
-    # ---- how it is ----
+    # ---- Status ----
 
     async def deployment(self, name: str) -> Deployment:
         async with self._asking:
@@ -179,10 +183,15 @@ class AttachedRuntime:
         return _Seen(now, cluster_id, tuple(members), listed.tiflash, found.is_any_foreign, presence)
 
     async def _discover(self, plan: AttachedPlan) -> asking.Discovered:
-        """An address that the user gave is asked only when no member answers, because it may have left the cluster."""
+        """Get the current member list from PD, and store it if it has changed.
+
+        The addresses that the user gave may no longer belong to the cluster, so they are tried only if no known PD
+        responds.
+        """
         attachment, members = plan.attachment, [one.addresses["client"] for one in plan.members if one.role is Role.PD]
         _secure(attachment, (*members, *attachment.pd))
-        is_careful = attachment.may_write or attachment.may_act  # a change can go to any PD
+        # Writes can go to any PD, so every PD must be checked for the right cluster ID.
+        is_careful = attachment.may_write or attachment.may_act
         found = await asking.discover(members, attachment.cluster_id, waits_for_all=is_careful)
         if found.listed is None and not found.is_any_foreign:
             found = await asking.discover([one for one in attachment.pd if one not in members], attachment.cluster_id)
@@ -195,14 +204,17 @@ class AttachedRuntime:
         return found
 
     def _remember(self, before: AttachedPlan, listed: Listed) -> None:
-        """The permissions may have changed meanwhile, or the cluster was forgotten."""
+        """Save the new member list.
+
+        The plan is reloaded first, because another command may have changed the permissions or detached the cluster.
+        """
         with self.home.planning():
             plan = self.remembered(before.name)
             if plan is not None and plan.attachment.cluster_id == before.attachment.cluster_id:
                 plans.save(replace(plan, members=listed.members))
 
     async def watch(self, name: str) -> AsyncIterator[MemberEvent]:
-        """Nobody reports events."""
+        """Yield nothing: an attached cluster has no source of member events."""
         events: tuple[MemberEvent, ...] = ()
         for event in events:
             yield event
@@ -223,10 +235,13 @@ class AttachedRuntime:
     async def has_data(self, name: str) -> bool:
         return True
 
-    # ---- what is left to whoever runs it ----
+    # ---- Operations that are left to the cluster's own tooling ----
 
     async def prepare(self, request: UpRequest) -> AttachedPlan:
-        """`up` only checks it."""
+        """Return the existing plan.
+
+        `up` only checks the health of an attached cluster, so other options are rejected.
+        """
         if request != UpRequest(request.name, timeout_s=request.timeout_s):
             _refuse(request.name)
         return self._existing(request.name)
@@ -244,7 +259,7 @@ class AttachedRuntime:
         _refuse(name)
 
     async def prepare_faults(self) -> None:
-        """It takes none."""
+        """Do nothing: attached clusters do not support faults."""
 
     def _nothing(self, name: str) -> NoReturn:
         _refuse(name)
@@ -254,21 +269,22 @@ class AttachedRuntime:
 
 def _refuse(name: str) -> NoReturn:
     raise NotSupported(
-        f"{name} is attached, so its members are not managed here", "use what runs it: tiup, systemd, kubectl"
+        f"{name} is attached, so Drillyard does not manage its members",
+        "use the tool that runs the cluster, such as tiup, systemd or kubectl",
     )
 
 
 def _addresses(request: AttachRequest) -> tuple[str, ...]:
     if len(request.pd) > MOST_ADDRESSES:
-        raise Misuse(f"{len(request.pd)} addresses of PD were given", f"give at most {MOST_ADDRESSES}; one is enough")
+        raise Misuse(f"too many PD addresses ({len(request.pd)})", f"give at most {MOST_ADDRESSES}; one is enough")
     for url in request.pd:
         scheme = url.rpartition("://")[0]
         if scheme not in ("", "http", "https") or not discovery.is_address(calls.strip_scheme(url)):
-            raise Misuse(f"{quoted(url)} is no address of a PD", "write HOST:PORT, such as pd0.example.org:2379")
+            raise Misuse(f"{quoted(url)} is not a valid PD address", "use HOST:PORT, such as pd0.example.org:2379")
         if scheme and (scheme == "https") != bool(request.tls_paths):
             raise Misuse(
-                f"{quoted(url)} does not fit the TLS options",
-                "give https with --cacert, --cert and --key, http without",
+                f"the scheme of {quoted(url)} does not match the TLS options",
+                "use https with --cacert, --cert and --key, or http without them",
             )
     return tuple(dict.fromkeys(map(calls.strip_scheme, request.pd)))
 

@@ -1,4 +1,4 @@
-"""Detect whether a cluster belongs to TiDB, by the keys that TiDB keeps in PD's etcd. Nothing is written."""
+"""Detect whether TiDB uses a cluster by looking for TiDB's keys in PD's embedded etcd. All queries are read-only."""
 
 from __future__ import annotations
 
@@ -17,11 +17,11 @@ PREFIXES = (
     "/keyspaces/tidb/",  # the same keys, for a TiDB that runs in a keyspace
 )
 ANSWER_S = 2.0
-ELECTION_S = 60.0  # how long "absent" stays valid while no PD answers
+ELECTION_S = 60.0  # how long an ABSENT result stays valid while no PD responds
 
 
 async def detect(pd: str, dial: Dial = calls.directly) -> TidbPresence:
-    """Query the etcd in this PD. The result is ABSENT only if every query was answered."""
+    """Look for TiDB's keys in this PD's etcd. The result is ABSENT only if every query succeeds."""
     with closing(HttpClient(pd, dial)) as client:
         results = await asyncio.gather(*(_query(client, prefix) for prefix in PREFIXES))
     return next((one for one in (TidbPresence.PRESENT, TidbPresence.UNKNOWN) if one in results), TidbPresence.ABSENT)
@@ -39,15 +39,19 @@ async def _query(client: HttpClient, prefix: str) -> TidbPresence:
 
 
 class TidbTracker:
-    """Combines the successive detections of one command on one cluster."""
+    """Tracks whether TiDB uses a cluster, across repeated detection attempts."""
 
     def __init__(self) -> None:
         self.presence = TidbPresence.UNKNOWN
         self._detected_at = -math.inf
 
     def update(self, detected: TidbPresence | None, now: float) -> TidbPresence:
-        """`detected` is None if no PD answered. The last result then outlasts a PD election: TiDB cannot start without
-        PD, and `watch` has to keep writing in order to measure the outage. Only an answer from etcd clears PRESENT."""
+        """Record a detection result and return the current presence.
+
+        `detected` is None if no PD responded. The previous result then stays valid long enough for a PD election,
+        because TiDB cannot start without PD and `watch` must keep writing to measure the outage. Only a successful
+        etcd query clears PRESENT.
+        """
         if detected in (TidbPresence.PRESENT, TidbPresence.ABSENT):
             self.presence, self._detected_at = detected, now
         elif self.presence is TidbPresence.ABSENT and (detected is not None or now - self._detected_at > ELECTION_S):

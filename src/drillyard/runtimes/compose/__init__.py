@@ -1,1 +1,1 @@
-"""The compose runtime: members are containers of one Compose project."""
+"""Runtime that runs members as containers in a Docker Compose project."""

@@ -1,4 +1,4 @@
-"""What may refuse a start in containers before anything is made: Compose's version, limits, images, ports."""
+"""Preflight checks that run before any container is created: Compose version, file limits, images and ports."""
 
 from __future__ import annotations
 
@@ -14,9 +14,9 @@ from drillyard.runtimes.contract import Notify
 from drillyard.runtimes.store_settings import KV_FILES, RAFT_FILES
 from drillyard.system import ports
 
-CONFIGS_SINCE = (2, 23, 1)  # of Compose: settings written into the file
+CONFIGS_SINCE = (2, 23, 1)  # the first Compose version that supports inline `configs`
 PULL_S = 1800.0
-TRIAL_S = 120.0  # for a container that does nothing
+TRIAL_S = 120.0  # timeout for the no-op container that tests CPU emulation
 
 
 def check_compose(plan: ComposePlan, version: tuple[int, ...]) -> None:
@@ -24,7 +24,7 @@ def check_compose(plan: ComposePlan, version: tuple[int, ...]) -> None:
     if has_settings and version and version < CONFIGS_SINCE:
         told, least = (".".join(str(part) for part in one) for one in (version, CONFIGS_SINCE))
         fix = f"install {least} or newer"
-        raise DockerRefused(f"`docker compose` {told} cannot write settings into a container", fix)
+        raise DockerRefused(f"`docker compose` {told} does not support inline configuration files", fix)
 
 
 def check_open_files(plan: ComposePlan) -> None:
@@ -32,12 +32,14 @@ def check_open_files(plan: ComposePlan) -> None:
     limit, needed = plan.environment[variable], compose_file.open_files_needed(plan.topology)
     if limit.isdecimal() and int(limit) < needed:
         fix = f"set {variable} to {needed} or more, or lower {KV_FILES} and {RAFT_FILES}"
-        raise StartRefused(f"a TiKV needs {needed} open files, and {variable} is {limit}", fix)
+        raise StartRefused(f"TiKV needs {needed} open files, but {variable} is {limit}", fix)
 
 
 async def have_images(docker: Docker, plan: ComposePlan, host_arch: str, notify: Notify) -> dict[str, str]:
-    """Every image is here and fits the machine, or the start is refused before anything is made. Which kind of
-    server is in each."""
+    """Pull any missing images and check that this machine can run them.
+
+    Return the server kind (real or emulated) of each image.
+    """
     kinds: dict[str, str] = {}
     for image in sorted({plan.image_of(member.role) for member in plan.topology.members}):
         found = await docker.inspect("image", image)
@@ -51,7 +53,9 @@ async def have_images(docker: Docker, plan: ComposePlan, host_arch: str, notify:
         kinds[image] = kind_of((found[0].get("Config") or {}) if found else {})
         arch = str(found[0].get("Architecture", "")) if found else ""
         if arch and host_arch and arch != host_arch:
-            notify(f"{image} is made for {arch}, this machine is {host_arch}: it runs under emulation, and slowly")
+            notify(
+                f"{image} is built for {arch}, but this machine is {host_arch}, so it will run slowly under emulation"
+            )
             await _check_emulation(docker, image, arch, host_arch)
     return kinds
 
@@ -61,8 +65,8 @@ async def _check_emulation(docker: Docker, image: str, arch: str, host_arch: str
     try:
         await docker.run("run", "--rm", "--network", "none", *shell, timeout_s=TRIAL_S)
     except DockerRefused as refused:
-        fix = "name a multi-architecture image, such as pingcap/pd and pingcap/tikv"
-        wrong = f"{image} is made for {arch}; this machine is {host_arch} and cannot emulate that"
+        fix = "use multi-architecture images, such as pingcap/pd and pingcap/tikv"
+        wrong = f"{image} is built for {arch}, which this {host_arch} machine cannot emulate"
         raise DockerRefused(wrong, fix, refused.output) from refused
 
 
@@ -73,7 +77,7 @@ async def check_ports(docker: Docker, plan: ComposePlan) -> None:
 
 
 async def owner_of(docker: Docker, port: int) -> str:
-    """The owner of the port: a container by its name, else a process."""
+    """Describe the container or process that is using the port."""
     by_docker = (await docker.run("ps", "--filter", f"publish={port}", "--format", "{{.Names}}")).split()
     return f"container {by_docker[0]}" if by_docker else await asyncio.to_thread(ports.owner_of, port)
 
@@ -81,10 +85,13 @@ async def owner_of(docker: Docker, port: int) -> str:
 def _missing(image: str, refused: DockerRefused) -> DockerRefused:
     text = refused.output
     if image.startswith("drillyard/"):
-        fix = "scripts/build-images makes it"
+        fix = "build it with scripts/build-images in your Drillyard checkout"
     elif refused.is_unknown_image:
-        fix = "name an image and a tag that exist, such as pingcap/tikv:v8.5.5"
+        fix = "use an image and tag that exist, such as pingcap/tikv:v8.5.5"
     else:
-        fix = "see that its name is right and its registry can be reached; docs/compose.md tells how to do without one"
+        fix = (
+            "check the image name and that its registry is reachable, or build local images with "
+            "scripts/build-images in your Drillyard checkout"
+        )
     last = text.strip().splitlines()[-1].strip() if text.strip() else refused.problem
-    return DockerRefused(f"image {image} is not here and cannot be pulled: {last}", fix, text)
+    return DockerRefused(f"image {image} is not available locally and cannot be pulled: {last}", fix, text)

@@ -1,4 +1,4 @@
-"""Containers' logs, and with them what else the daemon knows of a project, for an evidence bundle."""
+"""Read container logs, and collect Docker diagnostics for an evidence bundle."""
 
 from __future__ import annotations
 
@@ -14,24 +14,27 @@ from drillyard.runtimes.compose.docker import Container, Docker, DockerRefused
 from drillyard.runtimes.compose.plans import ComposePlan
 from drillyard.system.waiting import Clock, Deadline, until
 
-BUNDLE_LINES = 5000  # of each member
-RUN_LOG_S, RUN_LOG_LATE_S = 120.0, 0.05  # how far back the last words of a run go; how late the daemon stamps them
+BUNDLE_LINES = 5000  # per member
+# The log window before and after an exit. Docker timestamps the last lines slightly late.
+RUN_LOG_S, RUN_LOG_LATE_S = 120.0, 0.05
 FOLLOW_S, FOLLOW_POLL_S = 3600.0, 0.3
 Look = Callable[[], Awaitable[Container | None]]
-Line = tuple[str, str]  # the member, and what it wrote
+Line = tuple[str, str]  # member name, log line
 
 
 async def tail(docker: Docker, container: str, lines: int, ended_at: float | None = None) -> bytes:
-    """The end of a container's log, or of what it had written when a run ended. Its two streams come as they were
-    written."""
+    """Return the last lines of a container's log, with stdout and stderr interleaved.
+
+    If `ended_at` is given, return the lines leading up to that exit instead.
+    """
     which = ["--tail", str(lines)]
-    if ended_at is not None:  # a tail is counted from the end of the whole log
+    if ended_at is not None:  # --tail counts from the end of the whole log, so use a time window
         which = ["--since", f"{ended_at - RUN_LOG_S:.3f}", "--until", f"{ended_at + RUN_LOG_LATE_S:.3f}"]
     return "\n".join(await docker.lines("logs", *which, container)).encode()
 
 
 async def follow(docker: Docker, members: Mapping[str, Look]) -> AsyncGenerator[Line, None]:
-    """Every line that the members write from now on, through their restarts."""
+    """Yield new log lines from the members, continuing across restarts."""
     lines: asyncio.Queue[Line | BaseException] = asyncio.Queue(1000)
     tasks = [asyncio.create_task(_follow_one(docker, member, look, lines)) for member, look in members.items()]
     try:
@@ -69,7 +72,10 @@ async def _follow_one(docker: Docker, member: str, look: Look, lines: asyncio.Qu
 async def diagnostics(
     docker: Docker, plan: ComposePlan, look: Callable[[], Awaitable[tuple[Container, ...]]]
 ) -> dict[str, bytes]:
-    """Logs, the daemon's records, recent events, the project's files. What cannot be had is told in its place."""
+    """Collect logs, `docker inspect` output, recent events and the project's files.
+
+    An item that cannot be fetched is replaced by the error message.
+    """
     files = (compose_plans.FILE, compose_plans.COMPOSE_FILE, ".env", compose_exits.JOURNAL)
     kept = {f"deployment/{file}": logs.tail(plan.directory / file) for file in files}
     try:
@@ -83,18 +89,23 @@ async def diagnostics(
     texts = await asyncio.gather(*(tail(docker, c.name, BUNDLE_LINES) for c in containers), return_exceptions=True)
     for container, text in zip(containers, texts, strict=True):
         member = by_service.get(container.service, container.service)
-        content = text if isinstance(text, bytes) else f"not to be had: {text}\n".encode()
+        content = text if isinstance(text, bytes) else f"unavailable: {text}\n".encode()
         is_whole = content.count(b"\n") + 1 < BUNDLE_LINES
-        told = b"" if is_whole else b"[drillyard: the last %d lines; the daemon may have more]\n" % BUNDLE_LINES
+        told = b"" if is_whole else b"[drillyard: showing the last %d lines; Docker may have more]\n" % BUNDLE_LINES
         kept[f"logs/{member}.log"] = told + logs.shorten(content, 0, logs.TAIL_BYTES)
-        record = records.get(container.id, {"not to be had": "the container vanished meanwhile"})
+        record = records.get(
+            container.id, {"unavailable": "the container was removed while evidence was being collected"}
+        )
         kept[f"docker/{member}.json"] = json.dumps(record, indent=1).encode()
     return {name: content for name, content in kept.items() if content}
 
 
 async def _events_text(docker: Docker, project: str, containers: tuple[Container, ...]) -> bytes:
-    """The health checks of a few clusters fill the daemon's list of events within seconds. An exit that is no longer in
-    it is taken from the container."""
+    """Format the project's recent Docker events, one per line.
+
+    Health checks from a few clusters can overflow Docker's event buffer within seconds, so missing exit events are
+    reconstructed from the container state.
+    """
     events = await docker.past_events(project, "1h")
     lines = []
     for event in events:

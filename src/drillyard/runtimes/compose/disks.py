@@ -1,4 +1,4 @@
-"""Disks of stores in containers, as `contract.Disks` has them: a side container puts a placeholder into the volume."""
+"""Implementation of `contract.Disks` for containers: a sidecar writes a placeholder file to the store's volume."""
 
 from __future__ import annotations
 
@@ -22,7 +22,8 @@ class VolumeDisks:
         return data_dirs.use_of(directory)
 
     async def limit(self, member: DeployedMember, limit_bytes: int, capacity_bytes: int) -> None:
-        await to_its_end(self._resize(member, capacity_bytes - limit_bytes))  # it must not come after the undo
+        # Shielded so that a cancelled resize cannot complete after the fault has been undone.
+        await to_its_end(self._resize(member, capacity_bytes - limit_bytes))
 
     async def renew(self, member: DeployedMember, limit_bytes: int) -> bool:
         return True
@@ -38,9 +39,9 @@ class VolumeDisks:
         return True
 
     async def _resize(self, member: DeployedMember, size: int) -> None:
-        """Works while the member is down, too."""
+        """Resize the placeholder file in the member's volume. Also works while the member is down."""
         volume = self._plan.volume_of(member.name)
-        if await self._docker.inspect("volume", volume):  # Docker would make one that is missing
+        if await self._docker.inspect("volume", volume):  # mounting a missing volume would create it
             options = ("--network", "none", "--volume", f"{volume}:/data", *side.with_only("DAC_OVERRIDE"))
             source = side.source_of(placeholder)
             await self._docker.run(*side.command(self._plan.name, options, source, "/data", str(size)))

@@ -1,8 +1,7 @@
-"""Docker by its command line: asked for JSON, never scraped, and its refusals reported with their fixes.
+"""Async wrapper for the Docker CLI that parses its JSON output and adds suggested fixes to its errors.
 
-Rules: the command line and not the daemon's socket, because it knows the user's context (OrbStack, a rootless daemon,
-DOCKER_HOST). Arguments are lists; a call is bounded in time and ended with its caller. What the daemon says is turned
-into records here and nowhere else. Nothing is decided here, and nothing is judged.
+The CLI is used instead of the daemon's socket because it honours the user's Docker context (OrbStack, a rootless
+daemon, DOCKER_HOST). Commands run without a shell, have a timeout, and are terminated when the caller is cancelled.
 """
 
 from __future__ import annotations
@@ -21,16 +20,16 @@ from typing import Any
 
 from drillyard.errors import StartRefused
 
-ANSWER_S = 30.0  # for a question; what starts, stops or pulls brings its own time
+ANSWER_S = 30.0  # default timeout; commands that start, stop or pull set their own
 PROJECT, SERVICE = "com.docker.compose.project", "com.docker.compose.service"
-ONE_OFF = "com.docker.compose.oneoff"  # "True" for what `docker compose run` made: no member, whatever its service
-KIND_LABEL = "drillyard.kind"  # on our own images: what kind of server is inside
-KILLED_CODE = 128 + 9  # what a container that SIGKILL ended exits with
-_LINE_LIMIT = 16 << 20  # of one event or log line
+ONE_OFF = "com.docker.compose.oneoff"  # "True" on containers from `docker compose run`, which are never members
+KIND_LABEL = "drillyard.kind"  # set on Drillyard's own images: whether the server is real or emulated
+KILLED_CODE = 128 + 9  # exit code of a container killed by SIGKILL
+_LINE_LIMIT = 16 << 20  # maximum bytes per event or log line
 
 
 class DockerRefused(StartRefused):
-    """Docker does not do what was asked. `output` is what it said, whole."""
+    """A Docker command failed. `output` holds its full error output."""
 
     def __init__(self, wrong: str, fix: str, output: str = "") -> None:
         super().__init__(wrong, fix)
@@ -38,17 +37,17 @@ class DockerRefused(StartRefused):
 
     @property
     def is_gone(self) -> bool:
-        """The object of the command does not exist."""
+        """True if the target of the command does not exist."""
         return self._has_text("no such")
 
     @property
     def is_going(self) -> bool:
-        """It is being removed by somebody else."""
+        """True if another process is already removing the target."""
         return self._has_text("already in progress")
 
     @property
     def has_endpoints(self) -> bool:
-        """A network cannot be removed, because the daemon counts containers in it."""
+        """True if Docker refused to remove a network because it still has active endpoints."""
         return self._has_text("has active endpoints")
 
     @property
@@ -61,7 +60,7 @@ class DockerRefused(StartRefused):
 
 @dataclass(frozen=True, slots=True)
 class Container:
-    """One container of a project as the daemon knows it."""
+    """The state of a container, as reported by `docker inspect`."""
 
     id: str
     name: str
@@ -72,18 +71,18 @@ class Container:
     pid: int | None
     exit_code: int
     is_oom: bool
-    error: str  # why it could not be started
+    error: str  # why the container failed to start
     started_at: float | None
-    started_text: str  # the same as the daemon writes it: with the id it names one run
+    started_text: str  # Docker's raw StartedAt value; together with the ID it identifies a run
     finished_at: float | None
-    restarts: int  # by its restart policy, since it was last started by somebody
+    restarts: int  # automatic restarts since the last explicit start
     command: tuple[str, ...]
     hosts: Mapping[str, str] = field(default_factory=dict)  # network -> address
     health: str = ""
     probe_output: str = ""
-    ended_text: str = ""  # when its latest run that is over ended, as the daemon writes it; empty when there was none
-    config_files: str = ""  # the Compose file that it was made from
-    published: Mapping[int, int] = field(default_factory=dict)  # a port inside -> the port of this machine
+    ended_text: str = ""  # Docker's raw FinishedAt value; empty if the container has never exited
+    config_files: str = ""  # the Compose file that created the container
+    published: Mapping[int, int] = field(default_factory=dict)  # container port -> host port
 
     @property
     def is_running(self) -> bool:
@@ -91,18 +90,18 @@ class Container:
 
     @property
     def is_alive(self) -> bool:
-        """Whether it runs, or its policy is about to start it again."""
+        """True if the container is running or Docker is about to restart it."""
         return self.is_running or self.status == "restarting"
 
     @property
     def run(self) -> str:
-        """A value that differs between this run of the container and the next."""
+        """An identifier for the current run, which changes each time the container starts."""
         return f"{self.id[:12]}@{self.started_text}"
 
 
 @dataclass(frozen=True, slots=True)
 class DockerEvent:
-    """Something that happened to a container: what, whose, when; the code of a `die`, the signal of a `kill`."""
+    """A container event. `exit_code` is set for `die` events, and `signal` for `kill` events."""
 
     action: str
     service: str
@@ -113,7 +112,7 @@ class DockerEvent:
 
 
 class Docker:
-    """The docker command of this user."""
+    """Runs `docker` commands as the current user."""
 
     def __init__(self, program: str = "docker") -> None:
         self._program = program
@@ -121,7 +120,7 @@ class Docker:
     async def run(
         self, *arguments: str, timeout_s: float = ANSWER_S, environment: Mapping[str, str] | None = None
     ) -> str:
-        """The output of the command. Raises DockerRefused when it fails or takes too long."""
+        """Run a command and return its stdout. Raises DockerRefused if it fails or times out."""
         process = await self._start(arguments, environment)
         try:
             async with asyncio.timeout(timeout_s):
@@ -135,8 +134,7 @@ class Docker:
         return out.decode("utf-8", "replace")
 
     async def stream(self, *arguments: str) -> AsyncGenerator[str, None]:
-        """Every line that the command prints, to stdout or stderr, until it ends or the caller has enough. Raises
-        DockerRefused when it ends badly."""
+        """Run a command and yield each line of its stdout and stderr. Raises DockerRefused if it fails."""
         process = await self._start(arguments, None, err=asyncio.subprocess.STDOUT)
         assert process.stdout is not None
         last = b""
@@ -152,14 +150,17 @@ class Docker:
     async def compose(
         self, *arguments: str, timeout_s: float = ANSWER_S, environment: Mapping[str, str] | None = None
     ) -> str:
-        """The output of `docker compose`. It reads no `.env`: one in the user's folder belongs to another project, and
-        Compose refuses every command when it cannot parse that file."""
+        """Run `docker compose` and return its stdout.
+
+        Any `.env` file in the working directory is ignored. It belongs to another project, and Compose rejects every
+        command if it cannot parse the file.
+        """
         return await self.run(
             "compose", "--env-file", os.devnull, *arguments, timeout_s=timeout_s, environment=environment
         )
 
     async def lines(self, *arguments: str, timeout_s: float = ANSWER_S) -> list[str]:
-        """The output of the command on both streams, line by line. Raises DockerRefused as `run` does."""
+        """Run a command and return its stdout and stderr lines. Raises DockerRefused if it fails or times out."""
         try:
             async with asyncio.timeout(timeout_s), contextlib.aclosing(self.stream(*arguments)) as stream:
                 return [line async for line in stream]
@@ -167,7 +168,7 @@ class Docker:
             raise _silent(arguments, timeout_s) from None
 
     async def piped(self, *arguments: str) -> asyncio.subprocess.Process:
-        """The command as a process whose standard input stays open until the caller closes it."""
+        """Start a command with a stdin pipe that stays open until the caller closes it."""
         return await self._start(arguments, None, asyncio.subprocess.STDOUT, asyncio.subprocess.PIPE)
 
     async def _start(
@@ -179,7 +180,7 @@ class Docker:
     ) -> asyncio.subprocess.Process:
         if shutil.which(self._program) is None:
             fix = "install Docker Engine (or OrbStack, Docker Desktop), or use `--runtime local`"
-            raise DockerRefused(f"there is no `{self._program}` command here", fix)
+            raise DockerRefused(f"the `{self._program}` command was not found", fix)
         starting = asyncio.ensure_future(
             asyncio.create_subprocess_exec(
                 self._program,
@@ -189,7 +190,7 @@ class Docker:
                 stderr=err,
                 env={**os.environ, **(environment or {})},
                 limit=_LINE_LIMIT,
-                process_group=0,  # a Ctrl-C is ours to handle: half a `compose up` has no defined state
+                process_group=0,  # shield from Ctrl-C: an interrupted `compose up` leaves an undefined state
             )
         )
         try:
@@ -198,17 +199,19 @@ class Docker:
             await end(await starting)
             raise
 
-    # --- what there is -----------------------------------------------------------------------------------------------
+    # ---- Queries ----
 
     async def server(self) -> dict[str, Any]:
-        """The daemon's part of `docker version`: Version, Os, Arch, … Raises DockerRefused when it cannot be had."""
+        """Return the Server section of `docker version`. Raises DockerRefused if the daemon is unreachable."""
         told = json.loads(await self.run("version", "--format", "{{json .}}"))
         server: dict[str, Any] = told.get("Server") or {}
         return {**server, "Arch": server.get("Arch") or _component(server).get("Arch", "")}
 
     async def compose_version(self) -> tuple[int, ...]:
-        """The version of the Compose plugin, empty when it does not tell one. Raises DockerRefused when there is none
-        of v2 or newer."""
+        """Return the version of the Compose plugin, or () if the version string contains no numbers.
+
+        Raises DockerRefused if the plugin is missing or older than v2.
+        """
         try:
             version = str(json.loads(await self.run("compose", "version", "--format", "json"))["version"])
         except DockerRefused as refused:
@@ -224,21 +227,24 @@ class Docker:
         return numbers
 
     async def containers(self, project: str) -> tuple[Container, ...]:
-        """Every container of the project's services, running or not."""
+        """Return all of the project's service containers, including stopped ones."""
         which = ("--filter", f"label={PROJECT}={project}", "--filter", f"label={ONE_OFF}=False")
         ids = (await self.run("ps", "-a", "-q", "--no-trunc", *which)).split()
         return tuple(_container(record) for record in await self.inspect("container", *ids))
 
     async def names_of(self, label: str) -> tuple[str, ...]:
-        """The names of every container with this label."""
+        """Return the names of all containers with this label."""
         return tuple((await self.run("ps", "-a", "--format", "{{.Names}}", "--filter", f"label={label}")).split())
 
     async def time(self) -> str:
-        """The daemon's own time, which need not be this machine's, as its commands take it."""
+        """Return the daemon's current time, formatted for --since and --until.
+
+        It may differ from this machine's time.
+        """
         return (await self.run("info", "--format", "{{.SystemTime}}")).strip()
 
     async def inspect(self, what: str, *names: str) -> list[dict[str, Any]]:
-        """The daemon's records of containers, images, networks or volumes; those that are gone are left out."""
+        """Inspect containers, images, networks or volumes, skipping any that do not exist."""
         if not names:
             return []
         try:
@@ -253,16 +259,16 @@ class Docker:
         return records
 
     async def labelled(self, what: str, project: str) -> tuple[str, ...]:
-        """The names of the networks or volumes of a project."""
+        """Return the names of the project's networks or volumes."""
         listed = await self.run(what, "ls", "--format", "{{.Name}}", "--filter", f"label={PROJECT}={project}")
         return tuple(listed.split())
 
     async def volumes(self) -> tuple[str, ...]:
-        """The names of every volume there is."""
+        """Return the names of all volumes."""
         return tuple((await self.run("volume", "ls", "--format", "{{.Name}}")).split())
 
     async def events(self, project: str, since: str) -> AsyncGenerator[DockerEvent, None]:
-        """The events of the project's containers from `since` on, as they happen."""
+        """Stream the project's container events, starting at `since`."""
         lines = self.stream(*_events_of(project), "--since", since)
         async with contextlib.aclosing(lines):
             async for line in lines:
@@ -271,7 +277,7 @@ class Docker:
                     yield event
 
     async def past_events(self, project: str, since: str) -> list[DockerEvent]:
-        """The past events of the project's containers, as far as the daemon keeps them: its latest 256."""
+        """Return the project's past container events. The daemon keeps only its last 256 events."""
         told = await self.lines(*_events_of(project), "--since", since, "--until", await self.time())
         return [event for line in told if (event := _event(line)) is not None]
 
@@ -283,12 +289,12 @@ def _events_of(project: str) -> list[str]:
 
 
 def _silent(arguments: Sequence[str], timeout_s: float) -> DockerRefused:
-    wrong = f"docker gave no answer within {timeout_s:g} s ({_command_text(arguments)})"
-    return DockerRefused(wrong, "see whether `docker info` answers, and restart the daemon if not")
+    wrong = f"`docker {_command_text(arguments)}` timed out after {timeout_s:g} s"
+    return DockerRefused(wrong, "check whether `docker info` responds, and restart the daemon if it does not")
 
 
 def refusal_of(arguments: Sequence[str], output: str) -> DockerRefused:
-    """The meaning of an error of docker, and what to do about it."""
+    """Convert Docker's error output to an exception with an explanation and a suggested fix."""
     text = output.strip()
     for pattern, wrong, fix in _REFUSALS:
         found = re.search(pattern, text, re.IGNORECASE | re.DOTALL)
@@ -296,26 +302,26 @@ def refusal_of(arguments: Sequence[str], output: str) -> DockerRefused:
             told = {key: value for key, value in found.groupdict().items() if value is not None}
             told["at"] = f" at {told['at']}" if "at" in told else ""
             return DockerRefused(wrong.format_map(told), fix.format_map(told), text)
-    last = next((line for line in reversed(text.splitlines()) if line.strip()), "it did not say why")
-    fix = "these are Docker's own words; `docker ps -a` shows what is there"
+    last = next((line for line in reversed(text.splitlines()) if line.strip()), "no error output")
+    fix = "run `docker ps -a` to check the state of the containers"
     return DockerRefused(f"`docker {_command_text(arguments)}` failed: {last.strip()}", fix, text)
 
 
 def is_unreachable(output: str) -> bool:
-    """Whether docker says that it cannot talk to its daemon."""
+    """True if the output shows that the CLI cannot connect to the Docker daemon."""
     return any(re.search(pattern, output, re.IGNORECASE | re.DOTALL) for pattern, *_ in _UNREACHABLE)
 
 
 _UNREACHABLE: tuple[tuple[str, str, str], ...] = (
     (
         r"permission denied.*(?:docker daemon|docker API|docker\.sock)",
-        "this user may not talk to the Docker daemon",
+        "this user does not have permission to access the Docker daemon",
         "add the user to the group `docker` and log in again, or use a rootless daemon",
     ),
     (
         r"(?:cannot connect to the docker daemon|failed to connect to the docker API|error during connect)"
         r"(?:.*?(?P<at>(?:unix|tcp|ssh|npipe)://[^\s,;]+[^\s,;.?]))?",
-        "no Docker daemon answers{at}",
+        "cannot connect to the Docker daemon{at}",
         "start it (`systemctl start docker`, OrbStack, Docker Desktop), or use `--runtime local`",
     ),
 )
@@ -329,39 +335,39 @@ _REFUSALS: tuple[tuple[str, str, str], ...] = (
     (
         r"(?:Bind for |listen tcp4? |exposing port TCP |bind host port (?:for )?)\S*?:(?P<port>\d+)\b.*"
         r"(?:already allocated|address already in use|not available)",
-        "port {port} is taken",
-        "stop what listens there, or move ours: PD_PORT, TIKV_PORT, TIKV_STATUS_PORT",
+        "port {port} is already in use",
+        "stop the process that uses it, or choose other ports with PD_PORT, TIKV_PORT and TIKV_STATUS_PORT",
     ),
     (
         r"no space left on device",
-        "there is no space left for Docker",
-        "free some: `docker system df` tells who has it",
+        "Docker has run out of disk space",
+        "free some space (`docker system df` shows the usage)",
     ),
     (
         r"error setting rlimit",
-        "the Docker daemon may not give a container so many open files",
+        "the container's open-file limit exceeds the Docker daemon's hard limit",
         "set TIKV_OPEN_FILES to the daemon's hard limit or less, or raise that limit",
     ),
     (
         r"no matching manifest for (?P<platform>\S+)",
-        "the image is not made for {platform}",
-        "name a multi-architecture image, such as pingcap/pd and pingcap/tikv",
+        "the image is not built for {platform}",
+        "use multi-architecture images, such as pingcap/pd and pingcap/tikv",
     ),
     (
         r"exec format error",
-        "the image is made for another architecture than this machine's",
-        "name a multi-architecture image, such as pingcap/pd and pingcap/tikv",
+        "the image is built for a different CPU architecture",
+        "use multi-architecture images, such as pingcap/pd and pingcap/tikv",
     ),
 )
 
 
 def kind_of(config: Mapping[str, Any]) -> str:
-    """Whether the server in an image or container is emulated or real, by the label that our own images carry."""
+    """Return "emulated" or "real" for an image or container, based on the label on Drillyard's own images."""
     return "emulated" if (config.get("Labels") or {}).get(KIND_LABEL) == "emulated" else "real"
 
 
 def _command_text(arguments: Sequence[str]) -> str:
-    """The command without its options and what it is about."""
+    """Return a short form of the command for error messages, without its options."""
     if arguments[0] == "compose":
         return "compose " + next((one for one in arguments if one in ("create", "start", "up", "down", "ls")), "")
     return " ".join(one for one in arguments[:2] if not one.startswith("-"))
@@ -390,7 +396,7 @@ def _container(record: Mapping[str, Any]) -> Container:
         status="restarting" if state.get("Restarting") else state["Status"],
         pid=state.get("Pid") or None,
         exit_code=state.get("ExitCode", 0),
-        # The flag outlives the run that it is about, and also tells of a health check that was killed.
+        # OOMKilled alone is unreliable: it stays set after a restart, and is also set if a health check is killed.
         is_oom=bool(state.get("OOMKilled")) and state.get("ExitCode") == KILLED_CODE,
         error=state.get("Error", ""),
         started_at=_time(state.get("StartedAt")),
@@ -412,7 +418,7 @@ def _container(record: Mapping[str, Any]) -> Container:
 
 
 def _time(text: object) -> float | None:
-    """Seconds since the epoch of a time as Go writes it; None for its zero."""
+    """Parse an RFC 3339 timestamp into seconds since the epoch. Return None for Go's zero time or invalid input."""
     match = re.fullmatch(r"(\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d)(\.\d+)?(Z|[+-]\d\d:\d\d)", str(text))
     if match is None or match[1].startswith("0001"):
         return None
@@ -437,14 +443,14 @@ def _event(line: str) -> DockerEvent | None:
             signal=str(attributes.get("signal", "")),
         )
     except (ValueError, KeyError, TypeError):
-        return None  # a word of the daemon that is no event
+        return None  # the line is not an event
 
 
 async def end(process: asyncio.subprocess.Process) -> None:
-    """End a command that still runs, by its group: `docker compose` is a child of `docker`."""
+    """Terminate a running command. The whole process group is signalled, because Compose is a child of `docker`."""
     if process.returncode is not None:
         return
-    gone = (ProcessLookupError, PermissionError)  # the latter is macOS' word for a group of which only a zombie is left
+    gone = (ProcessLookupError, PermissionError)  # macOS raises PermissionError if only zombies remain
     with contextlib.suppress(*gone):
         os.killpg(process.pid, signal.SIGTERM)
     try:

@@ -1,7 +1,7 @@
-"""End a project's containers, remove what Compose made for them, and prove that nothing is left.
+"""Stop a project's containers, remove its Docker resources, and verify that nothing is left.
 
-Rules: stores end before PD. Volumes stay unless told otherwise. It works on a deployment that is down, and on one whose
-plan is damaged.
+Stores are stopped before PD. Volumes are kept unless the caller asks to delete the data. Teardown also works if the
+cluster is already down or its plan is corrupt.
 """
 
 from __future__ import annotations
@@ -27,11 +27,11 @@ from drillyard.runtimes.home import remove_data
 from drillyard.system import ports
 
 STOP_S = 20.0 + sum(GRACE_S.values())
-STUCK = "empty, but Docker removes it only after a restart of its daemon"
+STUCK = "empty, but Docker cannot remove it until the daemon is restarted"
 
 
 def stop_s(plan: ComposePlan | None) -> float:
-    """How long `docker stop` may take."""
+    """Return the timeout for `docker stop`, in seconds."""
     return STOP_S + (store_settings.longest_leader_wait_s(plan.topology) if plan else 0)
 
 
@@ -59,7 +59,8 @@ async def take_down(docker: Docker, directory: Path, *, delete_data: bool) -> St
     report = await _prove(docker, directory, project, plan, before)
     objects = tuple(one for one in report.left_objects if one not in stuck)
     report = replace(report, stopped=tuple(sorted(ran)), killed=forced, left_objects=objects)
-    is_forgotten = plan is not None and plan.adopted  # it can be adopted again, and not be started by us
+    # Drillyard cannot recreate an adopted project, so its plan is deleted. It can be adopted again.
+    is_forgotten = plan is not None and plan.adopted
     if report.is_clean and (delete_data or is_forgotten):
         removed = await asyncio.to_thread(remove_data, directory, report)
         report = removed if delete_data else replace(report, left_paths=removed.left_paths)
@@ -67,12 +68,12 @@ async def take_down(docker: Docker, directory: Path, *, delete_data: bool) -> St
 
 
 async def _remove_project(docker: Docker, project: str, *, delete_data: bool) -> list[str]:
-    """Remove what Compose made. Returns the empty networks that the daemon does not remove, as a report names them.
+    """Run `docker compose down`, and return a description of each empty network that Docker fails to remove.
 
-    Docker can count a network's endpoints wrongly when containers start or end at the same time (moby/moby#42119). Only
-    a restart of the daemon corrects the count. The network still works, and the next `up` uses it.
+    Docker can miscount a network's endpoints when containers start or stop concurrently (moby/moby#42119). Only a
+    daemon restart corrects the count. The network still works, and the next `up` reuses it.
     """
-    volumes = ("--volumes",) if delete_data else ()  # those without a name too
+    volumes = ("--volumes",) if delete_data else ()  # includes anonymous volumes
     try:
         await docker.compose("-p", project, "down", "--remove-orphans", *volumes, timeout_s=STOP_S)
     except DockerRefused as refused:
@@ -83,7 +84,10 @@ async def _remove_project(docker: Docker, project: str, *, delete_data: bool) ->
 
 
 async def _is_stuck(docker: Docker, network: str) -> bool:
-    """Try once more to remove it: a container may just have been leaving it."""
+    """Retry removing the network, and return True if it still exists although it is empty.
+
+    The first attempt may have failed only because a container was still disconnecting.
+    """
     try:
         await docker.run("network", "rm", network)
     except DockerRefused as refused:
@@ -95,7 +99,7 @@ async def _is_stuck(docker: Docker, network: str) -> bool:
 async def _stop_containers(
     docker: Docker, directory: Path, plan: ComposePlan | None, before: Iterable[Container]
 ) -> None:
-    """Ask every container to end, stores before PD."""
+    """Stop all containers gracefully, stores before PD."""
     by_service = {plan.service_of(m.name): m for m in plan.topology.members} if plan else {}
     book = journal.Journal(directory / compose_exits.JOURNAL)
     for one in before:
@@ -116,12 +120,12 @@ async def _stop_one(docker: Docker, container: Container, timeout_s: float) -> N
     try:
         await docker.run("stop", container.id, timeout_s=timeout_s)
     except DockerRefused as refused:
-        if not refused.is_gone:  # somebody else was quicker
+        if not refused.is_gone:  # another process may have removed the container already
             raise
 
 
 async def _remove_side_containers(docker: Docker, name: str) -> None:
-    """They end with their callers; one whose end was cut short is removed here, before its network."""
+    """Remove sidecars left behind by interrupted commands. This must happen before their network is removed."""
     for relay in await docker.names_of(f"{side.LABEL}={name}"):
         try:
             await docker.run("rm", "-f", relay)
@@ -131,7 +135,7 @@ async def _remove_side_containers(docker: Docker, name: str) -> None:
 
 
 async def _volumes(docker: Docker, project: str, plan: ComposePlan | None) -> tuple[str, ...]:
-    """The volumes of a project: those that Compose made, and those of the file that somebody made before it."""
+    """Return the project's volumes, including any that the Compose file uses but Compose did not create."""
     found = list(await docker.labelled("volume", project))
     if plan is not None and not plan.adopted:
         ours = {plan.volume_of(member.name) for member in plan.topology.members}
@@ -156,7 +160,8 @@ async def _prove(
         name=directory.name,
         stopped=(),
         killed=(),
-        left_ports=held if containers or relays else {},  # otherwise another program has taken them meanwhile
+        # If no containers remain, a port that is in use belongs to another program.
+        left_ports=held if containers or relays else {},
         left_objects=left,
         kept=(*kept, *(f"volume {one}" for one in volumes)),
         checked_ports=tuple(published),

@@ -1,9 +1,11 @@
-"""Which ends were requested, and by whom: the daemon's records and the deployment's journal, read together.
+"""Classify container exits as requested or unexpected, using Docker's state and the cluster's journal.
 
-Rules: a *run* of a container is its id and start time. A stop of ours is in the journal with the run that it ends, so
-an end is known as asked or not whoever looks and whenever. A start of ours is there with the end that came before it,
-so an end that somebody else made good (a restart policy, `docker restart`) is told from one that we made good. Times of
-the daemon are compared with each other only, never with this machine's clock. Pure but for reading the journal.
+A *run* of a container is identified by the container ID and start time. Before Drillyard stops a container, it
+records the run in the journal, so any later command can tell that the exit was requested. Before it starts a
+container, it records the previous exit time, which distinguishes its own restarts from external ones (a restart
+policy or `docker restart`).
+
+Docker's timestamps are compared only with each other, never with this machine's clock.
 """
 
 from __future__ import annotations
@@ -18,25 +20,27 @@ from drillyard.runtimes import journal
 from drillyard.runtimes.compose.docker import KILLED_CODE, Container, DockerEvent
 
 JOURNAL = "journal.jsonl"
-UP, DOWN, ADOPTED = "up", "down", "adopted"  # what the journal holds of the whole
-ADDED = "added"  # members, under names that others may have had before
-STARTED, STOPPING = "started", "stopping"  # and of a member
-NEEDED = {ADDED: "kinds", STOPPING: "run by"}  # the fields without which a record is damaged
-STOPS = (EndedBy.STOP, EndedBy.RESTART, EndedBy.DOWN)  # commands that give a member time to end
-ENDING_SIGNALS = {"2", "3", "6", "9", "15"}  # as an event tells them; others are no wish that a container end
+UP, DOWN, ADOPTED = "up", "down", "adopted"  # journal record types for the whole cluster
+ADDED = "added"  # members were added, possibly reusing the names of removed members
+STARTED, STOPPING = "started", "stopping"  # journal record types for one member
+NEEDED = {ADDED: "kinds", STOPPING: "run by"}  # required fields for each record type
+STOPS = (EndedBy.STOP, EndedBy.RESTART, EndedBy.DOWN)  # commands that allow a grace period
+ENDING_SIGNALS = {"2", "3", "6", "9", "15"}  # signals that request termination, as they appear in Docker events
 
 
 @dataclass(frozen=True, slots=True)
 class JournalSummary:
-    """The journal's records since the latest start of the deployment."""
+    """The state reconstructed from the journal. Counters cover the time since the cluster last started."""
 
     up_at: float | None = None
-    is_down: bool = True  # nothing was started since it was taken down
-    asked: Mapping[str, str] = field(default_factory=dict)  # a run whose end was asked for -> by what
-    starts: Mapping[str, int] = field(default_factory=dict)  # of each member, by us
+    is_down: bool = True  # no member has started since the last `down`
+    asked: Mapping[str, str] = field(default_factory=dict)  # run -> the command that requested its exit
+    starts: Mapping[str, int] = field(default_factory=dict)  # member -> number of starts by Drillyard
     started_at: Mapping[str, float] = field(default_factory=dict)
-    restarts: Mapping[str, int] = field(default_factory=dict)  # by a policy, before our latest start of the member
-    known_ends: Mapping[str, str] = field(default_factory=dict)  # when it had ended last, as it was when we started it
+    # member -> automatic restarts before Drillyard last started it
+    restarts: Mapping[str, int] = field(default_factory=dict)
+    # member -> its FinishedAt value when Drillyard last started it
+    known_ends: Mapping[str, str] = field(default_factory=dict)
     kinds: Mapping[str, str] = field(default_factory=dict)  # member -> "real" or "emulated"
 
     @classmethod
@@ -74,13 +78,13 @@ class JournalSummary:
         return cls(up_at, is_down, asked, starts, started_at, restarts, known_ends, kinds)
 
     def knows_end(self, member: str, container: Container) -> bool:
-        """Whether its latest end was there already when we last started it."""
+        """True if the container's last exit happened before Drillyard last started it."""
         return bool(container.ended_text) and self.known_ends.get(member) == container.ended_text
 
 
 @dataclass(frozen=True, slots=True)
 class RecentEnd:
-    """How a container ended last, by the events that the daemon still remembers. `signal` was sent through Docker."""
+    """A container's last exit, according to recent Docker events. `signal` is any signal sent through Docker."""
 
     code: int
     is_oom: bool = False
@@ -88,14 +92,14 @@ class RecentEnd:
 
 
 def is_worth_asking(member: str, container: Container, book: JournalSummary) -> bool:
-    """Whether the daemon's events may tell more about its latest end than its record does."""
+    """True if Docker's events may have details about the last exit that `docker inspect` lacks."""
     if container.finished_at is None or book.knows_end(member, container):
         return False
     return container.is_running or container.run not in book.asked
 
 
 def recent_ends(events: Iterable[DockerEvent]) -> dict[str, RecentEnd]:
-    """The latest end of each container, by id."""
+    """Return the last exit of each container, keyed by container ID."""
     found: dict[str, RecentEnd] = {}
     oom: set[str] = set()
     signals: dict[str, str] = {}
@@ -115,7 +119,7 @@ def recent_ends(events: Iterable[DockerEvent]) -> dict[str, RecentEnd]:
 
 
 def exit_of(member: str, container: Container, book: JournalSummary, recent: RecentEnd | None = None) -> Exit | None:
-    """How the member's latest run that is over ended; None when there was none that we did not know of."""
+    """Return the member's last exit, or None if it has not exited since Drillyard last started it."""
     is_known = book.knows_end(member, container)
     if not container.is_running and container.error and (container.finished_at is None or is_known):
         at = container.finished_at or book.started_at.get(member, 0.0)
@@ -124,9 +128,9 @@ def exit_of(member: str, container: Container, book: JournalSummary, recent: Rec
     if container.finished_at is None or is_known:
         return None
     if container.is_running:
-        note = "started again by somebody else"
+        note = "restarted outside Drillyard"
         if container.restarts:
-            note = "restarted by its policy" + ("" if container.restarts == 1 else f" {container.restarts} times")
+            note = "restarted by Docker" + ("" if container.restarts == 1 else f" {container.restarts} times")
         if recent is None:
             return Exit(None, None, False, container.finished_at, note)
         return _exit(recent.code, container.finished_at, note, is_oom=recent.is_oom)
@@ -135,32 +139,36 @@ def exit_of(member: str, container: Container, book: JournalSummary, recent: Rec
     is_forced = by in STOPS and container.exit_code == KILLED_CODE
     note = by.value or container.error or _sent(sent)
     if is_forced:
-        note = f"{by.value}, killed after its grace"
+        note = f"{by.value}, killed after the grace period"
     elif container.status == "restarting":
-        note = "its policy will start it again"
-    is_oom = container.is_oom or (recent is not None and recent.is_oom)  # the record learns it late
+        note = "Docker will restart it"
+    # `docker inspect` reports OOM kills with a delay.
+    is_oom = container.is_oom or (recent is not None and recent.is_oom)
     how = _exit(container.exit_code, container.finished_at, note, is_oom=is_oom, by=by, sent=sent)
     return replace(how, is_forced=is_forced, error=container.error)
 
 
 def removed(member: str, book: JournalSummary, *, is_adopted: bool) -> Exit | None:
-    """The end of a member whose container is not there although it was and nobody took the whole down."""
+    """Return the exit of a member whose container was removed externally, or None if no container is expected."""
     if book.is_down or not (is_adopted or book.starts.get(member)):
         return None
     return Exit(None, None, False, book.started_at.get(member, 0.0), "its container was removed", by=EndedBy.REMOVED)
 
 
 class ContainerWatcher:
-    """Turns the daemon's events into ours. It remembers each member's run, for an event does not tell it."""
+    """Converts Docker events to member events.
+
+    Tracks each member's current run, which Docker events do not include.
+    """
 
     def __init__(self, deployment: str, directory: Path, members: Mapping[str, str], now: Iterable[Container]) -> None:
-        """`members` gives the member of each service, `now` is how the containers are when the watch begins."""
+        """`members` maps service names to member names. `now` is the state of the containers when watching begins."""
         self._deployment = deployment
         self._directory = directory
         self._members = members
         self._containers = tuple(now)
         self._runs = {one.service: one.run for one in self._containers}
-        self._signals: dict[str, str] = {}  # service -> the signal that it was last sent through Docker
+        self._signals: dict[str, str] = {}  # service -> the last signal sent to it through Docker
         self._oom: set[str] = set()
 
     def replays(self) -> Iterable[MemberEvent]:
@@ -177,7 +185,7 @@ class ContainerWatcher:
                 yield MemberEvent(self._deployment, member, kind, one.started_at or 0.0, one.pid, is_replay=True)
 
     def see(self, event: DockerEvent, now: Container | None) -> MemberEvent | None:
-        """The meaning of an event; `now` is the container as it is after it, where that matters."""
+        """Return the member event for a Docker event, if any. `now` is the container's state after a start or exit."""
         member = self._members.get(event.service)
         if member is None:
             return None
@@ -214,8 +222,10 @@ def _sent(signal: str) -> str:
 
 
 def _exit(code: int, at: float, note: str, *, is_oom: bool, by: EndedBy = EndedBy.UNKNOWN, sent: str = "") -> Exit:
-    """Docker tells a signal as 128 + its number. `by` is the command of ours that asked for it, `sent` the signal that
-    came through Docker."""
+    """Build an `Exit` from a Docker exit code, in which signal N is encoded as 128 + N.
+
+    `by` is the Drillyard command that requested the exit, and `sent` is the signal sent through Docker.
+    """
     is_signal, is_asked = 128 < code <= 128 + 64, by is not EndedBy.UNKNOWN
     if sent and not is_asked:
         by = EndedBy.DOCKER

@@ -1,8 +1,8 @@
-"""Links of containers, as `contract.MemberLinks` has them: side containers in the members' network namespaces.
+"""Implementation of `contract.MemberLinks` that runs sidecars in the members' network namespaces.
 
-A packet is delayed or lost where it arrives: TCP counts one that waits at its sender against the sender's buffer, and
-slows down. Only packets to clients have to wait there. A cut is made at both ends, so it holds while one of them starts
-again and has no side container yet.
+Packets are delayed or dropped at the receiver, because packets held at the sender count against its TCP buffer and
+reduce throughput. Only packets to clients are held at the sender. A partition is applied at both ends, so it stays in
+effect while one member restarts and has no sidecar yet.
 """
 
 from __future__ import annotations
@@ -21,14 +21,14 @@ from drillyard.runtimes.compose.programs import packets
 from drillyard.runtimes.compose.side import SideContainer
 from drillyard.system.waiting import to_its_end
 
-LABEL = "drillyard.links"  # holds the deployment's name
+LABEL = "drillyard.links"  # its value is the cluster name
 KERNEL_FIX = "the Docker daemon needs Linux 5.12 or newer, with nf_tables and nfnetlink_queue"
 
 Rules = dict[Way, dict[str, Any]]
 
 
 def rules_of(member: str, conditions: Conditions, hosts: Mapping[str, str]) -> Rules:
-    """The rules for a member's side container, in order; empty when it needs none."""
+    """Return the ordered packet rules for a member's sidecar, or an empty dict if no sidecar is needed."""
     rules: Rules = {}
     for peer, address in (*(host for host in hosts.items() if host[0] != member), (CLIENTS, "")):
         for chain, way in (("input", (peer, member)), ("output", (member, peer))):
@@ -41,13 +41,13 @@ def rules_of(member: str, conditions: Conditions, hosts: Mapping[str, str]) -> R
 
 @dataclass(slots=True)
 class _Shaper:
-    """The side container of one run of a member."""
+    """The traffic-shaping sidecar for one run of a member."""
 
     container: SideContainer
     rules: Rules = field(default_factory=dict)
 
     async def send(self) -> dict[Way, Any]:
-        """What it has measured, for each rule."""
+        """Send the rules to the sidecar and return its measurements for each rule."""
         rules = self.rules
         return dict(zip(rules, await self.container.ask(list(rules.values())), strict=True))
 
@@ -55,12 +55,13 @@ class _Shaper:
 class ContainerLinks:
     def __init__(self, docker: Docker) -> None:
         self._docker = docker
-        self._shapers: dict[str, _Shaper] = {}  # by run
+        self._shapers: dict[str, _Shaper] = {}  # keyed by run
         self.lock = asyncio.Lock()
 
     async def apply(self, deployment: Deployment, conditions: Conditions, *, is_all: bool = False) -> bool:
         await to_its_end(self._apply(deployment, conditions))
-        return bool(conditions) or not await self._docker.names_of(f"{LABEL}={deployment.name}")  # of a lost guard
+        # A fault guard that crashed may have left sidecars behind.
+        return bool(conditions) or not await self._docker.names_of(f"{LABEL}={deployment.name}")
 
     async def _apply(self, deployment: Deployment, conditions: Conditions) -> None:
         hosts = deployment.network.hosts if deployment.network else {}
@@ -77,7 +78,7 @@ class ContainerLinks:
         if container.run not in self._shapers:
             where = ("--network", f"container:{container.id}", "--label", f"{LABEL}={name}")
             options, program = (*where, *side.with_only("NET_ADMIN")), [side.source_of(packets)]
-            title = f"the side container of {container.name}"
+            title = f"the sidecar for {container.name}"
             started = await SideContainer.start(self._docker, name, options, program, title, KERNEL_FIX)
             self._shapers[container.run] = _Shaper(started)
         shaper = self._shapers[container.run]

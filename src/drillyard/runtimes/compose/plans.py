@@ -1,9 +1,10 @@
-"""A compose deployment's plan: its project, its topology and the variables of its file, remembered in compose.json.
+"""The plan of a Compose cluster: its project name, topology and Compose variables, stored in compose.json.
 
-Rules: as for the local plans: enough to come back with the same ports, images and data, and no more; the file that
-Compose reads is made anew from it at each start. A project that was started by somebody else (`adopted`) has its
-topology from its containers' own flags, and its file is its owner's: it can be operated and taken down, not started
-from nothing.
+The plan holds just enough to restart the cluster with the same ports, images and data. The Compose file is
+regenerated from it on every start.
+
+An adopted project was started outside Drillyard. Its topology is inferred from the containers' command lines, and its
+Compose file is left alone. Drillyard can operate it and take it down, but cannot recreate it.
 """
 
 from __future__ import annotations
@@ -31,7 +32,7 @@ if TYPE_CHECKING:
 FILE = COMPOSE.plan_file
 COMPOSE_FILE = "docker-compose.yaml"
 FORMAT = 1
-_SERVER = re.compile(r"(?:^|[/.])(pd|tikv)[-.]server$")  # as vendors name it, and as a Python module
+_SERVER = re.compile(r"(?:^|[/.])(pd|tikv)[-.]server$")  # matches the official binaries and the emulator modules
 
 Published = Mapping[tuple[str, Purpose], int]
 
@@ -41,15 +42,15 @@ class ComposePlan:
     name: str
     directory: Path
     project: str
-    asked: Topology  # as it was asked for; the ports in it are those of this machine
+    asked: Topology  # the requested topology; its ports are host ports
     published: Published = field(default_factory=dict)
-    variables: Mapping[str, str] = field(default_factory=dict)  # images and memory, by the file's names for them
+    variables: Mapping[str, str] = field(default_factory=dict)  # Compose variables for images and limits
     adopted: bool = False
-    services: Mapping[str, str] = field(default_factory=dict)  # member -> its service, where the two differ
+    services: Mapping[str, str] = field(default_factory=dict)  # member name -> service name, if they differ
 
     @property
     def topology(self) -> Topology:
-        """As the containers have it: settled."""
+        """The topology inside the container network, with all ports assigned."""
         return self.asked if self.adopted else compose_file.in_containers(self.asked)
 
     @property
@@ -58,12 +59,12 @@ class ComposePlan:
 
     @property
     def claims(self) -> dict[int, str]:
-        """Every published port and the member that wants it."""
+        """A mapping from each published port to its member."""
         return {port: name for (name, _), port in self.published.items()}
 
     @property
     def environment(self) -> dict[str, str]:
-        """Every variable of the file, so that nothing of the caller's environment shapes it a second time."""
+        """Values for all Compose variables, so that the caller's environment cannot override the plan."""
         ports = {
             variable: str(port)
             for (name, purpose), port in self.published.items()
@@ -85,7 +86,7 @@ class ComposePlan:
         return self.environment[compose_file.IMAGE_OF[role]]
 
     def write_file(self) -> None:
-        """The file that Compose reads, and the variables beside it for whoever calls Compose by hand."""
+        """Write the Compose file, and an `.env` file for users who run `docker compose` by hand."""
         members = tuple(
             replace(m, ports={purpose: port for (name, purpose), port in self.published.items() if name == m.name})
             for m in self.asked.members
@@ -111,7 +112,7 @@ def save(plan: ComposePlan) -> None:
 
 
 def load(directory: Path) -> ComposePlan | None:
-    """The remembered plan; None when there is none. Raises PlanUnreadable."""
+    """Load the plan, or return None if there is none. Raises PlanUnreadable if it is corrupt."""
     return read_plan(directory / FILE, FORMAT, lambda content: _plan_in(directory, content))
 
 
@@ -128,11 +129,11 @@ def _plan_in(directory: Path, content: dict[str, Any]) -> ComposePlan:
     )
 
 
-# --- making one: from what is asked for, or from what somebody else started -----------------------------------------
+# ---- Building a plan from a request or from an existing project ----
 
 
 def variables_of(before: ComposePlan | None, images: Images) -> dict[str, str]:
-    """The file's variables: as asked for, as set in this environment, as remembered."""
+    """Return the Compose variables. Requested images override the environment, which overrides the stored plan."""
     remembered = dict(before.variables) if before else {}
     wanted = {name: value for name in compose_file.DEFAULTS if (value := os.environ.get(name))}
     asked = {compose_file.PD_IMAGE: images.pd, compose_file.TIKV_IMAGE: images.tikv}
@@ -140,7 +141,7 @@ def variables_of(before: ComposePlan | None, images: Images) -> dict[str, str]:
 
 
 def with_asked_ports(asked: Topology) -> Topology:
-    """The topology with the ports that the environment asks for, as plain `docker compose` would take them."""
+    """Apply port variables such as PD_PORT from the environment, as plain `docker compose` would."""
     members = {member.name: member for member in asked.members}
     for (role, purpose), variable in compose_file.PORT_VARIABLES.items():
         text = os.environ.get(variable)
@@ -148,13 +149,15 @@ def with_asked_ports(asked: Topology) -> Topology:
         if not text or first is None:
             continue
         if not (text.isascii() and text.isdecimal()):
-            raise Misuse(f"{variable}={text!r} is no port", "give a number from 1 to 65535")
+            raise Misuse(f"{variable}={text!r} is not a valid port", "give a number from 1 to 65535")
         members[first.name] = replace(members[first.name], ports={**members[first.name].ports, purpose: int(text)})
     return replace(asked, members=tuple(members.values()))
 
 
 def choose_ports(asked: Topology, reserved: Mapping[int, str], kept: Published) -> Published:
-    """A port of this machine for everything that is published: as asked for, as before, else a free one."""
+    """Choose a host port for each published port: the requested one, otherwise the previous one, otherwise a free
+    one.
+    """
     chosen: dict[tuple[str, Purpose], int] = {}
     used = set(reserved)
     for key, port in compose_file.published(asked).items():
@@ -174,7 +177,7 @@ def choose_ports(asked: Topology, reserved: Mapping[int, str], kept: Published) 
             while wanted <= ports.HIGHEST and (wanted in used or not ports.is_free(LOOPBACK, wanted)):
                 wanted += step
             if wanted > ports.HIGHEST:
-                raise StartRefused(f"no free port is left for {key[0]}", "remove a deployment")
+                raise StartRefused(f"no free port is left for {key[0]}", "remove an unused cluster")
             chosen[key] = wanted
         used.add(chosen[key])
     return chosen
@@ -183,7 +186,7 @@ def choose_ports(asked: Topology, reserved: Mapping[int, str], kept: Published) 
 def members_of(
     containers: Iterable[Container],
 ) -> tuple[tuple[Member, ...], dict[str, str], dict[tuple[str, Purpose], int]]:
-    """The PD and TiKV among the containers, by the commands that they run: members, their services, their ports."""
+    """Identify the PD and TiKV containers by their command lines. Return the members, services and published ports."""
     members: list[Member] = []
     services: dict[str, str] = {}
     published: dict[tuple[str, Purpose], int] = {}
@@ -214,8 +217,11 @@ def members_of(
 
 
 def _role_of(command: tuple[str, ...], flags: Mapping[str, str]) -> Role | None:
-    """By the server's name; where a script starts it, by its flags. TiCDC and other programs have `--pd` and `--addr`
-    too, but give PD as a URL, and PD's microservices are subcommands of its server."""
+    """Infer a container's role from its executable name or, if a script starts the server, from its flags.
+
+    TiCDC and other programs also take `--pd` and `--addr`, but are excluded because they give PD's address as a URL.
+    PD microservices are excluded because they run as subcommands of pd-server.
+    """
     for at, word in enumerate(command):
         if found := _SERVER.search(word):
             has_subcommand = any(not word.startswith("-") for word in command[at + 1 : at + 2])
@@ -227,7 +233,7 @@ def _role_of(command: tuple[str, ...], flags: Mapping[str, str]) -> Role | None:
 
 
 def _flags(command: Iterable[str]) -> dict[str, str]:
-    """`--flag=value` and `--flag value`, by the flag's name."""
+    """Parse `--flag=value` and `--flag value` arguments into a dict keyed by flag name."""
     found: dict[str, str] = {}
     rest = list(command)
     while rest:
@@ -241,7 +247,7 @@ def _flags(command: Iterable[str]) -> dict[str, str]:
 
 
 def _address(text: str, host: str, port: int) -> tuple[str, int]:
-    """Host and port of an advertised URL or address; where none was given, the service's name and the usual port."""
+    """Return the host and port of an advertised URL or address, falling back to `host` and `port`."""
     last = text.split(",")[0].rpartition("//")[2].rstrip("/")
     name, colon, number = last.rpartition(":")
     return (name, int(number)) if colon and number.isdigit() else (host, port)
@@ -252,11 +258,18 @@ def project_of(name: str) -> str:
 
 
 def refuse_strangers(project: str, file: Path, containers: Iterable[Container]) -> None:
-    """Refuse to touch containers that were made from another Compose file: another home's, or somebody's own."""
+    """Raise PlanDiffers if any container was created from a different Compose file.
+
+    Such containers belong to the user or to another Drillyard home directory, and must not be touched.
+    """
     for one in containers:
         if one.config_files and Path(one.config_files).resolve() != file.resolve():
-            wrong = f"project {project} runs from {one.config_files}, and is not this home's"
-            raise PlanDiffers(wrong, "use another name (--name), or the home that it belongs to (DRILLYARD_HOME)")
+            wrong = (
+                f"project {project} was started from {one.config_files}, which is outside this Drillyard home directory"
+            )
+            raise PlanDiffers(
+                wrong, "use another name (--name), or set DRILLYARD_HOME to the directory that owns the project"
+            )
 
 
 def memory_limits(plan: ComposePlan) -> str:
@@ -266,4 +279,4 @@ def memory_limits(plan: ComposePlan) -> str:
         if count:
             parts.append(f"{count} {role.title} with {plan.environment[compose_file.MEMORY_OF[role]]} each")
     share = f"{compose_file.CACHE_SHARE:.0%}"
-    return f"memory limits: {', '.join(parts)} (a TiKV's block cache: {share} of it)"
+    return f"memory limits: {', '.join(parts)} (TiKV uses {share} of its limit for the block cache)"

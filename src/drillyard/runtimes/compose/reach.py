@@ -1,8 +1,8 @@
-"""How this machine reaches members that live in a container network.
+"""Connect from this machine to members in a container network.
 
-On Linux and under OrbStack the containers' own addresses answer. Elsewhere a short-lived container in the network, the
-relay, publishes one loopback port for each address of the members and passes bytes on. Which one it is, is tried and
-not guessed. The relay is a side container (`side`) that runs the few lines below.
+On Linux and OrbStack, container IP addresses are directly reachable. Elsewhere a temporary sidecar, the relay,
+publishes a loopback port for each member address and forwards the traffic. A test connection decides which method is
+used.
 """
 
 from __future__ import annotations
@@ -19,10 +19,11 @@ from drillyard.runtimes.compose.docker import Docker
 from drillyard.runtimes.contract import Reach
 
 WAYS = BY_ADDRESS, BY_RELAY = "addresses", "relay"
-TRY_S = 1.0  # a bridge of this machine answers at once, also with a refusal
+TRY_S = 1.0  # a local bridge network accepts or refuses a connection immediately
 FIRST_PORT = 40000  # inside the relay
 
-# Listens on FIRST_PORT and the ports after it, one for each address given, and passes bytes on; ends with its stdin.
+# Source of the relay. It forwards consecutive ports, starting at FIRST_PORT, to the given addresses until stdin
+# closes.
 RELAY = """
 import asyncio, sys
 async def passed_on(reader, writer):
@@ -55,9 +56,9 @@ asyncio.run(main(int(sys.argv[1]), sys.argv[2:]))
 
 
 class ByAddress(Reach):
-    """The containers' addresses are reached from here."""
+    """Connects directly to the containers' IP addresses."""
 
-    words = "by the containers' addresses"
+    words = "at their container IP addresses"
 
     def __init__(self, deployment: Deployment) -> None:
         self._dials = dials_of(deployment)
@@ -66,14 +67,14 @@ class ByAddress(Reach):
         try:
             return self._dials[address]
         except KeyError:
-            raise ConnectionRefusedError(f"no container that runs has {address}") from None
+            raise ConnectionRefusedError(f"no running container has the address {address}") from None
 
     def renew(self, deployment: Deployment) -> None:
         self._dials = dials_of(deployment)
 
 
 class ByRelay(Reach):
-    """A relay in the network passes on what arrives at these loopback ports."""
+    """Connects through loopback ports that the relay forwards into the container network."""
 
     def __init__(self, container: str, ports: dict[str, int]) -> None:
         self.words = f"through the relay {container}"
@@ -83,11 +84,11 @@ class ByRelay(Reach):
         try:
             return f"{LOOPBACK}:{self._ports[address]}"
         except KeyError:
-            raise ConnectionRefusedError(f"the relay does not know {address}") from None
+            raise ConnectionRefusedError(f"the relay does not forward {address}") from None
 
 
 def dials_of(deployment: Deployment) -> dict[str, str]:
-    """Every member's addresses, as the cluster has them, to where the container has them now."""
+    """Map each member's advertised addresses to its container's current IP address and port."""
     hosts = deployment.network.hosts if deployment.network else {}
     return {
         address: f"{hosts[member.name]}:{address.rpartition(':')[2]}"
@@ -99,8 +100,7 @@ def dials_of(deployment: Deployment) -> dict[str, str]:
 
 @asynccontextmanager
 async def reach(docker: Docker, deployment: Deployment, decided: str | None = None) -> AsyncIterator[Reach]:
-    """The way to the members of a deployment, for as long as the block lasts. `decided` is the way instead of a
-    trial."""
+    """Provide a route to the members for the duration of the block. Pass `decided` to skip auto-detection."""
     if decided == BY_ADDRESS or (decided is None and await is_reachable(dials_of(deployment).values())):
         yield ByAddress(deployment)
         return
@@ -111,7 +111,7 @@ async def reach(docker: Docker, deployment: Deployment, decided: str | None = No
 
 
 async def is_reachable(dials: Iterable[str]) -> bool:
-    """Whether any of the addresses answers from here, be it with a refusal; true when there is none to try."""
+    """True if any address accepts or actively refuses a connection, or if there are no addresses to try."""
     trials = [asyncio.ensure_future(_answers(dial)) for dial in dials]
     if not trials:
         return True

@@ -1,4 +1,4 @@
-"""What the daemon says of a project's containers, as the contract's records. PURE."""
+"""Build `Deployment` and `DeployedMember` records from the state of a project's containers."""
 
 from __future__ import annotations
 
@@ -61,7 +61,7 @@ def _member(
     plan: ComposePlan, member: Member, container: Container | None, book: JournalSummary, end: Exit | None
 ) -> DeployedMember:
     restarts = book.restarts.get(member.name, 0) + (container.restarts if container else 0)
-    was_running = 1 if plan.adopted and book.up_at is None else 0  # somebody else's start
+    was_running = 1 if plan.adopted and book.up_at is None else 0  # count the start before adoption
     starts = was_running + book.starts.get(member.name, 0) + restarts
     told = None
     if container is not None:

@@ -1,8 +1,8 @@
-"""Add members to a compose deployment that runs, and remove them from it.
+"""Add and remove members of a running Compose cluster.
 
-Rules: the plan is changed before a container is made and after one was removed, so that every interruption leaves a
-plan that `up`, `down` and the next change can work with. The containers of the other members stay as they are. They get
-the flags of the new plan when they are made anew, at the next `up`. PD and the stores are not asked here.
+The plan is updated before a container is created and after a container is removed, so an interruption always leaves a
+plan that `up`, `down` and `scale` can use. Other containers keep their old flags until the next `up` recreates them.
+This module does not contact PD or the stores.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ from drillyard.system.waiting import to_its_end
 
 
 class _Deployments(Protocol):
-    """What is needed of the runtime."""
+    """The part of the Compose runtime that resizing depends on."""
 
     home: Home
 
@@ -42,7 +42,7 @@ class _Deployments(Protocol):
 
 
 class ComposeResizing:
-    """Changes of one deployment's members, as `contract.Resizing` has them."""
+    """Implementation of `contract.Resizing` for a Compose cluster."""
 
     def __init__(self, runtime: _Deployments, docker: Docker, name: str) -> None:
         self._runtime = runtime
@@ -56,31 +56,41 @@ class ComposeResizing:
             yield
 
     def check_growth(self, topology: Topology) -> None:
-        """Members have the same addresses in every topology."""
+        """Do nothing: container addresses do not depend on the topology."""
 
     async def renew(self, member: str, suffix: str) -> str:
-        raise NotSupported(f"{member} is a container, and its volume is not touched", "empty its volume yourself")
+        raise NotSupported(
+            f"{member} is a container, so Drillyard cannot move its data aside", "empty its volume yourself"
+        )
 
     async def set_data_dir(self, member: str, name: str) -> None:
-        raise NotSupported(f"{member} is a container, and has one volume", "change its volume yourself")
+        raise NotSupported(
+            f"{member} is a container, so Drillyard cannot change its data directory", "change its volume yourself"
+        )
 
     async def configure(self, member: str, config: Config) -> None:
-        raise NotSupported(f"{member} is a container", "change its settings in a topology file")
+        raise NotSupported(
+            f"{member} is a container, so Drillyard cannot edit its configuration file",
+            "change its settings in a topology file",
+        )
 
     async def set_membership(self, member: str, flag: str) -> None:
-        raise NotSupported(f"{member} is a container", "start it with that flag yourself")
+        raise NotSupported(
+            f"{member} is a container, so Drillyard cannot change its membership flag",
+            "start it with that flag yourself",
+        )
 
     async def add(self, role: Role, wanted: int) -> None:
         with command_lock(self._directory, "scale"):
             deployment = await self._runtime.deployment(self._name)
-            if not deployment.is_up:  # all of it would be started
-                raise WrongState(f"{self._name} was taken down meanwhile", "see `drillyard status`")
+            if not deployment.is_up:  # otherwise adding a member would start the whole cluster
+                raise WrongState(f"{self._name} was taken down during the operation", "see `drillyard status`")
             await self._check_images(deployment)
             kind = deployment.of_role(role)[-1].kind
             await to_its_end(self._add(role, wanted, kind))
 
     async def _check_images(self, deployment: Deployment) -> None:
-        """Raises OtherRelease when the name of the emulated members' image stands for another image by now."""
+        """Raise OtherRelease if the emulated members' image tag now points to a different image."""
         emulated = [one.container for one in deployment.members if one.kind == EMULATED and one.container is not None]
         for image, container in {one.image: one.id for one in emulated}.items():
             used = [found["Image"] for found in await self._docker.inspect("container", container)]
@@ -96,7 +106,7 @@ class ComposeResizing:
             await to_its_end(self._remove(member))
 
     async def _remove(self, member: str) -> None:
-        with contextlib.suppress(WrongState):  # it has ended by itself
+        with contextlib.suppress(WrongState):  # the member has already exited
             await self._runtime.act(self._name, member, Operation.STOP)
         container = (await self._runtime.deployment(self._name)).member(member).container
         if container is not None:
@@ -105,7 +115,7 @@ class ComposeResizing:
         await asyncio.to_thread(self._change, lambda plan: shrunk(plan, member))
 
     def _change(self, change: Callable[[ComposePlan], ComposePlan], kind: str = "") -> None:
-        """`kind` is that of the servers in new members."""
+        """Apply `change` to the plan and save it. `kind` is the server kind (real or emulated) of any new members."""
         with self._runtime.home.planning():
             before = self._runtime.existing(self._name)
             plan = change(before)
@@ -121,7 +131,7 @@ class ComposeResizing:
 
 
 def grown(plan: ComposePlan, role: Role, wanted: int) -> ComposePlan:
-    """The plan with as many members of the role as are wanted. New PDs join those that there are."""
+    """Return the plan scaled out to `wanted` members of the role. New PDs join the existing ones."""
     asked = resize.grown(plan.asked, role, wanted)
     if role is Role.PD and asked != plan.asked:
         asked = resize.with_kept_memberships(asked, resize.joining(in_containers(asked), plan.topology))
@@ -129,6 +139,6 @@ def grown(plan: ComposePlan, role: Role, wanted: int) -> ComposePlan:
 
 
 def shrunk(plan: ComposePlan, member: str) -> ComposePlan:
-    """The plan without a member. The PDs that stay keep the flag of their first start."""
+    """Return the plan without the member. The remaining PDs keep their original membership flags."""
     asked = resize.with_kept_memberships(resize.without(plan.asked, member), resize.with_memberships(plan.topology))
     return replace(plan, asked=asked)

@@ -1,4 +1,4 @@
-"""Runs of containers, as `contract.Runs` has them. A run's state is that of the last look at its deployment."""
+"""Implementation of `contract.Runs` for containers. States come from the `Deployment` passed in, not from Docker."""
 
 from __future__ import annotations
 
@@ -12,17 +12,18 @@ from drillyard.runtimes.containers import run_of, state_of_run
 from drillyard.runtimes.contract import Run, RunState
 from drillyard.system.waiting import to_its_end
 
-COMMANDS = {Operation.KILL: "kill", Operation.PAUSE: "pause", Operation.RESUME: "unpause"}  # of Docker
-PTRACE_FIX = "the Docker daemon has to allow CAP_SYS_PTRACE, and no debugger may be attached; or use `pause`"
+# The Docker subcommand for each operation.
+COMMANDS = {Operation.KILL: "kill", Operation.PAUSE: "pause", Operation.RESUME: "unpause"}
+PTRACE_FIX = "allow CAP_SYS_PTRACE in Docker and detach any debugger, or use the `pause` fault instead"
 
 
 class ContainerRuns:
-    poll_s = 1.0  # each look runs several commands of Docker
+    poll_s = 1.0  # each poll runs several Docker commands
 
     def __init__(self, docker: Docker, name: str) -> None:
         self._docker = docker
         self._name = name
-        self._stutters: dict[str, SideContainer] = {}  # by run
+        self._stutters: dict[str, SideContainer] = {}  # keyed by run
 
     def of(self, member: DeployedMember) -> Run:
         return run_of(member)
@@ -37,15 +38,16 @@ class ContainerRuns:
         state = self.state(deployment, run)
         if state is RunState.OVER:
             return False
-        if operation is not Operation.RESUME or state is RunState.PAUSED:  # Docker resumes only what is paused
+        # `docker unpause` fails unless the container is paused.
+        if operation is not Operation.RESUME or state is RunState.PAUSED:
             await self._docker.run(COMMANDS[operation], run["container"])
         return True
 
     async def stutter(self, run: Run, stop_s: float, run_s: float) -> None:
-        """The side container shares the member's pid namespace, so it ends with the run."""
+        """Repeatedly stop and resume the member from a sidecar, which shares its PID namespace and exits with it."""
         options = ("--pid", f"container:{run['container']}", "--network", "none", *side.with_only("SYS_PTRACE"))
         program = side.source_of(stops), str(stop_s), str(run_s)
-        title = f"the side container of {run['container']}"
+        title = f"the sidecar for {run['container']}"
         container = await SideContainer.start(self._docker, self._name, options, program, title, PTRACE_FIX)
         self._stutters[run["run"]] = container
         try:

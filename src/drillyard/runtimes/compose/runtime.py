@@ -1,10 +1,11 @@
-"""The compose runtime: members are containers of one Compose project, and the Docker daemon is their keeper.
+"""Runtime that runs members as containers in a Compose project, supervised by the Docker daemon.
 
-Rules: what runs is what the daemon says, asked anew each time; who wanted an end is read from the deployment's journal
-(compose_exits.py). A start brings up PD and leaves the stores created and not started, until `start_rest`: a TiKV that
-asks for timestamps during PD's election does not survive it. What makes or removes containers is carried to its end,
-also when the caller is interrupted. `stop` proves what it claims. A project belongs to the file that it was made from:
-one of another home is refused; one that others started can be adopted, and its file stays theirs.
+- Member state is always queried from Docker. The cluster's journal records which exits were requested.
+- `start` creates all containers but starts only PD. The stores wait for `start_rest`, because TiKV crashes if it
+  requests timestamps during a PD election.
+- Creating or removing containers runs to completion even if the caller is cancelled, and `stop` verifies the cleanup.
+- A project that was created from another Compose file is rejected, unless the user has adopted it. The Compose file
+  of an adopted project is never changed.
 """
 
 from __future__ import annotations
@@ -62,8 +63,10 @@ def create(home: Home) -> ComposeRuntime:
 
 
 class ComposeRuntime:
-    """Deployments under one home. DRILLYARD_REACH (addresses or relay) decides how members are reached, instead of a
-    trial."""
+    """Manages the Compose clusters in one Drillyard home directory.
+
+    Set DRILLYARD_REACH to "addresses" or "relay" to override the detection of how to connect to members.
+    """
 
     def __init__(self, home: Path | Home | None = None, docker: Docker | None = None) -> None:
         self.home = home if isinstance(home, Home) else Home(home)
@@ -72,37 +75,40 @@ class ComposeRuntime:
         self._links: dict[str, ContainerLinks] = {}
 
     def remembered(self, name: str = DEFAULT_NAME) -> ComposePlan | None:
-        """The plan of an existing deployment; None when there is none of this name."""
+        """Return the cluster's stored plan, or None if the cluster does not exist."""
         return compose_plans.load(self.home.directory(name))
 
     def names(self) -> tuple[str, ...]:
-        """Every compose deployment that exists, readable or not."""
+        """Return the names of all Compose clusters, including those with a corrupt plan."""
         return self.home.names(compose_plans.FILE)
 
-    # --- plan and start ----------------------------------------------------------------------------------------------
+    # ---- Planning and starting ----
 
     async def prepare(self, request: UpRequest) -> ComposePlan:
         if request.pd_binary is not None or request.tikv_binary is not None:
-            raise Misuse("an executable is for local members", "name an image instead (`--pd-image`, `--tikv-image`)")
+            raise Misuse(
+                "server executables can be used only with the local runtime",
+                "specify an image instead (`--pd-image`, `--tikv-image`)",
+            )
         topology = request.topology
         if request.port is not None:
             before = self.remembered(request.name)
             topology = topology or (before.asked if before else compose_file.default_topology())
-            topology = topology.with_pd_ports(request.port, count=1)  # the others are not published
+            topology = topology.with_pd_ports(request.port, count=1)  # only the first PD is published
         return await self.plan(topology, request.name, request.images)
 
     async def plan(
         self, topology: Topology | None = None, name: str = DEFAULT_NAME, images: Images | None = None
     ) -> ComposePlan:
-        """Choose the published ports, and remember the plan. The file's variables are taken from the environment too.
+        """Choose the published ports and save the plan, including any Compose variables set in the environment.
 
-        An existing deployment keeps its ports, images and data, unless other ones are asked for while it is down.
+        An existing cluster keeps its ports, images and data. Ports and images can be changed only while it is down.
         """
         before = self.remembered(name)
         if before is not None and before.adopted:
             if topology is None and images is None:
                 return before
-            raise PlanDiffers(f"{before.project} was started by somebody else", "change its own Compose file instead")
+            raise PlanDiffers(f"{before.project} was started outside Drillyard", "change its own Compose file instead")
         usual = before.asked if before else compose_file.default_topology()
         asked = compose_plans.with_asked_ports(topology or usual)
         if has_same_members(asked, usual):
@@ -110,18 +116,22 @@ class ComposeRuntime:
         variables = compose_plans.variables_of(before, images or Images())
         if before is not None and (before.asked, dict(before.variables)) == (asked, variables):
             return before
-        compose_file.in_containers(asked)  # refuses what a container cannot have
+        compose_file.in_containers(asked)  # rejects settings that containers do not support
         await (self._check_change(before, asked) if before is not None else self._check_unused(name))
         return await asyncio.to_thread(self._make_plan, name, asked, variables)
 
     async def _check_unused(self, name: str) -> None:
-        """A new deployment does not come upon the containers or the data of another home's, or of one forgotten."""
+        """Raise PlanDiffers if containers or volumes already exist under the new cluster's project name."""
         project = project_of(name)
         left = [f"container {one}" for one in await self._docker.names_of(f"{PROJECT}={project}")]
         left += [f"volume {one}" for one in await self._docker.labelled("volume", project)]
         if left:
-            fix = "use another name (--name), or remove what it names if nobody needs it"
-            raise PlanDiffers(f"project {project} is there already, and not from this home: {', '.join(left)}", fix)
+            fix = "use another name (--name), or remove these resources if they are no longer needed"
+            raise PlanDiffers(
+                f"project {project} already exists and does not belong to this Drillyard home directory: "
+                f"{', '.join(left)}",
+                fix,
+            )
 
     async def _check_change(self, before: ComposePlan, asked: Topology) -> None:
         if any(container.is_running for container in await self._containers(before)):
@@ -140,11 +150,11 @@ class ComposeRuntime:
             return plan
 
     async def start(self, plan: ComposePlan, notify: Notify = lambda _: None) -> Deployment:
-        """Start PD, and leave the stores for `start_rest`. Of a deployment that runs, only a PD that a start which was
-        cut short has left unstarted is started.
+        """Start the PD members, leaving the stores for `start_rest`.
 
-        `notify` hears what takes long or should be known: images that are pulled, emulation, the plan of memory. Until
-        anything is made, an interruption ends it at once.
+        If the cluster is already running, start only the PDs that an interrupted start missed. `notify` receives
+        messages about image pulls, CPU emulation and memory limits. Cancellation takes effect immediately until
+        container creation begins.
         """
         with command_lock(plan.directory, "start"):
             server, version = await asyncio.gather(self._docker.server(), self._docker.compose_version())
@@ -161,7 +171,7 @@ class ComposeRuntime:
     async def _prepare(
         self, plan: ComposePlan, server: Mapping[str, Any], version: tuple[int, ...], notify: Notify
     ) -> dict[str, str]:
-        """Everything that may refuse the start before anything is made. Returns each member's kind of server."""
+        """Run the preflight checks and return each member's server kind (real or emulated)."""
         checks.check_compose(plan, version)
         checks.check_open_files(plan)
         kinds = await checks.have_images(self._docker, plan, str(server.get("Arch", "")), notify)
@@ -184,14 +194,14 @@ class ComposeRuntime:
 
     async def _start_adopted(self, plan: ComposePlan, before: tuple[Container, ...]) -> None:
         if not before:
-            fix = "start it as it was started before (`docker compose up`)"
+            fix = "recreate them with `docker compose up`"
             raise WrongState(f"the containers of project {plan.project!r} are gone", fix)
         self._write(plan, compose_exits.UP, ends=self._ends(plan, before))
         pds = [member.name for member in plan.topology.of_role(Role.PD)]
         await asyncio.gather(*(self._start_container(plan, name) for name in pds))
 
     async def start_rest(self, name: str) -> None:
-        """Start every member that was never started since the whole was."""
+        """Start the members that have not run since the cluster was started."""
         plan = self.existing(name)
         deployment = await self.deployment(name)
         rest = [member.name for member in deployment.members if member.is_held_back]
@@ -201,7 +211,7 @@ class ComposeRuntime:
             await self._start_services(plan, rest, "up", "-d", "--no-deps", "--no-recreate")
 
     async def _start_services(self, plan: ComposePlan, members: Iterable[str], *command: str) -> None:
-        """Start members through Compose, each start written down first."""
+        """Record each member's start in the journal, then start the members with Compose."""
         chosen = list(members)
         containers = {one.service: one for one in await self._containers(plan)}
         for member in chosen:
@@ -209,23 +219,25 @@ class ComposeRuntime:
         await self._compose(plan, *command, *chosen)
 
     async def adopt(self, project: str, name: str) -> Deployment:
-        """Take a project that somebody started with plain `docker compose` as a deployment of this name."""
+        """Register a project that was started with plain `docker compose` as the cluster `name`."""
         if name in self.home.names():
-            raise Misuse(f"there is a deployment {name!r} already", "give another name")
+            raise Misuse(f"cluster {name!r} already exists", "choose another name")
         containers = await self._docker.containers(project)
         if not containers:
             listed = json.loads(await self._docker.compose("ls", "--all", "--format", "json") or "[]")
             known = ", ".join(str(one["Name"]) for one in listed) or "none"
-            raise Misuse(f"there is no Compose project {project!r}", f"there are: {known}")
+            raise Misuse(f"there is no Compose project {project!r}", f"existing projects: {known}")
         own = next((one for one in self.names() if self._project_of(one) == project), None)
         if own is not None:
-            raise Misuse(f"project {project!r} is deployment {own!r} already", f"use `--name {own}`")
+            raise Misuse(f"project {project!r} is already managed as cluster {own!r}", f"use `--name {own}`")
         services_seen = [one.service for one in containers]
         if scaled := sorted({service for service in services_seen if services_seen.count(service) > 1}):
-            raise Misuse(f"service {scaled[0]!r} has several containers", "a member is one container: scale it to one")
+            raise Misuse(f"service {scaled[0]!r} has several containers", "scale the service to one container")
         members, services, published = compose_plans.members_of(containers)
         if not members:
-            raise Misuse(f"project {project!r} holds no PD and no TiKV", "name the project of a TiKV cluster")
+            raise Misuse(
+                f"project {project!r} has no PD or TiKV containers", "specify a project that runs a TiKV cluster"
+            )
         plan = ComposePlan(
             name=name,
             directory=self.home.directory(name),
@@ -240,10 +252,10 @@ class ComposeRuntime:
         self._write(plan, compose_exits.ADOPTED, ends=self._ends(plan, containers), kinds=kinds)
         return await self.deployment(name)
 
-    # --- look --------------------------------------------------------------------------------------------------------
+    # ---- Status and logs ----
 
     async def deployment(self, name: str = DEFAULT_NAME) -> Deployment:
-        """The deployment as the daemon reports it now."""
+        """Return the cluster's current state, as reported by Docker."""
         plan = self.existing(name)
         containers = await self._containers(plan)
         book = JournalSummary.read(plan.directory)
@@ -253,7 +265,7 @@ class ComposeRuntime:
     async def _recent_ends(
         self, plan: ComposePlan, containers: Iterable[Container], book: JournalSummary
     ) -> Mapping[str, RecentEnd]:
-        """The daemon's events about ends that a container's record does not describe well."""
+        """Look up recent exits in Docker's events, if `docker inspect` lacks their details."""
         found = by_member(plan, containers)
         asked = [one for member, one in found if compose_exits.is_worth_asking(member.name, one, book)]
         if not asked:
@@ -262,7 +274,7 @@ class ComposeRuntime:
         return compose_exits.recent_ends(await self._docker.past_events(plan.project, f"{since:.3f}"))
 
     async def watch(self, name: str = DEFAULT_NAME) -> AsyncGenerator[MemberEvent, None]:
-        """Every event from now on, pushed by the daemon; first a replay of how each member is."""
+        """Yield the current state of each member as a replayed event, then stream new events from Docker."""
         plan = self.existing(name)
         since = await self._docker.time()
         members = plan.members_by_service
@@ -282,14 +294,14 @@ class ComposeRuntime:
                     yield told
 
     async def tails(self, name: str, member: str, lines: int, ended_at: float | None = None) -> tuple[LogTail, ...]:
-        """The end of a container's log, which holds its output too, or of what it had written when a run ended."""
+        """Return the last lines of the container's log, or the lines leading up to the exit at `ended_at`."""
         container = await self._container(self.existing(name), member)
         text = await container_logs.tail(self._docker, container.name, lines, ended_at) if container and lines else b""
-        where = f"docker logs {container.name}" if container else f"no container of {member}"
+        where = f"docker logs {container.name}" if container else f"{member} has no container"
         return (LogTail(where, logs.last_lines(text, lines)),)
 
     async def follow(self, name: str, member: str | None) -> AsyncGenerator[tuple[str, str], None]:
-        """Every line that the members write from now on, through their restarts."""
+        """Yield new log lines from the members, continuing across restarts."""
         plan = self.existing(name)
         deployment = await self.deployment(name)
         chosen = deployment.members if member is None else (deployment.member(member),)
@@ -304,10 +316,10 @@ class ComposeRuntime:
 
     @asynccontextmanager
     async def reach(self, deployment: Deployment) -> AsyncIterator[Reach]:
-        """By the containers' addresses where they answer from here, else through a relay in the network."""
+        """Provide a route to the members: direct if the container IP addresses are reachable, otherwise via a relay."""
         decided = os.environ.get("DRILLYARD_REACH") or None
         if decided not in (None, *WAYS):
-            raise Misuse(f"DRILLYARD_REACH={decided!r} is no way to reach a container", f"use {' or '.join(WAYS)}")
+            raise Misuse(f"DRILLYARD_REACH={decided!r} is not valid", f"use {' or '.join(WAYS)}")
         async with reach(self._docker, deployment, decided) as way:
             yield way
 
@@ -327,22 +339,24 @@ class ComposeRuntime:
         return VolumeDisks(self._docker, self.existing(name))
 
     def strays(self, name: str) -> NoReturn:
-        raise NotSupported("no other process is started in a member's container", "use --runtime local")
+        raise NotSupported("cannot start extra processes in a member's container", "use --runtime local")
 
     def clocks(self, name: str) -> NoReturn:
-        raise NotSupported("containers have the clock of their machine", "use --runtime local")
+        raise NotSupported(
+            "cannot shift a container's clock, because it is shared with the host", "use --runtime local"
+        )
 
     async def has_data(self, name: str) -> bool:
         return bool(await self._docker.labelled("volume", self.existing(name).project))
 
     def resizing(self, name: str) -> ComposeResizing:
-        """Refuses an adopted deployment without asking Docker."""
+        """Return the resizing interface. Adopted clusters are rejected without querying Docker."""
         if self.existing(name).adopted:
-            fix = "use what started it: its own Compose file for new members, `pd-ctl` to remove some"
-            raise NotSupported(f"{name} was adopted, and drillyard does not change its members", fix)
+            fix = "add members in the project's own Compose file, and remove them with `pd-ctl`"
+            raise NotSupported(f"{name} was adopted, so Drillyard does not change its members", fix)
         return ComposeResizing(self, self._docker, name)
 
-    # --- act on a member ---------------------------------------------------------------------------------------------
+    # ---- Member operations ----
 
     async def act(self, name: str, member: str, operation: Operation) -> DeployedMember:
         plan = self.existing(name)
@@ -358,8 +372,8 @@ class ComposeRuntime:
         return (await self.deployment(name)).member(member)
 
     async def _end(self, plan: ComposePlan, member: str, container: Container, operation: Operation) -> None:
-        """Write down that this run's end is asked for, end it, and wait until it has ended."""
-        if container.is_running:  # one between two runs has ended unasked, and stays so
+        """Record the request in the journal, stop or kill the container, and wait until it has exited."""
+        if container.is_running:  # a restarting container has crashed, so its exit must not be marked as requested
             self._write(plan, compose_exits.STOPPING, member, by=operation.value, run=container.run)
         if operation is Operation.KILL and container.is_running:
             await self._docker.run("kill", container.id)
@@ -371,25 +385,25 @@ class ComposeRuntime:
             return found if found is not None and found.status in ("exited", "dead") else None
 
         if await until(look, Deadline.after(Clock(), STOP_S)) is None:
-            raise DockerRefused(f"{member} does not end", "see `docker ps -a` and the daemon's log")
+            raise DockerRefused(f"timed out waiting for {member} to exit", "see `docker ps -a` and the daemon's log")
 
     async def _start_container(self, plan: ComposePlan, member: str) -> None:
         container = await self._container(plan, member)
         if container is None:
             raise WrongState(
-                f"{member} has no container", f"`drillyard down --name {plan.name}`, then bring it up anew"
+                f"{member} has no container", f"run `drillyard down --name {plan.name}`, then start the cluster again"
             )
         self._write_start(plan, member, container)
         await self._docker.run("start", container.id, timeout_s=CREATE_S)
 
     async def _member(self, plan: ComposePlan, member: str) -> Container | None:
-        """The member's container; refuses a member that there is not, and a deployment that is down."""
+        """Return the member's container. Raises Misuse if the member does not exist or the cluster is down."""
         deployment = await self.deployment(plan.name)
         deployment.member(member)
         container = await self._container(plan, member)
         if not deployment.is_up and (container is None or container.status != "restarting"):
             raise WrongState(
-                f"deployment {plan.name!r} is down", f"bring it up first (`drillyard up{name_option(plan.name)}`)"
+                f"cluster {plan.name!r} is down", f"bring it up first (`drillyard up{name_option(plan.name)}`)"
             )
         return container
 
@@ -398,24 +412,27 @@ class ComposeRuntime:
         return next((one for one in await self._containers(plan) if one.service == service), None)
 
     async def _containers(self, plan: ComposePlan) -> tuple[Container, ...]:
-        """The containers of the plan's project. Raises PlanDiffers when they were made from another file than ours."""
+        """Return the project's containers. Raises PlanDiffers if they were created from a different Compose file."""
         found = await self._docker.containers(plan.project)
         if not plan.adopted:
             refuse_strangers(plan.project, plan.file, found)
         return found
 
-    # --- down --------------------------------------------------------------------------------------------------------
+    # ---- Teardown ----
 
     async def stop(self, name: str = DEFAULT_NAME, *, delete_data: bool = False) -> StopReport:
-        """Stop stores, then PD, remove containers and network, and prove that nothing is left. Volumes stay unless
-        told otherwise. Works on a deployment that is down, and on one whose plan is damaged."""
+        """Stop the stores and then PD, remove the containers and network, and verify that nothing is left.
+
+        Volumes are kept unless `delete_data` is set. Also works if the cluster is already down or its plan is
+        corrupt.
+        """
         directory = self.home.directory(name)
         if not (directory / compose_plans.FILE).exists():
             raise NoSuchDeployment(name, self.home.names())
         with command_lock(directory, "stop"):
             return await to_its_end(take_down(self._docker, directory, delete_data=delete_data))
 
-    # --- helpers -----------------------------------------------------------------------------------------------------
+    # ---- Helpers ----
 
     def existing(self, name: str) -> ComposePlan:
         plan = self.remembered(name)
@@ -424,7 +441,7 @@ class ComposeRuntime:
         return plan
 
     def _project_of(self, name: str) -> str:
-        """The project of a deployment, also of one whose plan is damaged."""
+        """Return the cluster's project name, or the default name if its plan is corrupt."""
         with contextlib.suppress(PlanUnreadable):
             if (plan := self.remembered(name)) is not None:
                 return plan.project
@@ -436,12 +453,12 @@ class ComposeRuntime:
         book.close()
 
     def _write_start(self, plan: ComposePlan, member: str, container: Container | None) -> None:
-        """Write down that we start a member, with what is overwritten by that."""
+        """Record a start in the journal, with the restart count and exit time that Docker is about to overwrite."""
         restarts, ended = (container.restarts, container.ended_text) if container else (0, "")
         self._write(plan, compose_exits.STARTED, member, restarts=restarts, ended=ended)
 
     def _ends(self, plan: ComposePlan, containers: Iterable[Container]) -> dict[str, str]:
-        """When each member ended last, before a start of the whole: such ends are over and done."""
+        """Return each member's last exit time, so that exits from before a cluster start can be ignored."""
         return {member.name: one.ended_text for member, one in by_member(plan, containers) if one.ended_text}
 
     async def _compose(self, plan: ComposePlan, *arguments: str) -> str:
@@ -450,22 +467,22 @@ class ComposeRuntime:
 
 
 def _refuse_state(member: str, container: Container | None, operation: Operation, option: str) -> None:
-    """Raise WrongState when the member is not as the operation needs it."""
+    """Raise WrongState if the operation is not valid in the member's current state."""
     look = f"see `drillyard status{option}`"
     is_alive = container is not None and container.is_alive
     if operation is Operation.START:
         if container is not None and container.is_running:
-            raise WrongState(f"{member} runs already", look)
+            raise WrongState(f"{member} is already running", look)
         if is_alive:
             raise WrongState(
-                f"{member} ends again and again, and its policy starts it each time",
-                f"`drillyard logs {member}{option}` tells why; `drillyard stop {member}{option}` ends it",
+                f"{member} is crash-looping, and Docker keeps restarting it",
+                f"run `drillyard logs {member}{option}` to see why, or `drillyard stop {member}{option}` to stop it",
             )
     elif not is_alive and operation is not Operation.RESTART:
-        raise WrongState(f"{member} does not run", look)
+        raise WrongState(f"{member} is not running", look)
     elif operation in PAUSING:
         is_paused = container is not None and container.status == "paused"
         if is_paused and operation is Operation.PAUSE:
-            raise WrongState(f"{member} is paused already", look)
+            raise WrongState(f"{member} is already paused", look)
         if not is_paused and operation is Operation.RESUME:
             raise WrongState(f"{member} is not paused", look)

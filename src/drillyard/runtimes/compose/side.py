@@ -1,7 +1,7 @@
-"""Side containers: a short Python program beside the members, whose images need have no tools.
+"""Sidecar containers, which run small Python programs next to the members so that member images need no extra tools.
 
-Rules: a side container that runs on lives as long as the pipe to its standard input, so it ends with its caller,
-however that ends. Each has a label with the name of its deployment, by which `down` finds what is left.
+A long-running sidecar exits when its stdin closes, so it never outlives its caller. Each sidecar is labelled with its
+cluster's name, which lets `down` find any leftovers.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from drillyard.system.waiting import to_its_end
 
 PULL_S, START_S, END_S = 600.0, 30.0, 10.0
 IMAGE = "python:3-alpine"
-IMAGE_FIX = "name an image with Python that is here in DRILLYARD_RELAY_IMAGE"
+IMAGE_FIX = "set DRILLYARD_RELAY_IMAGE to a local image that contains Python"
 LABEL = "drillyard.relay"
 _FROM_STDIN = "import json, sys; sys.argv = json.loads(sys.stdin.readline()); exec(sys.argv[0])"
 
@@ -30,12 +30,12 @@ def image() -> str:
 
 
 async def have_image(docker: Docker) -> None:
-    """Pull it if it is not here."""
+    """Pull the sidecar image if it is not available locally."""
     if not await docker.inspect("image", image()):
         try:
             await docker.run("pull", "--quiet", image(), timeout_s=PULL_S)
         except DockerRefused as refused:
-            wrong = f"the relay's image {image()} is not here and cannot be pulled"
+            wrong = f"the sidecar image {image()} is not available locally and cannot be pulled"
             raise DockerRefused(f"{wrong}: {refused.problem}", IMAGE_FIX, refused.output) from refused
 
 
@@ -44,18 +44,18 @@ def source_of(program: ModuleType) -> str:
 
 
 def command(deployment: str, options: Sequence[str], source: str, *arguments: str) -> tuple[str, ...]:
-    """The arguments of `docker` for a side container."""
+    """Return the `docker` arguments that run a sidecar."""
     program = ("--entrypoint", "python3", image(), "-c", source, *arguments)
     return ("run", "--rm", "-i", "--label", f"{LABEL}={deployment}", *options, *program)
 
 
 def with_only(capability: str) -> tuple[str, ...]:
-    """The options for a side container with this one capability."""
+    """Return the `docker run` options that drop all capabilities except this one."""
     return ("--user", "0", "--cap-drop", "ALL", "--cap-add", capability)
 
 
 class SideContainer:
-    """One that prints `ready` when it works, and then answers each line of JSON with one."""
+    """A running sidecar. It prints `ready` once it has started, then one response line for each JSON request line."""
 
     def __init__(self, process: asyncio.subprocess.Process, title: str, fix: str) -> None:
         self._process = process
@@ -73,8 +73,11 @@ class SideContainer:
         title: str,
         fix: str = IMAGE_FIX,
     ) -> SideContainer:
-        """`program` is its source and its arguments. It goes through the pipe, so that a list of processes does not
-        show a trial's fault. Raises DockerRefused."""
+        """Start a sidecar and wait until it is ready. Raises DockerRefused on failure.
+
+        `program` is the source code followed by its arguments. It is sent through stdin so that a process listing
+        does not reveal a trial's fault.
+        """
         process = await docker.piped(*command(deployment, options, _FROM_STDIN))
         side = cls(process, title, fix)
         try:
@@ -94,21 +97,22 @@ class SideContainer:
         await self._process.wait()
 
     async def ask(self, request: object) -> Any:
-        """Raises DockerRefused, and then the container is gone."""
-        return await to_its_end(self._ask(request))  # an answer that is left unread would be taken for the next one
+        """Send a request and return the response. On failure, close the sidecar and raise DockerRefused."""
+        # Shielded because an unread response would be mistaken for the response to the next request.
+        return await to_its_end(self._ask(request))
 
     async def _ask(self, request: object) -> Any:
         assert self._process.stdin is not None
         async with self._asking:
             self._process.stdin.write(json.dumps(request).encode() + b"\n")
             try:
-                return json.loads(await self._read("answer", ANSWER_S, "does not answer"))
+                return json.loads(await self._read("answer", ANSWER_S, "did not respond"))
             except DockerRefused:
                 await self.close()
                 raise
 
     async def _read(self, first_word: str, timeout_s: float, failure: str) -> str:
-        """The rest of the next line that begins with this word. Docker's own messages may come before it."""
+        """Return the rest of the next line that starts with `first_word`, skipping any messages from Docker itself."""
         assert self._process.stdout is not None
         lines: list[str] = []
         try:
@@ -118,7 +122,7 @@ class SideContainer:
                         return line.removeprefix(first_word)
                     lines.append(line)
         except TimeoutError:
-            lines.append(f"no word within {timeout_s:g} s")
+            lines.append(f"timed out after {timeout_s:g} s")
         text = " ".join("".join(lines).split())[-300:]
         raise DockerRefused(f"{self._title} {failure}: {text}", self._fix)
 

@@ -1,1 +1,1 @@
-"""Members as pods of StatefulSets, in a namespace of their own."""
+"""Runtime that runs members as StatefulSet pods in a dedicated Kubernetes namespace."""

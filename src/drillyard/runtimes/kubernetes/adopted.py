@@ -1,6 +1,7 @@
-"""A cluster of TiDB Operator: its pods are found by their labels, and PD says which member each is.
+"""Adopt a cluster that TiDB Operator manages: find its pods by label and match them to PD's member list.
 
-Its objects are only read. Like an attached cluster it may be somebody's production, and has the same permissions.
+The cluster's Kubernetes objects are never modified. It may be in production use, so it has the same permission model
+as an attached cluster.
 """
 
 from __future__ import annotations
@@ -28,10 +29,11 @@ from drillyard.system import environment
 from drillyard.system.waiting import CLOCK
 
 POLL_S = 3.0
+# (label prefix, key of the cluster name label) for TiDB Operator v1 and v2
 LABELS = (
     ("app.kubernetes.io/", "instance"),
     ("pingcap.com/", "cluster"),
-)  # of version 1 and 2: a prefix, the cluster's
+)
 
 
 def _role_of(pod: Object) -> Role | None:
@@ -42,7 +44,7 @@ def _role_of(pod: Object) -> Role | None:
 
 
 async def find(api: Api, cluster: str) -> Adoption:
-    """Raises Misuse, NotServed."""
+    """Find the cluster's pods and members. Raises Misuse if it has no pods, or NotServed if no PD responds."""
     known = set[str]()
     for prefix, key in LABELS:
         managed = {f"{prefix}managed-by": "tidb-operator"}
@@ -52,19 +54,23 @@ async def find(api: Api, cluster: str) -> Adoption:
             members, _, _ = await _members(api, adoption, await api.list("pods", adoption.labels), None)
             if not any(one.role is Role.PD for one in members.values()):
                 raise NotServed(
-                    f"no PD of {cluster!r} names its members", "see `kubectl get pods`; TLS is not supported"
+                    f"cannot get the member list from any PD in {cluster!r}",
+                    "check the pods with `kubectl get pods` (clusters with TLS are not supported)",
                 )
             return structs.replace(adoption, members=members)
         known |= names
-    problem = f"TiDB Operator has no pods of {cluster!r:.70} in namespace {api.place.namespace}"
-    raise Misuse(problem, f"there are: {', '.join(sorted(known))}" if known else "see --namespace")
+    problem = f"found no TiDB Operator pods for cluster {cluster!r:.70} in namespace {api.place.namespace}"
+    raise Misuse(problem, f"clusters in this namespace: {', '.join(sorted(known))}" if known else "check --namespace")
 
 
 async def _members(
     api: Api, adoption: Adoption, pods: dict[str, Object], cluster_id: int | None
 ) -> tuple[dict[str, KnownMember], asking.Discovered, TidbPresence | None]:
-    """By their pods. One that PD lists and that has no pod now stays; a pod that PD does not list is no member yet.
-    The last value tells whether the cluster belongs to TiDB, and is None if no PD answered."""
+    """Return the members keyed by pod name, the discovery result, and whether TiDB uses the cluster.
+
+    PD's list is authoritative: a listed member without a pod is included, and an unlisted pod is not. The TiDB result
+    is None if no PD responded.
+    """
     port = PORTS[Role.PD, Purpose.CLIENT]
     pds = {f"{name}:{port}": name for name, pod in pods.items() if _role_of(pod) is Role.PD}
     async with forwarding(api, pds) as reach:
@@ -92,7 +98,7 @@ class Adopted:
         self._tiflash: tuple[TiFlashStore, ...] = ()
         self._is_foreign = False
         self._tidb = tidb.TidbTracker()
-        self._silent: set[str] = set()  # the addresses of stores without heartbeats
+        self._silent: set[str] = set()  # addresses of stores that have stopped sending heartbeats
 
     async def deployment(self, plan: KubernetesPlan, cluster_id: int | None) -> Deployment:
         assert plan.adoption is not None
@@ -128,7 +134,11 @@ class Adopted:
 
 
 def _member(known: KnownMember, pod: Object | None, silent: set[str]) -> DeployedMember:
-    """One without a pod may be getting a new one, or belong to another TidbCluster."""
+    """Build a member's state from its pod.
+
+    A member without a pod is considered down only once its heartbeats stop, because its pod may be about to be
+    recreated or may belong to another TidbCluster.
+    """
     member = DeployedMember(known.name, known.role, known.kind, addresses=known.addresses, is_attached=True)
     if pod is not None:
         return records.member_of(member, pod, CLOCK.now())

@@ -1,7 +1,8 @@
-"""Requests to one namespace of a Kubernetes, with objects as JSON. The only file that uses lightkube.
+"""A small Kubernetes API client for one namespace, with objects as plain dicts.
 
-lightkube reads the kubeconfig, and gives the HTTP client with its authentication. Its typed calls lack port forwarding,
-the log of a previous container, and preconditions, so the requests are made on that client.
+This is the only module that uses lightkube, and only to read the kubeconfig and configure authentication. Requests
+are sent directly over HTTP, because lightkube's typed API lacks port forwarding, previous container logs and
+preconditions.
 """
 
 from __future__ import annotations
@@ -28,25 +29,26 @@ try:
     from lightkube.config.client_adapter import ConnectionParams
     from wsproto.utilities import ProtocolError
 except ModuleNotFoundError as missing:
-    _FIX = "install it with `pip install 'drillyard[kubernetes]'`"
-    raise Misuse(f"Kubernetes needs the package {missing.name}", _FIX) from missing
+    _FIX = "run `pip install '.[kubernetes]'` in your Drillyard checkout"
+    raise Misuse(f"the Kubernetes runtime needs the package {missing.name}", _FIX) from missing
 
 ANSWER_S = 30.0
 MOST_LOG_BYTES = 8 << 20
-OUTCOME = 3  # the channel on which the end of a command is told
+OUTCOME = 3  # the exec channel that carries a command's exit status
 GROUPS = {"statefulsets": "apps", "deployments": "apps", "jobs": "batch", "poddisruptionbudgets": "policy"}
-_OF_RBAC = re.compile(r'User ".*" cannot |^no stream to ')  # quotas and admission forbid, too
+# Distinguishes RBAC denials from the 403 responses of quotas and admission controllers.
+_OF_RBAC = re.compile(r'User ".*" cannot |^cannot open a stream to ')
 _BAD_CONFIG = (ConfigError, OSError, ValueError, LookupError, TypeError, AttributeError, AssertionError, yaml.YAMLError)
 
 
 class KubernetesRefused(RuntimeRefusal):
     def __init__(self, problem: str, fix: str = "", status: int = 0) -> None:
         super().__init__(problem, fix)
-        self.status = status  # of HTTP; 0: there was no answer
+        self.status = status  # HTTP status, or 0 if there was no response
 
 
 def kubeconfig_with(context: str) -> str:
-    """The first file of KUBECONFIG that has the context. Raises Misuse."""
+    """Return the first file in KUBECONFIG that defines the context. Raises Misuse if none does."""
     listed = filter(None, os.environ.get("KUBECONFIG", "").split(os.pathsep))
     paths = [Path(one).expanduser().absolute() for one in listed] or [Path.home() / ".kube" / "config"]
     known: list[str] = []
@@ -55,8 +57,12 @@ def kubeconfig_with(context: str) -> str:
             known += KubeConfig.from_file(path).contexts
         if context in known:
             return str(path)
-    problem = f"there is no context {quoted(context)}" if context else "no context of Kubernetes is named"
-    there = f"give --context with one of: {', '.join(known)}" if known else f"{paths[0]} has none; see KUBECONFIG"
+    problem = f"there is no context {quoted(context)}" if context else "no Kubernetes context was specified"
+    there = (
+        f"pass --context with one of: {', '.join(known)}"
+        if known
+        else f"{paths[0]} defines no contexts, so check KUBECONFIG"
+    )
     raise Misuse(problem, there)
 
 
@@ -64,13 +70,13 @@ def kubeconfig_with(context: str) -> str:
 def _reading(kubeconfig: str) -> Iterator[None]:
     try:
         yield
-    except _BAD_CONFIG as error:  # its text may quote a secret
+    except _BAD_CONFIG as error:  # parser errors may quote a secret, so only their type is shown
         why = str(error) if isinstance(error, ConfigError | OSError) else type(error).__name__
         raise Misuse(f"{kubeconfig} cannot be used: {why}", "see `kubectl config view`") from None
 
 
 class Api:
-    """It has one HTTP client for each event loop, which ends with that loop."""
+    """Kubernetes API client. It keeps one HTTP client per event loop, which is closed when that loop shuts down."""
 
     def __init__(self, place: KubePlace) -> None:
         self.place = place
@@ -89,7 +95,7 @@ class Api:
         return self._clients[loop][0]
 
     async def _closing(self, loop: asyncio.AbstractEventLoop, client: httpx2.AsyncClient) -> AsyncGenerator[None, None]:
-        """A loop closes its generators at its end."""
+        """Close the client at loop shutdown, when asyncio finalises this suspended generator."""
         try:
             yield
         finally:
@@ -112,14 +118,19 @@ class Api:
             if isinstance(first, RuntimeRefusal):
                 raise first from None
             if isinstance(first, WebSocketUpgradeError):
-                raise self._refusal(first.response.status_code, f"no stream to {first.response.url.path}") from error
-            problem = f"Kubernetes of context {self.place.context!r} does not answer: {str(first) or repr(first)}"
+                raise self._refusal(
+                    first.response.status_code, f"cannot open a stream to {first.response.url.path}"
+                ) from error
+            problem = (
+                f"the Kubernetes API server of context {self.place.context!r} is not responding: "
+                f"{str(first) or repr(first)}"
+            )
             raise KubernetesRefused(problem, f"see `kubectl --context {self.place.context} version`") from error
 
     def _refusal(self, status: int, message: str) -> RuntimeRefusal:
         if status == httpx2.codes.FORBIDDEN and _OF_RBAC.search(message):
-            return MissingPermission(f"Kubernetes forbids it: {message}")
-        return KubernetesRefused(f"Kubernetes answered {status}: {message:.400}", status=status)
+            return MissingPermission(f"Kubernetes denied the request: {message}")
+        return KubernetesRefused(f"Kubernetes returned HTTP {status}: {message:.400}", status=status)
 
     def _check(self, answer: httpx2.Response) -> None:
         if not answer.is_success:
@@ -130,7 +141,7 @@ class Api:
             raise self._refusal(answer.status_code, message)
 
     async def _send(self, method: str, path: str, body: object = None, kind: str = "json", **params: Any) -> Any:
-        """None when there is no such object."""
+        """Send a request and return the decoded response. A 404 returns None, except for patches."""
         content, headers = None if body is None else json.dumps(body), {"Content-Type": f"application/{kind}"}
         with self._asking():
             answer = await (await self._client()).request(method, path, content=content, headers=headers, params=params)
@@ -140,16 +151,18 @@ class Api:
         try:
             return answer.json()
         except ValueError:
-            raise KubernetesRefused(f"the server of context {self.place.context!r} is no Kubernetes") from None
+            raise KubernetesRefused(
+                f"context {self.place.context!r} does not point to a Kubernetes API server"
+            ) from None
 
-    # ---- objects ----
+    # ---- Objects ----
 
     async def get(self, plural: str, name: str) -> Object | None:
         found: Object | None = await self._send("GET", self._path(plural, name))
         return found
 
     async def list(self, plural: str, labels: Mapping[str, str] | None = None, **params: str) -> dict[str, Object]:
-        """By their names."""
+        """Return the matching objects, keyed by name."""
         found = await self._send("GET", self._path(plural), labelSelector=_selector(labels or {}), **params)
         return {one["metadata"]["name"]: one for one in (found or {}).get("items") or ()}
 
@@ -159,17 +172,20 @@ class Api:
         return made
 
     async def create(self, wanted: Object) -> None:
-        """Refused when it exists."""
+        """Create an object. Raises KubernetesRefused if it already exists."""
         await self._send("POST", self._path(plural_of(wanted)), wanted)
 
     async def annotate(self, plural: str, one: Object, annotations: Mapping[str, str | None]) -> None:
-        """This very object, and a namespace only as it was read. None removes an annotation."""
+        """Set annotations on an object. A value of None removes the annotation.
+
+        The request fails if the object has been replaced since it was read or, for a namespace, modified at all.
+        """
         same = "resourceVersion" if plural == "namespaces" else "uid"
         change = {"metadata": {same: one["metadata"][same], "annotations": dict(annotations)}}
         await self._send("PATCH", self._path(plural, one["metadata"]["name"]), change, "merge-patch+json")
 
     async def delete(self, plural: str, one: Object, grace_s: int | None = None) -> None:
-        """This very object, if it is still there."""
+        """Delete an object, unless it is already gone or has been replaced by another with the same name."""
         options = {"preconditions": {"uid": one["metadata"]["uid"]}, "gracePeriodSeconds": grace_s}
         try:
             await self._send("DELETE", self._path(plural, one["metadata"]["name"]), options)
@@ -185,10 +201,10 @@ class Api:
         answer = await self._send("POST", "/apis/authorization.k8s.io/v1/selfsubjectaccessreviews", review)
         return bool(answer and answer["status"]["allowed"])
 
-    # ---- streams ----
+    # ---- Streams ----
 
     async def lines(self, plural: str, *more: str, **params: Any) -> AsyncGenerator[str, None]:
-        """Of an answer that has no end of its own."""
+        """Yield the lines of a streaming response, such as a watch or a followed log."""
         with self._asking():
             timeout = httpx2.Timeout(ANSWER_S, read=None)
             async with (await self._client()).stream(
@@ -204,7 +220,7 @@ class Api:
         return self.lines("pods", watch=True, labelSelector=_selector(labels))
 
     async def log(self, pod: str, container: str, lines: int, *, is_previous: bool) -> bytes:
-        """Empty when there is no such container."""
+        """Return the last lines of a container's log, or b"" if the container does not exist."""
         params: dict[str, Any] = {"container": container, "tailLines": lines, "limitBytes": MOST_LOG_BYTES}
         with self._asking():
             path = self._path("pods", pod, "log")
@@ -216,7 +232,7 @@ class Api:
 
     @asynccontextmanager
     async def channels(self, pod: str, what: str, **params: Any) -> AsyncIterator[AsyncWebSocketSession]:
-        """Each message begins with the number of its channel."""
+        """Open a WebSocket to a pod's exec or portforward endpoint. Each message starts with a channel number."""
         with self._asking():
             async with (await self._client()).websocket(
                 self._path("pods", pod, what),
@@ -227,7 +243,7 @@ class Api:
                 yield session
 
     async def run(self, pod: str, container: str, command: Sequence[str]) -> None:
-        """Raises KubernetesRefused unless it ends with 0."""
+        """Run a command in a container. Raises KubernetesRefused if its exit code is not 0."""
         said = b""
         async with self.channels(
             pod, "exec", container=container, command=command, stdout=True, stderr=True

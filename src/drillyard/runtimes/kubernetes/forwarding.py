@@ -1,6 +1,6 @@
-"""How this machine reaches pods: a port on loopback for each address, forwarded by Kubernetes' API server.
+"""Connect to pods through loopback ports that the Kubernetes API server forwards.
 
-Addresses of pods are never called: from here they may be somebody else's.
+Pod addresses are never used directly, because on this machine's network they may belong to unrelated hosts.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from drillyard.model.topology import LOOPBACK
 from drillyard.runtimes.contract import Reach
 from drillyard.runtimes.kubernetes.api import Api
 
-DATA = b"\0"  # its channel; the other one has errors
+DATA = b"\0"  # prefix of the data channel; channel 1 carries errors
 CHUNK = 32 << 10
 
 
@@ -32,7 +32,7 @@ class Forwarded(Reach):
 
     def dial(self, address: str) -> str:
         if address in self._down or address not in self._dials:
-            raise ConnectionRefusedError(f"no pod that runs has {address}")
+            raise ConnectionRefusedError(f"no running pod has the address {address}")
         return self._dials[address]
 
     def renew(self, deployment: Deployment) -> None:
@@ -41,16 +41,20 @@ class Forwarded(Reach):
 
 
 def local_host(host: str) -> str:
-    """An address of loopback that stands for a member's name on this machine, always the same one."""
+    """Return a stable loopback address that represents a member's host name on this machine."""
     digest = hashlib.sha256(host.encode()).digest()
     return f"127.{64 + digest[0] % 128}.{digest[1]}.{1 + digest[2] % 254}"
 
 
 @asynccontextmanager
 async def forwarding(api: Api, pods: Mapping[str, str], *, is_for_clients: bool = False) -> AsyncIterator[Forwarded]:
-    """`pods` are by address. For clients each address keeps its port, on its `local_host`."""
+    """Forward a local port for each entry in `pods`, which maps member addresses to pod names.
+
+    With `is_for_clients`, each listener uses the member's own port on its `local_host` address. Otherwise it uses an
+    ephemeral port.
+    """
     if not await api.may("get", "pods/portforward"):
-        raise MissingPermission(f"the user of context {api.place.context!r} may not get pods/portforward")
+        raise MissingPermission(f"the user of context {api.place.context!r} lacks permission to get pods/portforward")
     connections: set[asyncio.Task[None]] = set()
 
     def accept(pod: str, port: int, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -66,7 +70,7 @@ async def forwarding(api: Api, pods: Mapping[str, str], *, is_for_clients: bool 
                 try:
                     server = await asyncio.start_server(partial(accept, pod, port), *here)
                 except OSError as error:
-                    fix = "end what listens there; on macOS: `sudo ifconfig lo0 alias ADDRESS`"
+                    fix = "stop the process that uses this port or, on macOS, run `sudo ifconfig lo0 alias ADDRESS`"
                     raise StartRefused(f"cannot listen on {here[0]}:{here[1]}: {error.strerror}", fix) from error
                 listening.callback(server.close)
                 dials[address] = f"{here[0]}:{server.sockets[0].getsockname()[1]}"
@@ -78,7 +82,7 @@ async def forwarding(api: Api, pods: Mapping[str, str], *, is_for_clients: bool 
 
 
 async def _forward(api: Api, pod: str, port: int, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-    """Any failure closes the connection, which is how its client learns of it."""
+    """Forward one connection to a pod. Errors are reported to the client by closing the connection."""
     try:
         with suppress(RuntimeRefusal):
             async with api.channels(pod, "portforward", ports=port) as session:
@@ -99,7 +103,7 @@ async def _to_pod(reader: asyncio.StreamReader, session: Any) -> None:
 
 
 async def _from_pod(session: Any, writer: asyncio.StreamWriter) -> None:
-    for _ in range(2):  # each channel begins with the port
+    for _ in range(2):  # skip the first message on each channel, which holds the port number
         await session.receive_bytes()
     while (message := await session.receive_bytes()).startswith(DATA):
         writer.write(message[1:])

@@ -1,9 +1,10 @@
-"""A topology as Kubernetes objects. PURE.
+"""Build the Kubernetes manifests for a topology.
 
-One StatefulSet for each role; a member is the pod whose ordinal is its place in the topology. Its flags and settings
-are files of one ConfigMap, so members can differ, and a change of size restarts no other pod. The pod's processes share
-a pid namespace, because process 1 of a container cannot be killed or stopped from inside. Images need /bin/sh, and the
-server at /pd-server or /tikv-server.
+Each role has one StatefulSet, and a member's pod ordinal is its position within the role. Each member's flags and
+settings are separate files in one ConfigMap, so members can differ and scaling does not restart other pods. Pods use
+a shared PID namespace, because PID 1 cannot be killed or stopped from inside its container.
+
+Images must provide /bin/sh, and the server at /pd-server or /tikv-server.
 """
 
 from __future__ import annotations
@@ -25,10 +26,11 @@ Object = dict[str, Any]
 
 MANAGER, COMPONENT = "app.kubernetes.io/managed-by", "app.kubernetes.io/component"
 CONFIG, STATE, VOLUME = "/etc/drillyard", "/run/drillyard", "/data"
-DATA = f"{VOLUME}/server"  # the root of a volume can have other files
+DATA = f"{VOLUME}/server"  # a subdirectory, because the volume root may contain other files
 HOLD, PID = f"{STATE}/hold", f"{STATE}/pid"
 CLAIM = "data"
-# Kubernetes starts a container that has ended again. While HOLD is there, the server stays down all the same.
+# The container's entry point. Kubernetes always restarts containers, so the script waits while the HOLD file exists
+# in order to keep a stopped server down.
 START = f"""\
 while [ -e {HOLD} ] || [ ! -e "{CONFIG}/$POD.flags" ]; do sleep 1; done
 while IFS= read -r flag; do set -- "$@" "$flag"; done <"{CONFIG}/$POD.flags"
@@ -39,7 +41,7 @@ READY = {Role.PD: ("/health", Purpose.CLIENT), Role.TIKV: ("/status", Purpose.ST
 
 
 class PodSettings(Struct, frozen=True):
-    """By role. A memory of 0 is no limit, and an empty class the cluster's default."""
+    """Pod images and resources. A memory value of 0 means no limit, and an empty storage class selects the default."""
 
     images: dict[Role, str] = field(default_factory=lambda: dict(IMAGES))
     memory: dict[Role, int] = field(default_factory=lambda: {role: byte_count(MEMORY[role]) for role in Role})
@@ -56,28 +58,32 @@ def labels_of(name: str) -> dict[str, str]:
 
 
 def pods_of(topology: Topology) -> dict[str, str]:
-    """Each member's pod."""
+    """Map each member name to its pod name."""
     return {one.name: f"{role.value}-{at}" for role in Role for at, one in enumerate(topology.of_role(role))}
 
 
 def in_pods(name: str, asked: Topology) -> Topology:
-    """The same members as pods. Raises Misuse for what a pod cannot have."""
+    """Return the topology with pod host names and ports. Raises Misuse for unsupported settings."""
     pods, members = pods_of(asked), []
     for member in asked.members:
         if member.host != LOOPBACK or member.ports:
-            raise Misuse(f"{member.name}: a pod has its own host and ports", "leave them out")
+            raise Misuse(
+                f"{member.name}: custom hosts and ports are not supported in pods", "remove them from the topology"
+            )
         if member.tls_paths:
-            raise Misuse(f"{member.name}: TLS cannot be had in pods", "leave security.* out, or use local members")
+            raise Misuse(
+                f"{member.name}: TLS is not supported in pods", "remove the security.* settings, or use --runtime local"
+            )
         if any("\n" in flag for flag in member.flags):
-            raise Misuse(f"{member.name}: a flag has a line break", "leave it out")
+            raise Misuse(f"{member.name}: a flag contains a line break", "remove the line break")
         host = f"{pods[member.name]}.{member.role.value}.{namespace_of(name)}.svc"
         ports = {purpose: port for (role, purpose), port in PORTS.items() if role is member.role}
-        members.append(replace(member, host=host, ports=ports, listen="0.0.0.0"))  # noqa: S104 - its own
+        members.append(replace(member, host=host, ports=ports, listen="0.0.0.0"))  # noqa: S104 - isolated
     return replace(asked, members=tuple(members))
 
 
 def objects_of(name: str, asked: Topology, settings: PodSettings) -> list[Object]:
-    """In the order in which they are made."""
+    """Return the cluster's Kubernetes objects in creation order."""
     topology, labels = in_pods(name, asked), labels_of(name)
 
     def made(api: str, kind: str, own_name: str, **parts: object) -> Object:
@@ -110,13 +116,13 @@ def _ports(role: Role) -> list[tuple[str, int]]:
 
 
 def _service(role: Role, labels: Mapping[str, str]) -> Object:
-    """Members have to find each other before any is ready."""
+    """Build a headless Service spec. It includes unready pods, because members must connect to become ready."""
     ports = [{"name": name, "port": port} for name, port in _ports(role)]
     return {"clusterIP": "None", "publishNotReadyAddresses": True, "selector": dict(labels), "ports": ports}
 
 
 def _budget(topology: Topology, role: Role, labels: Mapping[str, str]) -> Object:
-    """A cluster that tolerates no failure allows one eviction all the same, or no node could be drained."""
+    """Build a PodDisruptionBudget spec. It always allows at least one eviction, so that nodes can be drained."""
     voters = len(topology.of_role(role)) if role is Role.PD else topology.replicas
     return {"maxUnavailable": max(1, tolerated(voters)), "selector": {"matchLabels": dict(labels)}}
 
@@ -153,7 +159,10 @@ def _stateful_set(topology: Topology, role: Role, labels: Mapping[str, str], set
 
 
 def _container(role: Role, settings: PodSettings) -> Object:
-    """It has no liveness probe: a store that recovers, or a PD without a quorum, gains nothing by a restart."""
+    """Build the server's container spec.
+
+    There is no liveness probe, because a restart does not help a recovering store or a PD that has lost quorum.
+    """
     path, purpose = READY[role]
     memory = {"memory": quantity(settings.memory[role])}
     mounts = {CLAIM: VOLUME, "members": CONFIG, "state": STATE}

@@ -1,7 +1,8 @@
-"""What is done to the server in a pod: signals, starts, and a limit of its space. Commands run in its own container.
+"""Signal, start and limit the disk space of servers in pods, by running commands in their containers.
 
-A server that was ended here stays down, because its container waits while `manifests.HOLD` is there. A start deletes
-the pod. So it is not delayed by Kubernetes' back-off, and `kubectl delete pod` does the same.
+A server that is stopped or killed stays down, because its restarted container waits while `manifests.HOLD` exists. To
+start the server, the pod is deleted. This avoids Kubernetes' restart back-off, and means that `kubectl delete pod`
+also starts it.
 """
 
 from __future__ import annotations
@@ -23,7 +24,7 @@ from drillyard.runtimes.kubernetes.namespace import POLL_S, Namespace
 from drillyard.system.waiting import CLOCK, Deadline, to_its_end, until
 
 END_S, START_S = 30.0, 120.0
-# A server that has just been started has no pid yet.
+# Wait for the PID file, which a newly started server may not have written yet.
 _SIGNAL = f'until [ -s {PID} ]; do sleep 1; done; read -r pid <{PID}; for one; do kill -s "$one" "$pid" || :; done'
 _END = f": >{HOLD}; {_SIGNAL}"
 _RESIZE = 'if [ "$2" = 0 ]; then rm -f "$1"; else mkdir -p "${1%/*}" && dd if=/dev/null of="$1" bs=1 seek="$2"; fi'
@@ -36,7 +37,7 @@ _SIGNALS = {
 
 
 class Pods:
-    """It is also the `contract.Runs` and the `contract.Disks` of the deployment."""
+    """Member operations on a cluster's pods. Also implements `contract.Runs` and `contract.Disks`."""
 
     poll_s = 1.0
 
@@ -51,7 +52,7 @@ class Pods:
         command = "/bin/sh", "-c", script, "sh", *arguments
         await self._namespace().api.run(pod["metadata"]["name"], member.role.value, command)
 
-    # ---- operations ----
+    # ---- Member operations ----
 
     async def act(self, name: str, operation: Operation) -> DeployedMember:
         deployment = await self._namespace().deployment()
@@ -82,13 +83,14 @@ class Pods:
                 return
         await self._send(member, Operation.KILL, by, is_forced=operation is not Operation.KILL)
         if not await self._until(member.name, has_ended, END_S):
-            raise KubernetesRefused(f"{member.name} does not end", "see `kubectl describe pod`")
+            raise KubernetesRefused(f"timed out waiting for {member.name} to exit", "see `kubectl describe pod`")
 
     async def _start(self, member: DeployedMember) -> None:
         namespace, pod = self._namespace(), await self._pod_of(member)
         if pod is None and namespace.plan.holds_stores:
             raise WrongState(
-                f"{member.name} starts when PD grants timestamps", "`drillyard verify --wait` starts it then"
+                f"{member.name} cannot start until PD serves timestamps",
+                "run `drillyard verify --wait` to start it once PD is ready",
             )
         if pod is None:
             await namespace.apply()
@@ -99,18 +101,20 @@ class Pods:
         if not await self._until(
             member.name, lambda now: not now.pending and getattr(now.container, "id", "") != old, START_S
         ):
-            raise KubernetesRefused(f"the new pod of {member.name} does not start", "`drillyard verify` says why")
+            raise KubernetesRefused(
+                f"timed out waiting for the new pod of {member.name} to start", "run `drillyard verify` to see why"
+            )
 
     async def _send(
         self, member: DeployedMember, operation: Operation, by: EndedBy = EndedBy.UNKNOWN, *, is_forced: bool = False
     ) -> bool:
-        """False: this run of it is over."""
+        """Signal the member's server and record the operation on its pod. Return False if it has already exited."""
         pod, run = await self._pod_of(member), self.of(member)["run"]
         status = records.status_of(pod, member.role.value) if pod else {}
         if pod is None or status.get("containerID") != run or "running" not in status["state"]:
             return False
         api = self._namespace().api
-        if operation is Operation.PAUSE:  # first, so that whoever comes after an interruption resumes it
+        if operation is Operation.PAUSE:  # annotate first, so that the pause can be undone after an interruption
             await api.annotate("pods", pod, {records.PAUSED: run})
         if operation in (Operation.PAUSE, Operation.RESUME):
             await self._shell(pod, member, _SIGNAL, *_SIGNALS[operation])
@@ -124,18 +128,18 @@ class Pods:
     async def _end_server(self, pod: Object, member: DeployedMember, operation: Operation) -> None:
         try:
             await self._shell(pod, member, _END, *_SIGNALS[operation])
-        except RuntimeRefusal:  # the command may have ended with its container
+        except RuntimeRefusal:  # the exec may have failed only because the container exited
             if not await self._until(member.name, lambda now: not now.running, END_S / 3):
                 await self._namespace().api.annotate("pods", pod, {records.HELD: None})
                 raise
 
-    # ---- runs ----
+    # ---- contract.Runs ----
 
     def of(self, member: DeployedMember) -> Run:
         return run_of(member)
 
     def title(self, run: Run) -> str:
-        return f"the server of {run['container']}"
+        return f"the server in {run['container']}"
 
     def state(self, deployment: Deployment, run: Run) -> RunState:
         return state_of_run(deployment, run)
@@ -150,11 +154,12 @@ class Pods:
     async def stopped_share(self, run: Run) -> float:
         return 0.0
 
-    # ---- disks ----
+    # ---- contract.Disks ----
 
     async def limit(self, member: DeployedMember, limit_bytes: int, capacity_bytes: int) -> None:
-        if not await to_its_end(self._resize(member, capacity_bytes - limit_bytes)):  # it must not follow the undo
-            raise WrongState(f"the pod of {member.name} does not run")
+        # Shielded so that a cancelled resize cannot complete after the fault has been undone.
+        if not await to_its_end(self._resize(member, capacity_bytes - limit_bytes)):
+            raise WrongState(f"the pod of {member.name} is not running")
 
     async def renew(self, member: DeployedMember, limit_bytes: int) -> bool:
         return True
@@ -163,7 +168,7 @@ class Pods:
         return await self._resize(member, 0)
 
     async def _resize(self, member: DeployedMember, size: int) -> bool:
-        """Also while its server is held down."""
+        """Resize the placeholder file, even if the server is stopped. Return False if the container is not running."""
         pod = await self._pod_of(member)
         if pod is None or "running" not in records.status_of(pod, member.role.value).get("state", {}):
             return False
@@ -183,12 +188,12 @@ class Pods:
 def _check_state(deployment: Deployment, member: DeployedMember, operation: Operation) -> None:
     option = name_option(deployment.name)
     if not deployment.is_up and not any(one.container for one in deployment.members):
-        raise WrongState(f"deployment {deployment.name!r} is down", f"bring it up first (`drillyard up{option}`)")
+        raise WrongState(f"cluster {deployment.name!r} is down", f"bring it up first (`drillyard up{option}`)")
     problems = (
         ("is starting", bool(member.pending)),
-        ("runs already", operation is Operation.START and member.running),
-        ("does not run", operation not in (Operation.START, Operation.RESTART) and not member.running),
-        ("is paused already", operation is Operation.PAUSE and member.paused),
+        ("is already running", operation is Operation.START and member.running),
+        ("is not running", operation not in (Operation.START, Operation.RESTART) and not member.running),
+        ("is already paused", operation is Operation.PAUSE and member.paused),
         ("is not paused", operation is Operation.RESUME and not member.paused),
     )
     for problem, is_so in problems:

@@ -1,4 +1,7 @@
-"""The objects of one deployment: made, read as a deployment, and removed. None without its labels is changed."""
+"""Create, inspect and delete a cluster's Kubernetes objects.
+
+Objects without the cluster's labels are never changed.
+"""
 
 from __future__ import annotations
 
@@ -22,9 +25,11 @@ from drillyard.system.waiting import CLOCK, Deadline, until
 
 POLL_S = 0.3
 GONE_S = 120.0
-APPLYING, STOPPING = "apply.lock", "stop.lock"  # in the deployment's directory
-OWNER, RELEASED = "drillyard/owner", ""  # an annotation of the namespace: the same labels can be of another home
-VOLUME_S = 45.0  # for a volume that is made for its pod
+APPLYING, STOPPING = "apply.lock", "stop.lock"  # lock files in the cluster directory
+# The namespace annotation that identifies the owner. Labels are not enough, because a cluster with the same name in
+# another Drillyard home directory has the same labels.
+OWNER, RELEASED = "drillyard/owner", ""
+VOLUME_S = 45.0  # time allowed for dynamic volume provisioning
 CLAIMS = "persistentvolumeclaims"
 MADE = ("statefulsets", "poddisruptionbudgets", "services", "configmaps")
 PERMISSIONS = {
@@ -36,7 +41,8 @@ PERMISSIONS = {
     **dict.fromkeys(("pods/exec", "pods/portforward"), ("get", "create")),
     **dict.fromkeys(("events", "secrets", "deployments", "jobs"), ("list",)),
 }
-OF_KUBERNETES = ("kube-root-ca.crt", "istio-ca-root-cert", "openshift-service-ca.crt")  # put into every namespace
+# ConfigMaps that the platform adds to every namespace.
+OF_KUBERNETES = ("kube-root-ca.crt", "istio-ca-root-cert", "openshift-service-ca.crt")
 
 
 def network_of(plan: KubernetesPlan) -> Network:
@@ -48,7 +54,7 @@ class Namespace:
     def __init__(self, api: Api, plan: KubernetesPlan) -> None:
         self.api = api
         self.plan = plan
-        self._checked: set[str] = set()  # the pods for which the namespace was found to be ours
+        self._checked: set[str] = set()  # the pod UIDs at the last namespace ownership check
 
     async def ours(self, plural: str) -> dict[str, Object]:
         return await self.api.list(plural, self.plan.labels)
@@ -57,28 +63,31 @@ class Namespace:
         return self.plan.labels.items() <= dict(one["metadata"].get("labels", {})).items()
 
     async def own_namespace(self) -> Object | None:
-        """None when there is none. One that an earlier deployment has released counts. Raises PlanDiffers when it is
-        somebody else's."""
+        """Return the cluster's namespace, or None if it does not exist.
+
+        A namespace that an earlier cluster released is accepted. Raises PlanDiffers if the namespace has another
+        owner.
+        """
         found = await self.api.get("namespaces", self.plan.place.namespace)
         if found is not None and not (self._is_ours(found) and _owner_of(found) in (RELEASED, self.plan.owner)):
             place = self.plan.place
-            problem = f"namespace {place.namespace} of context {place.context!r} is not of this deployment"
-            raise PlanDiffers(problem, "use another name (--name), or remove the namespace if nobody needs it")
+            problem = f"namespace {place.namespace} in context {place.context!r} does not belong to this cluster"
+            raise PlanDiffers(problem, "use another name (--name), or delete the namespace if it is no longer needed")
         return found
 
     async def check_permissions(self) -> None:
         asked = [(verb, resource) for resource, verbs in PERMISSIONS.items() for verb in verbs]
-        first = await self.api.may(*asked[0])  # alone, because it may start a program that fetches a token
+        first = await self.api.may(*asked[0])  # sent on its own, because it may run a credential plugin
         answers = [first, *await asyncio.gather(*(self.api.may(*one) for one in asked[1:]))]
         if missing := [" ".join(one) for one, may in zip(asked, answers, strict=True) if not may]:
             some = ", ".join(missing[:5]) + (f" and {len(missing) - 5} more" if missing[5:] else "")
-            raise MissingPermission(f"the user of context {self.plan.place.context!r} may not {some}")
+            raise MissingPermission(f"the user of context {self.plan.place.context!r} lacks permission to {some}")
 
-    # ---- making ----
+    # ---- Creating and updating ----
 
     @asynccontextmanager
     async def _alone(self) -> AsyncIterator[None]:
-        """One process at a time makes or removes objects. Raises Busy."""
+        """Hold the lock that serialises object creation and deletion. Raises Busy on timeout."""
         deadline = Deadline.after(CLOCK, GONE_S)
         with ExitStack() as held:
             while True:
@@ -94,37 +103,42 @@ class Namespace:
     async def apply(
         self, change: Callable[[KubernetesPlan], KubernetesPlan] = lambda plan: plan, *, is_start: bool = False
     ) -> None:
-        """Change the plan, and bring the objects up to date. Only a start makes them where there are none."""
+        """Apply `change` to the plan and update the Kubernetes objects to match.
+
+        Raises WrongState if the cluster is down, unless `is_start` is set.
+        """
         async with self._alone():
             if not is_start and not await self.ours("statefulsets"):
-                raise WrongState(f"{self.plan.name} was taken down meanwhile", "see `drillyard status`")
+                raise WrongState(f"{self.plan.name} was taken down during the operation", "see `drillyard status`")
             self.plan = plan = plans.change(self.plan.directory, change)
             namespace, *others = manifests.objects_of(plan.name, plan.own, plan.settings)
             await self._claim(namespace)
             for one in await asyncio.gather(*(self.api.get(plural_of(one), one["metadata"]["name"]) for one in others)):
                 if one is not None and not self._is_ours(one):
                     title = f"{one['kind']} {one['metadata']['name']} in {plan.place.namespace}"
-                    raise PlanDiffers(f"{title} is somebody else's", "remove it, or use another name (--name)")
+                    raise PlanDiffers(
+                        f"{title} does not belong to this cluster", "remove it, or use another name (--name)"
+                    )
             for one in others:
                 if plan.holds_stores and (one["kind"], one["metadata"]["name"]) == ("StatefulSet", Role.TIKV.value):
                     one["spec"]["replicas"] = 0
                 await self.api.apply(one)
 
     async def _claim(self, wanted: Object) -> None:
-        """Of two that try at once, one is refused."""
+        """Create the namespace, or take over a released one. If two processes race, only one succeeds."""
         found, mark = await self.own_namespace(), {OWNER: self.plan.owner}
         if found is None:
             await self.api.create({**wanted, "metadata": {**wanted["metadata"], "annotations": mark}})
         elif _owner_of(found) == RELEASED:
             await self.api.annotate("namespaces", found, mark)
 
-    # ---- reading ----
+    # ---- Status ----
 
     async def deployment(self) -> Deployment:
         plan, is_applying = self.plan, locks.is_held(self.plan.directory / APPLYING)
         pods = await self.ours("pods")
         if not pods.keys().isdisjoint(plan.pods.values()) and self._checked != _uids(pods):
-            await self.own_namespace()  # another home's has the same labels
+            await self.own_namespace()  # a cluster from another home directory could have the same labels
             self._checked = _uids(pods)
         topology, names, now = plan.topology, plan.pods, CLOCK.now()
         sets = await self.ours("statefulsets") if not pods.keys() >= set(names.values()) else {}
@@ -155,12 +169,14 @@ class Namespace:
         )
 
     async def _with_pod(self, member: DeployedMember, pod: Object, now: float) -> DeployedMember:
-        """While the scheduler waits for a volume that is made for this pod, the pod does not say so."""
+        """Mark the member as failed if its volume claim is stuck in Pending, which the pod's status does not show."""
         made_at = records.made_at(pod)
         if member.pending and not pod["spec"].get("nodeName") and now - made_at >= VOLUME_S:
             name = f"{manifests.CLAIM}-{pod['metadata']['name']}"
             if (await self.ours(CLAIMS)).get(name, {}).get("status", {}).get("phase") == "Pending":
-                end = Exit(None, None, False, made_at, by=EndedBy.UNBOUND, error=f"claim {name} is still Pending")
+                end = Exit(
+                    None, None, False, made_at, by=EndedBy.UNBOUND, error=f"volume claim {name} is still Pending"
+                )
                 return replace(member, running=False, pending="", exit=end)
         return member
 
@@ -170,12 +186,15 @@ class Namespace:
             if records.is_lasting(event, now):
                 end = Exit(None, None, False, now, by=EndedBy.NOT_STARTED, error=event["message"])
                 return replace(member, running=False, exit=end)
-        return records.starting(member, "its pod is being made", now)
+        return records.starting(member, "its pod is being created", now)
 
-    # ---- removing ----
+    # ---- Teardown ----
 
     async def remove(self, *, with_data: bool) -> tuple[list[str], list[str]]:
-        """Stores before PD. What is left though it was to go, and what is kept."""
+        """Delete the cluster's objects, stores before PD.
+
+        Return two lists: the objects that could not be deleted, and the objects that were kept on purpose.
+        """
         async with self._alone():
             with locks.holding(self.plan.directory / STOPPING):
                 return await self._remove(with_data=with_data)
@@ -208,7 +227,7 @@ class Namespace:
         async def is_gone() -> bool | None:
             nonlocal found
             found = await self.api.list(plural, labels)
-            for one in found.values():  # a StatefulSet can make a pod after its own end
+            for one in found.values():  # a StatefulSet can still create a pod just after it is deleted
                 if "deletionTimestamp" not in one["metadata"]:
                     await self.api.delete(plural, one, 1 if quickly else None)
             return not found or None
@@ -217,11 +236,11 @@ class Namespace:
         return [f"{plural}/{name}" for name in found]
 
     async def _of_others(self) -> list[str]:
-        """What would go with the namespace, of the usual kinds."""
+        """Describe any unrelated objects that deleting the namespace would destroy. Only common kinds are checked."""
         found = []
         for plural in dict.fromkeys(("pods", "secrets", CLAIMS, *MADE, *GROUPS)):
             found += [f"{plural}/{name}" for name in await self.api.list(plural) if name not in OF_KUBERNETES]
-        return [f"namespace {self.plan.place.namespace}, for {', '.join(found)} of somebody else"] if found else []
+        return [f"namespace {self.plan.place.namespace}, because it also contains {', '.join(found)}"] if found else []
 
     async def _remove_namespace(self) -> list[str]:
         async def is_gone() -> bool | None:
@@ -242,5 +261,8 @@ def _owner_of(namespace: Object) -> object:
 
 
 def _kind(plan: KubernetesPlan, role: Role) -> str:
-    """Kubernetes does not show the labels of an image. `verify` has the servers' own word."""
+    """Guess from the image name whether the server is emulated, since Kubernetes does not expose image labels.
+
+    `verify` gets the definitive answer from the servers themselves.
+    """
     return EMULATED if "-emulator" in plan.settings.images[role] else REAL

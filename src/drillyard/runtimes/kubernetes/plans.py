@@ -1,4 +1,4 @@
-"""What is remembered of a deployment on Kubernetes: where it is, and what was asked for."""
+"""The stored plan of a Kubernetes cluster: its context, namespace, topology and pod settings."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ from drillyard.runtimes.registry import KUBERNETES
 from drillyard.system.locks import holding
 
 FORMAT = 1
-NAME = re.compile(r"[a-z0-9]([a-z0-9.-]{0,61}[a-z0-9])?")  # of an object
+NAME = re.compile(r"[a-z0-9]([a-z0-9.-]{0,61}[a-z0-9])?")  # a valid Kubernetes object name
 
 
 class KubePlace(Struct, frozen=True):
@@ -36,7 +36,7 @@ class KubePlace(Struct, frozen=True):
 
 
 class Adoption(Struct, frozen=True):
-    """A cluster of TiDB Operator. `members` are by their pods."""
+    """An adopted cluster that TiDB Operator manages. `members` is keyed by pod name."""
 
     labels: dict[str, str]
     members: dict[str, KnownMember] = field(default_factory=dict)
@@ -45,15 +45,15 @@ class Adoption(Struct, frozen=True):
 
 
 class KubernetesPlan(Struct, frozen=True):
-    """A `contract.StoredPlan`. It has either `asked` or `adoption`."""
+    """Implementation of `contract.StoredPlan` for Kubernetes. Exactly one of `asked` and `adoption` is set."""
 
     directory: Path
     place: KubePlace
     asked: Topology | None = None
     settings: PodSettings = PodSettings()
     adoption: Adoption | None = None
-    owner: str = ""  # random; its namespace has it, too
-    holds_stores: bool = False  # until PD grants timestamps
+    owner: str = ""  # a random token, also stored in the namespace's owner annotation
+    holds_stores: bool = False  # keep the stores scaled to zero until PD serves timestamps
 
     @property
     def name(self) -> str:
@@ -72,7 +72,7 @@ class KubernetesPlan(Struct, frozen=True):
 
     @property
     def own(self) -> Topology:
-        assert self.asked is not None, "it was adopted"
+        assert self.asked is not None, "an adopted cluster has no requested topology"
         return self.asked
 
     @property
@@ -83,7 +83,7 @@ class KubernetesPlan(Struct, frozen=True):
 
     @property
     def pods(self) -> dict[str, str]:
-        """By member."""
+        """A mapping from member name to pod name."""
         if self.adoption is not None:
             return {member.name: pod for pod, member in self.adoption.members.items()}
         return manifests.pods_of(self.own)
@@ -94,11 +94,11 @@ class KubernetesPlan(Struct, frozen=True):
 
 
 def settings_for(before: PodSettings, images: Images | None) -> PodSettings:
-    """With what the variables and the options ask for. Raises Misuse."""
+    """Apply the environment variables and requested images to the settings. Raises Misuse for invalid values."""
     asked = {Role.PD: images and images.pd, Role.TIKV: images and images.tikv}
     storage_class = os.environ.get("STORAGE_CLASS") or before.storage_class
     if storage_class and not NAME.fullmatch(storage_class):
-        raise Misuse(f"STORAGE_CLASS={quoted(storage_class)} is no name", "see `kubectl get storageclass`")
+        raise Misuse(f"STORAGE_CLASS={quoted(storage_class)} is not a valid name", "see `kubectl get storageclass`")
     return replace(
         before,
         images={role: asked[role] or os.environ.get(f"{role.name}_IMAGE") or before.images[role] for role in Role},
@@ -116,7 +116,7 @@ def _size(variable: str, usual: int) -> int:
 
 
 def load(directory: Path) -> KubernetesPlan | None:
-    """Raises PlanUnreadable."""
+    """Load the plan, or return None if there is none. Raises PlanUnreadable if it is corrupt."""
 
     def parse(content: dict[str, Any]) -> KubernetesPlan:
         try:
@@ -132,15 +132,15 @@ def load(directory: Path) -> KubernetesPlan | None:
         except msgspec.ValidationError as error:
             raise ValueError(error) from error
         if (plan.asked is None) == (plan.adoption is None):
-            raise ValueError("it needs either members or an adoption")
-        _ = plan.topology  # raises for members that cannot be
+            raise ValueError("exactly one of 'asked' and 'adoption' must be set")
+        _ = plan.topology  # validates the members
         return plan
 
     return read_plan(directory / KUBERNETES.plan_file, FORMAT, parse)
 
 
 def change(directory: Path, changed: Callable[[KubernetesPlan], KubernetesPlan]) -> KubernetesPlan:
-    """The plan as it is now, changed and saved. Raises NoSuchDeployment."""
+    """Reload, update and save the plan under a lock, and return it. Raises NoSuchDeployment if it is gone."""
     with holding(directory.parents[1] / "kubernetes.lock"):
         if (before := load(directory)) is None:
             raise NoSuchDeployment(directory.name, ())

@@ -1,4 +1,4 @@
-"""The logs of members. Kubernetes removes a log with its pod, so `down` keeps their ends on this machine."""
+"""Read pod logs. Kubernetes deletes logs with their pods, so `down` saves the last lines locally."""
 
 from __future__ import annotations
 
@@ -30,13 +30,14 @@ def _container(namespace: Namespace, member: str) -> str:
 async def _text(
     namespace: Namespace, member: str, pod: Object, lines: int, *, of_end: bool = False
 ) -> tuple[str, bytes]:
-    """The command that shows the log, and the log. That of a server which is held down is of its last run."""
+    """Return the equivalent kubectl command and the log text. For a stopped server, read the log of its last run."""
     name, container, place = pod["metadata"]["name"], _container(namespace, member), namespace.plan.place
     status = records.status_of(pod, container)
     is_ended = of_end or records.hold_of(pod, container) is not None
     is_previous = is_ended and "running" in status.get("state", {}) and bool(status.get("lastState"))
     text = await namespace.api.log(name, container, lines, is_previous=is_previous) if lines else b""
-    if lines and is_ended and not is_previous and not text:  # the next container runs before the pod's status says so
+    # The container may have restarted before the pod's status was updated.
+    if lines and is_ended and not is_previous and not text:
         text = await namespace.api.log(name, container, lines, is_previous=True)
         is_previous = bool(text)
     return f"kubectl --context {place.context} -n {place.namespace} logs {name}{' --previous' * is_previous}", text
@@ -57,14 +58,14 @@ async def _all(namespace: Namespace, pods: dict[str, Object]) -> dict[str, bytes
 
 
 async def keep(namespace: Namespace) -> None:
-    with contextlib.suppress(KubernetesRefused):  # a node that is lost must not stop `down`
+    with contextlib.suppress(KubernetesRefused):  # an unreachable node must not block `down`
         for member, text in (await _all(namespace, await namespace.ours("pods"))).items():
             _kept(namespace, member).parent.mkdir(mode=0o700, exist_ok=True)
             _kept(namespace, member).write_bytes(text)
 
 
 async def diagnostics(namespace: Namespace) -> dict[str, bytes]:
-    """Of a pod only its status: its variables may hold secrets."""
+    """Collect logs, pod statuses and events. Pod specs are omitted because their environment may contain secrets."""
     pods, events = await namespace.ours("pods"), (await namespace.api.list("events")).values()
     told = (
         f"{one.get('lastTimestamp')} {one['involvedObject'].get('name')} {one.get('reason')}: {one.get('message')}"
@@ -78,14 +79,14 @@ async def diagnostics(namespace: Namespace) -> dict[str, bytes]:
 
 
 async def follow(namespace: Callable[[], Namespace], members: Iterable[str]) -> AsyncGenerator[tuple[str, str], None]:
-    """Through restarts and new pods."""
+    """Yield new log lines from the members, continuing across container restarts and pod replacements."""
     lines: asyncio.Queue[tuple[str, str]] = asyncio.Queue(1000)
 
     async def read(member: str) -> None:
         followed, is_first = "", True
         while (now := namespace()).plan.pods.get(member):
             name, container = now.plan.pods[member], _container(now, member)
-            with contextlib.suppress(KubernetesRefused):  # its container is not there yet, or no longer
+            with contextlib.suppress(KubernetesRefused):  # the container has not been created yet, or is gone
                 status = records.status_of(pod, container) if (pod := await now.api.get("pods", name)) else {}
                 if "running" in status.get("state", {}):
                     only_new = {"tailLines": 0} if is_first or followed == status["containerID"] else {}

@@ -1,7 +1,7 @@
-"""What Kubernetes says of a pod, as the contract's records. PURE.
+"""Build member records and events from pod status.
 
-Kubernetes does not know who asked for an end, or that a process is stopped. Both are annotations of the pod, which go
-with it.
+Kubernetes does not track whether an exit was requested or whether a process is paused. Drillyard stores both as pod
+annotations, which disappear with the pod.
 """
 
 from __future__ import annotations
@@ -20,25 +20,26 @@ from drillyard.model.member import DeployedMember, EndedBy, Exit, MemberContaine
 from drillyard.runtimes.kubernetes.manifests import Object
 
 HELD, PAUSED = "drillyard/held", "drillyard/paused"
-STUCK_S = 20.0  # a volume is being made meanwhile, or a node added
+STUCK_S = 20.0  # how long a pod may stay unscheduled while a volume or node is provisioned
 SIGNALLED = 128
 _NO_IMAGE = ("ErrImagePull", "ImagePullBackOff", "ErrImageNeverPull", "InvalidImageName")
 _NOT_STARTED = ("CreateContainerConfigError", "CreateContainerError", "RunContainerError")
-_OF_CLAIMS = re.compile(r"PersistentVolumeClaim|persistent volumes? to bind", re.IGNORECASE)  # the scheduler's words
+# Matches scheduler messages about unbound volumes.
+_OF_CLAIMS = re.compile(r"PersistentVolumeClaim|persistent volumes? to bind", re.IGNORECASE)
 
 
 def held_by(container_id: str, by: EndedBy, at: float, *, is_forced: bool = False) -> dict[str, str]:
-    """The annotation for an end after which the server stays down. By UNKNOWN nobody asked for it."""
+    """Return the annotation that marks a server as kept down. `by` is UNKNOWN if the exit was not requested."""
     return {HELD: json.dumps({"container": container_id, "by": by.value, "at": at, "is_forced": is_forced})}
 
 
 def status_of(pod: Object, container: str) -> Object:
-    """Empty before the container is made."""
+    """Return a container's status, or an empty dict if it has not been created yet."""
     return next((one for one in pod["status"].get("containerStatuses", ()) if one["name"] == container), {})
 
 
 def hold_of(pod: Object, container: str) -> Object | None:
-    """The annotation, once the run that it is about has ended."""
+    """Return the parsed `HELD` annotation if the run that it refers to has exited, otherwise None."""
     status = status_of(pod, container)
     with suppress(ValueError, LookupError, TypeError):
         hold: Object = json.loads(pod["metadata"]["annotations"][HELD])
@@ -48,7 +49,7 @@ def hold_of(pod: Object, container: str) -> Object | None:
 
 
 def member_of(planned: DeployedMember, pod: Object, now: float) -> DeployedMember:
-    """`planned` has name, role, addresses and abilities."""
+    """Combine the pod's current state with `planned`, which supplies the name, role, addresses and abilities."""
     name, status = pod["metadata"]["name"], status_of(pod, planned.role.value)
     state, run = status.get("state", {}), status.get("containerID", "")
     spec: Object = next((one for one in pod["spec"]["containers"] if one["name"] == planned.role.value), {})
@@ -79,7 +80,7 @@ def member_of(planned: DeployedMember, pod: Object, now: float) -> DeployedMembe
         is_loop = member.restarts > 0 or state.get("waiting", {}).get("reason") == "CrashLoopBackOff"
         return replace(member, running=False, is_in_crash_loop=is_loop)
     why = _unscheduled(pod).get("message") or state.get("waiting", {}).get("reason") or "pending"
-    return starting(member, f"its pod waits: {why}", now)
+    return starting(member, f"its pod is waiting: {why}", now)
 
 
 def starting(member: DeployedMember, why: str, now: float) -> DeployedMember:
@@ -91,9 +92,10 @@ def made_at(pod: Object) -> float:
 
 
 def is_lasting(event: Object, now: float) -> bool:
-    """Whether it has been repeated for a while, and lately."""
+    """True if a Kubernetes event has been recurring for a while and is still recent."""
     first, last = (_time(event.get(name)) or 0.0 for name in ("firstTimestamp", "lastTimestamp"))
-    return last - first >= STUCK_S / 4 and now - last <= last - first + STUCK_S  # its pauses double
+    # Retries back off exponentially, so the allowed gap grows with the event's age.
+    return last - first >= STUCK_S / 4 and now - last <= last - first + STUCK_S
 
 
 def _unscheduled(pod: Object) -> Object:
@@ -102,7 +104,7 @@ def _unscheduled(pod: Object) -> Object:
 
 
 def _stuck(pod: Object, waiting: Mapping[str, Any], now: float) -> Exit | None:
-    """Why the pod will not start without help."""
+    """Return an `Exit` that explains why the pod cannot start, or None if it may still start."""
     since, reason = made_at(pod), waiting.get("reason")
     if (condition := _unscheduled(pod)) and now - since >= STUCK_S:
         message = condition.get("message", "")
@@ -128,7 +130,7 @@ def _time(text: str | None) -> float | None:
 
 
 def events_between(before: Deployment | None, after: Deployment, now: float) -> Iterator[MemberEvent]:
-    """With None, a replay of how each member is."""
+    """Yield the member events between two cluster states. If `before` is None, replay each member's current state."""
     earlier = {one.name: one for one in before.members} if before else {}
     for member in after.members:
         was = earlier.get(member.name)
@@ -146,5 +148,5 @@ def events_between(before: Deployment | None, after: Deployment, now: float) -> 
 
 
 def _run_of(member: DeployedMember | None) -> str:
-    """Empty unless its server runs."""
+    """Return the ID of the member's current run, or "" if its server is not running."""
     return member.container.run if member and member.running and not member.pending and member.container else ""

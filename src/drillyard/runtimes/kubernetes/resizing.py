@@ -1,4 +1,4 @@
-"""Add pods to a deployment that runs, and remove them, as `contract.Resizing` has it. PD is not asked here."""
+"""Implementation of `contract.Resizing` that adds and removes pods. It does not contact PD."""
 
 from __future__ import annotations
 
@@ -29,10 +29,12 @@ class PodResizing:
             yield
 
     def check_growth(self, topology: Topology) -> None:
-        """Members have the same addresses in every topology."""
+        """Do nothing: pod addresses do not depend on the topology."""
 
     async def _not_in_pods(self, member: str, *_: object) -> NoReturn:
-        raise NotSupported(f"{member} is a pod, and its claim and flags are not changed", "use kubectl")
+        raise NotSupported(
+            f"{member} is a pod, so Drillyard cannot change its volume, settings or flags", "use kubectl"
+        )
 
     renew = set_data_dir = configure = set_membership = _not_in_pods
 
@@ -40,14 +42,14 @@ class PodResizing:
         with command_lock(self._directory, "scale"):
             namespace = self._namespace()
             plan = namespace.plan
-            if not (await namespace.deployment()).is_up:  # all of it would be started
-                raise WrongState(f"{plan.name} was taken down meanwhile", "see `drillyard status`")
+            if not (await namespace.deployment()).is_up:  # otherwise this would start the whole cluster
+                raise WrongState(f"{plan.name} was taken down during the operation", "see `drillyard status`")
             asked = resize.grown(plan.own, role, wanted)
             if role is Role.PD and asked != plan.own:
                 joining = resize.joining(manifests.in_pods(plan.name, asked), plan.topology)
                 asked = resize.with_kept_memberships(asked, joining)
             for pod in set(manifests.pods_of(asked).values()) - set(plan.pods.values()):
-                await _remove_claim(namespace, pod)  # of a member whose removal was interrupted
+                await _remove_claim(namespace, pod)  # an interrupted removal may have left a claim behind
             await to_its_end(namespace.apply(lambda now: replace(now, asked=asked, holds_stores=False)))
 
     async def remove(self, member: str) -> None:
@@ -58,14 +60,16 @@ class PodResizing:
         plan = namespace.plan
         last = plan.own.of_role(plan.own.member(member).role)[-1].name
         if member != last:
-            raise NotSupported(f"{member} cannot be removed: a StatefulSet loses only its last pod, which is {last}")
+            raise NotSupported(
+                f"{member} cannot be removed: a StatefulSet can remove only its last pod, which is {last}"
+            )
         kept = resize.with_kept_memberships(resize.without(plan.own, member), resize.with_memberships(plan.topology))
         await namespace.apply(lambda now: replace(now, asked=kept))
         await _remove_claim(namespace, plan.pods[member])
 
 
 async def _remove_claim(namespace: Namespace, pod: str) -> None:
-    """Kubernetes keeps it until its pod is gone."""
+    """Delete a pod's volume claim and wait for it to disappear, which happens only after the pod is gone."""
 
     async def is_gone() -> bool | None:
         if (claim := (await namespace.ours(CLAIMS)).get(f"{manifests.CLAIM}-{pod}")) is not None:
@@ -73,4 +77,4 @@ async def _remove_claim(namespace: Namespace, pod: str) -> None:
         return claim is None or None
 
     if not await until(is_gone, Deadline.after(CLOCK, GONE_S), poll_s=POLL_S):
-        raise KubernetesRefused(f"the claim of pod {pod} is not removed", "see `kubectl describe pvc`")
+        raise KubernetesRefused(f"timed out deleting the volume claim of pod {pod}", "see `kubectl describe pvc`")

@@ -1,7 +1,8 @@
-"""The Kubernetes runtime: members are pods, in a namespace that is made for the deployment.
+"""Runtime that runs members as pods, in a dedicated namespace for each cluster.
 
-Rules: the context is the one that was named, never the current one. What runs is what Kubernetes says, asked anew each
-time. Stores are started when PD grants timestamps. What makes or removes objects is carried to its end.
+The user must name a context explicitly, and kubectl's current context is never used. Member state is always queried
+from Kubernetes. Stores start once PD serves timestamps. Creating or deleting objects runs to completion even if the
+caller is cancelled.
 """
 
 from __future__ import annotations
@@ -61,32 +62,35 @@ class KubernetesRuntime:
         return namespace
 
     def _read(self, name: str) -> Namespace:
-        """With the plan as it is now."""
+        """Return the cluster's namespace with a freshly loaded plan."""
         if (plan := self.remembered(name)) is None:
             raise NoSuchDeployment(name, self.home.names())
         return self._of(plan)
 
     def _own(self, name: str) -> Namespace:
-        """The same, to change it."""
+        """Return the cluster's namespace for modification. Raises NotSupported if the cluster was adopted."""
         if (namespace := self._read(name)).plan.is_attached:
-            raise NotSupported(f"{name} was adopted, so its pods are not managed here", "use kubectl")
+            raise NotSupported(f"{name} was adopted, so Drillyard does not manage its pods", "use kubectl")
         return namespace
 
-    # ---- plan and start ----
+    # ---- Planning and starting ----
 
     async def prepare(self, request: UpRequest) -> KubernetesPlan:
         name, before = request.name, self.remembered(request.name)
         if before is not None and before.is_attached:
             return before if request == UpRequest(name, timeout_s=request.timeout_s) else self._own(name).plan
         if request.pd_binary or request.tikv_binary or request.port is not None:
-            raise Misuse("pods take no executable and no port", "name images instead (`--pd-image`, `--tikv-image`)")
+            raise Misuse(
+                "the Kubernetes runtime does not support server executables or --port",
+                "remove those options, and select the servers with `--pd-image` and `--tikv-image`",
+            )
         if before is not None and request.context not in (None, before.place.context):
-            fix = f"use another name, or take it down with its data first ({removal_of(name)})"
-            raise PlanDiffers(f"deployment {name!r} is in context {before.place.context!r}", fix)
+            fix = f"use another name, or remove the cluster and its data first ({removal_of(name)})"
+            raise PlanDiffers(f"cluster {name!r} already exists in context {before.place.context!r}", fix)
         usual = before.own if before else Topology.of(profile=KUBERNETES.profile)
         asked = request.topology or usual
         asked = with_kept_memberships(asked, usual) if has_same_members(asked, usual) else asked
-        manifests.in_pods(name, asked)  # refuses what a pod cannot have
+        manifests.in_pods(name, asked)  # rejects settings that pods do not support
         settings = plans.settings_for(before.settings if before else manifests.PodSettings(), request.images)
         if before is None:
             place = _place(request.context, manifests.namespace_of(name))
@@ -115,7 +119,7 @@ class KubernetesRuntime:
             await namespace.check_permissions()
             notify(f"namespace {plan.place.namespace} in context {plan.place.context}")
             if await namespace.own_namespace() is not None:
-                await to_its_end(namespace.remove(with_data=False))  # pods that are held down, or stuck
+                await to_its_end(namespace.remove(with_data=False))  # clear any stopped or stuck pods
             await to_its_end(namespace.apply(lambda now: structs.replace(now, holds_stores=True), is_start=True))
         return await self.deployment(plan.name)
 
@@ -125,12 +129,12 @@ class KubernetesRuntime:
 
     async def adopt_pods(self, cluster: str, name: str, context: str | None, namespace: str) -> None:
         if name in self.home.names():
-            raise Misuse(f"there is a deployment {name!r} already", "give another name")
+            raise Misuse(f"cluster {name!r} already exists", "choose another name")
         if not plans.NAME.fullmatch(namespace):
-            raise Misuse(f"{namespace!r:.70} is no name of a namespace", "see `kubectl get namespaces`")
+            raise Misuse(f"{namespace!r:.70} is not a valid namespace name", "see `kubectl get namespaces`")
         place = _place(context, namespace)
         plan = KubernetesPlan(self.home.directory(name), place, adoption=await adopted.find(Api(place), cluster))
-        _ = plan.topology  # raises for members that cannot be
+        _ = plan.topology  # validates the members
         with self.home.planning():
             plans.save(plan)
 
@@ -138,12 +142,12 @@ class KubernetesRuntime:
         """Set the permissions of an adopted cluster."""
         plan = self._read(request.name).plan
         if plan.adoption is None or request.pd or request.tls_paths:
-            raise Misuse(f"there is a deployment {request.name!r} already", "give another name")
+            raise Misuse(f"cluster {request.name!r} already exists", "choose another name")
         plans.change(
             plan.directory, lambda now: now.with_adoption(may_write=request.may_write, may_act=request.may_act)
         )
 
-    # ---- how it is ----
+    # ---- Status and logs ----
 
     async def deployment(self, name: str) -> Deployment:
         namespace = self._read(name)
@@ -153,12 +157,12 @@ class KubernetesRuntime:
         return await cluster.deployment(plan, cluster_id_in(plan.directory))
 
     async def watch(self, name: str) -> AsyncGenerator[MemberEvent, None]:
-        """Each change of a pod is a reason to read the deployment again."""
+        """Yield member events by rereading the cluster's state whenever a pod changes."""
         namespace, before, changed = self._read(name), None, asyncio.Event()
 
         async def listen() -> None:
             while True:
-                with contextlib.suppress(RuntimeRefusal):  # whoever reads the deployment learns why
+                with contextlib.suppress(RuntimeRefusal):  # status queries will report the same error
                     async for _ in namespace.api.changes_of_pods(namespace.plan.labels):
                         changed.set()
                 await asyncio.sleep(WATCH_AGAIN_S)
@@ -211,13 +215,13 @@ class KubernetesRuntime:
     async def direct_reach(self, deployment: Deployment) -> None:
         return None
 
-    # ---- what is done to members ----
+    # ---- Member operations and faults ----
 
     async def act(self, name: str, member: str, operation: Operation) -> DeployedMember:
         return await self.runs(name).act(member, operation)
 
     async def prepare_faults(self) -> None:
-        """They need nothing but the members' own shells."""
+        """Do nothing: faults need only the shell in each member's container."""
 
     def runs(self, name: str) -> Pods:
         return Pods(partial(self._own, name))
@@ -228,11 +232,11 @@ class KubernetesRuntime:
         return PodResizing(partial(self._own, name))
 
     def _not_in_pods(self, name: str) -> NoReturn:
-        raise NotSupported("pods cannot have that", "use --runtime local")
+        raise NotSupported("the Kubernetes runtime does not support this fault", "use --runtime local")
 
     links = strays = clocks = _not_in_pods
 
-    # ---- down ----
+    # ---- Teardown ----
 
     async def stop(self, name: str, *, delete_data: bool = False) -> StopReport:
         directory = self.home.directory(name)
@@ -240,11 +244,11 @@ class KubernetesRuntime:
             namespace = self._read(name)
         except PlanUnreadable as damaged:
             fix = f"delete namespace {manifests.namespace_of(name)} with kubectl, then the directory {directory}"
-            raise RuntimeRefusal(f"{damaged.problem}, so its context is not known", fix) from damaged
+            raise RuntimeRefusal(f"{damaged.problem}, so the cluster's Kubernetes context is unknown", fix) from damaged
         if namespace.plan.is_attached:
             if delete_data:
-                fix = f"`drillyard down{name_option(name)}` forgets it"
-                raise NotSupported(f"{name} was adopted, and its data is never deleted", fix)
+                fix = f"run `drillyard down{name_option(name)}` to detach it"
+                raise NotSupported(f"{name} was adopted, so Drillyard never deletes its data", fix)
             return StopReport(name, (), (), kept=remove_data(directory, StopReport(name, (), ())).kept)
         with command_lock(directory, "stop"):
             return await to_its_end(self._take_down(namespace, delete_data=delete_data))
@@ -253,7 +257,7 @@ class KubernetesRuntime:
         plan = namespace.plan
         try:
             is_there = await namespace.own_namespace() is not None
-        except PlanDiffers:  # ours is gone, and another one has its name
+        except PlanDiffers:  # the namespace was deleted, and another owner has reused its name
             is_there = False
         deployment = await namespace.deployment() if is_there else None
         members = deployment.members if deployment else ()

@@ -1,1 +1,1 @@
-"""The local runtime: members are processes of this machine."""
+"""Runtime that runs members as processes on this machine."""

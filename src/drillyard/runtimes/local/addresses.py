@@ -1,4 +1,4 @@
-"""Addresses that do not fit the data of a deployment."""
+"""Reject address changes that conflict with a cluster's existing data."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from drillyard.runtimes.local.plans import Plan
 
 
 def check_urls(before: Plan, asked: Topology) -> None:
-    """Raises PlanDiffers when a member would get an address that does not fit what the cluster has stored."""
+    """Raise PlanDiffers if a member's new address conflicts with the addresses stored in the cluster's data."""
     _check_pds(before, asked)
     _check_stores(before, asked)
 
@@ -20,21 +20,24 @@ def _with_data(plan: Plan, role: Role) -> dict[str, Member]:
 
 
 def _check_stores(before: Plan, asked: Topology) -> None:
-    """PD refuses a store at the address of another one, and that would look like a store that has lost its data."""
+    """Reject a store that would take another store's address.
+
+    PD would refuse to register it, which would look as if the store had lost its data.
+    """
     owners = {(one.host, one.ports[Purpose.CLIENT]): name for name, one in _with_data(before, Role.TIKV).items()}
     for new in asked.of_role(Role.TIKV):
         port = new.ports.get(Purpose.CLIENT, 0)
         if (owner := owners.get((new.host, port), new.name)) != new.name:
             raise PlanDiffers(
-                f"{new.name} cannot listen on port {port}: PD knows {owner} at that address",
-                f"give {new.name} a port that no other store has had",
+                f"{new.name} cannot listen on port {port}: that address is registered in PD for {owner}",
+                f"give {new.name} a port that no other store has used",
             )
 
 
 def _check_pds(before: Plan, asked: Topology) -> None:
-    """The others know a PD by its peer URL."""
+    """Reject changes to a PD's peer URL, which the other PDs have stored."""
     pds = _with_data(before, Role.PD)
-    may_move = len(pds) == 1 and before.executables.pd.kind != EMULATED  # nobody connects to a single one
+    may_move = len(pds) == 1 and before.executables.pd.kind != EMULATED  # a single PD has no peers
     for old, new in ((pds[pd.name], pd) for pd in asked.of_role(Role.PD) if pd.name in pds):
         port = old.ports[Purpose.PEER]
         if bool(old.tls_paths) != bool(new.tls_paths):
@@ -44,6 +47,6 @@ def _check_pds(before: Plan, asked: Topology) -> None:
         else:
             continue
         raise PlanDiffers(
-            f"{change} for deployment {before.name!r}: its data names {old.name} as {old.url(Purpose.PEER)}",
-            f"use another name, or take it down with its data first ({removal_of(before.name)})",
+            f"{change} for cluster {before.name!r}: its data records {old.name} at {old.url(Purpose.PEER)}",
+            f"use another name, or remove the cluster and its data first ({removal_of(before.name)})",
         )

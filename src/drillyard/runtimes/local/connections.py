@@ -1,8 +1,8 @@
-"""The keeper's side of one connection: JSON lines in, JSON lines out, without blocking.
+"""A non-blocking JSON Lines connection from the keeper to one of its clients.
 
-Rules: what the socket does not take at once is kept and sent later; macOS buffers only 8 KB. A client that falls more
-than `UNSENT_LIMIT` behind is dropped, and so is one that sends a line without end; it can connect again. What the lines
-mean is the keeper's. Standard library only.
+Output that the socket cannot accept immediately is buffered, since macOS socket buffers hold only 8 KB. A client is
+disconnected if it falls more than `UNSENT_LIMIT` bytes behind or sends an overlong line, and may reconnect. This
+module uses only the standard library.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ class Client:
             self.flush()
 
     def flush(self) -> None:
-        """Send as much as the socket takes now."""
+        """Send as much buffered output as possible without blocking."""
         try:
             if self.unsent:
                 del self.unsent[: self.socket.send(self.unsent)]
@@ -47,13 +47,13 @@ class Client:
             self.is_open = False
 
     def finish(self) -> None:
-        """Send the rest before the keeper exits. Only this call waits."""
+        """Send the remaining output before the keeper exits. This is the only method that blocks."""
         with contextlib.suppress(OSError):
             self.socket.settimeout(LAST_SEND_S)
             self.socket.sendall(self.unsent)
 
     def lines(self) -> list[bytes]:
-        """The whole lines that have come since."""
+        """Return the complete lines received since the last call."""
         try:
             data = self.socket.recv(1 << 16)
         except BlockingIOError:

@@ -1,4 +1,4 @@
-"""Settings for faults that a local member, or its relay, keeps only while they are sent again."""
+"""Send fault settings to local members or their relays. The settings expire unless they are renewed."""
 
 from __future__ import annotations
 
@@ -20,7 +20,10 @@ def expiring(**settings: object) -> dict[str, object]:
 
 
 def secret_headers(directory: Path) -> dict[str, str]:
-    """What opens the control paths of the deployment in this directory. Members of earlier releases need nothing."""
+    """Return the headers that authenticate requests to the members' control endpoints.
+
+    Clusters started by earlier releases have no secret and need no headers.
+    """
     try:
         return {controls.SECRET_HEADER: (directory / SECRET_FILE).read_text().strip()}
     except FileNotFoundError:
@@ -28,8 +31,8 @@ def secret_headers(directory: Path) -> dict[str, str]:
 
 
 async def ask_emulator(directory: Path, member: DeployedMember, path: str, settings: object = None) -> Any:
-    """Put the settings, if any, and return the member's state. Raises CallFailed."""
-    from drillyard.clients.http import HttpClient  # `up` does not wait for the import
+    """Send `settings`, if given, to an emulator's control endpoint and return its state. Raises CallFailed."""
+    from drillyard.clients.http import HttpClient  # imported lazily to keep `up` fast
 
     method, headers = "GET" if settings is None else "PUT", tuple(secret_headers(directory).items())
     with closing(HttpClient(member.status_address or member.address)) as client:
@@ -38,18 +41,21 @@ async def ask_emulator(directory: Path, member: DeployedMember, path: str, setti
 
 
 def process_of(member: DeployedMember) -> tuple[int | None, str]:
-    """An identity alone is not unique where it is a start time in seconds."""
+    """Return a unique key for the member's process. Its identity alone may be just a start time in seconds."""
     return member.pid, member.identity
 
 
 class Silences:
-    """Since when members have not answered."""
+    """Tracks how long each member has been unresponsive."""
 
     def __init__(self) -> None:
         self._since: dict[tuple[int | None, str], float] = {}
 
     def has_expired(self, member: DeployedMember) -> bool:
-        """For a member that did not answer: whether all that it got before has ended by itself."""
+        """Record a failed request.
+
+        Return True if the member has been silent long enough for its settings to expire.
+        """
         now = CLOCK.monotonic()
         return now - self._since.setdefault(process_of(member), now) > TTL_S + ANSWER_S
 

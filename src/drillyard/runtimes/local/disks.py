@@ -1,7 +1,7 @@
-"""Disks of local members, as `contract.Disks` has them.
+"""Implementation of `contract.Disks` for local members.
 
-An emulated member takes a limit or a delay over HTTP (emulator/host/space.py, slow_syncs.py), which ends by itself
-unless it is sent again. A real store gets a placeholder.
+An emulated member receives a space limit or fsync delay over HTTP, which expires unless it is renewed. A real store's
+space is limited with a sparse placeholder file.
 """
 
 from __future__ import annotations
@@ -31,8 +31,13 @@ class LocalDisks:
         try:
             placeholder.resize(member.data_dir, capacity_bytes - limit_bytes)
         except OSError as error:
-            fix = "use a home on a file system with sparse files, or give the store a smaller raftstore.capacity"
-            raise RuntimeRefusal(f"{member.name} cannot get a placeholder: {error}", fix) from error
+            fix = (
+                "set DRILLYARD_HOME to a file system that supports sparse files, or lower the store's "
+                "raftstore.capacity"
+            )
+            raise RuntimeRefusal(
+                f"cannot create the placeholder file that fills the disk of {member.name}: {error}", fix
+            ) from error
 
     async def renew(self, member: DeployedMember, limit_bytes: int) -> bool:
         if member.kind != EMULATED:
@@ -55,7 +60,7 @@ class LocalDisks:
         return await self._end(member, SYNCS, delay_ms=0)
 
     async def _end(self, member: DeployedMember, path: str, **settings: object) -> bool:
-        """Whether the member has these settings, or is sure to have lost the earlier ones."""
+        """Send settings that clear a fault. Return True if they were applied or the fault has certainly expired."""
         if member.running:
             try:
                 await ask_emulator(self._directory, member, path, expiring(**settings))

@@ -1,4 +1,4 @@
-"""Refuse the start of a real store that may open too few files. It would exit, often without a line in its log."""
+"""Check the open-file limit before starting real TiKV, which exits, often silently, if the limit is too low."""
 
 from __future__ import annotations
 
@@ -18,25 +18,28 @@ from drillyard.runtimes.store_settings import KV_FILES, RAFT_FILES, open_files_n
 
 
 def check(plan: Plan, members: Iterable[Member], keeper_pid: int | None = None) -> None:
-    """Compare each store's configuration file with the limit that it inherits: a running keeper's, else our own."""
+    """Raise StartRefused if a store's configuration needs more open files than the limit that it will inherit.
+
+    The limit comes from the keeper if one is running, otherwise from this process.
+    """
     for member in filter(plan.is_real_store, members):
         try:
             needed = open_files_needed(flatten(parse_toml(read_text(plan.config_path(member.name)), member.name)))
         except ValueError:
-            continue  # the store says what is wrong with its file
+            continue  # the store will report the invalid file itself
         limit = _hard_limit(keeper_pid)
-        if limit == resource.RLIM_INFINITY:  # macOS reports this, and has a finite limit in the kernel
+        if limit == resource.RLIM_INFINITY:  # macOS reports no limit, although its kernel has one
             if _may_raise(needed, needed):
                 continue
-            problem, fix = "the system allows fewer", f"raise kern.maxfilesperproc (`sysctl`) to {needed}"
+            problem, fix = "the system limit is lower", f"raise kern.maxfilesperproc (`sysctl`) to {needed}"
         elif limit >= needed or _may_raise(limit, needed):
             continue
         else:
             problem, fix = f"the limit is {limit}", f"raise the hard limit (`ulimit -Hn`) to {needed}"
         option = name_option(plan.name)
-        again = f"; then `drillyard down{option}` and `drillyard up{option}`" if keeper_pid else ""
+        again = f", then run `drillyard down{option}` and `drillyard up{option}`" if keeper_pid else ""
         fix += f", or lower {KV_FILES} and {RAFT_FILES}{again}"
-        raise StartRefused(f"{member.name} needs {needed} open files, and {problem}", fix)
+        raise StartRefused(f"{member.name} needs {needed} open files, but {problem}", fix)
 
 
 def _hard_limit(pid: int | None) -> int:
@@ -47,6 +50,6 @@ def _hard_limit(pid: int | None) -> int:
 
 
 def _may_raise(limit: int, needed: int) -> bool:
-    """A store with root's privileges raises its own hard limit. A shell tries the same."""
+    """Test in a shell whether the hard limit can be raised to `needed`, as TiKV does when it runs as root."""
     trial = ["/bin/sh", "-c", 'ulimit -n "$1" && ulimit -n "$2"', "sh", str(limit), str(needed)]
     return subprocess.run(trial, capture_output=True, check=False).returncode == 0

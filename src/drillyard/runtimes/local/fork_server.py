@@ -1,11 +1,11 @@
-"""Starts members that are modules of this Python from one process that has loaded them.
+"""Start emulated members by forking them from one process that has already imported their modules.
 
-Six members import the same modules, which costs more CPU time than the rest of their start. So the keeper starts one
-process that imports them once, forks each member, and ends. To everybody else a member is as if it was started alone:
-the keeper is its parent, its command line is its own, and it dies with the keeper.
+Imports dominate a member's start-up CPU time, so the keeper runs a short-lived fork server that imports them once. A
+forked member looks as if it had been started separately: the keeper is its parent, it has its own command line, and
+it dies with the keeper.
 
-Rules: Linux only, because a member must become the keeper's child. A member that could not be started here is missing
-in the answer, and the keeper starts it alone. This process opens nothing that a member would inherit.
+This works only on Linux, where members can be reparented to the keeper. The keeper falls back to a normal spawn for
+any member that is missing from the result. The fork server must not open files that members would inherit.
 """
 
 from __future__ import annotations
@@ -40,8 +40,8 @@ def can_start(argv: list[str]) -> bool:
 
 
 def start(members: list[Record]) -> dict[str, int]:
-    """The pids of the members that were started, by name. For the keeper: they become its children."""
-    ctypes.CDLL(None).prctl(PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0)  # who loses its parent below us becomes our child
+    """Start the members as children of the calling keeper. Return the PIDs of those that started, keyed by name."""
+    ctypes.CDLL(None).prctl(PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0)  # adopt orphaned descendants
     ours, theirs = socket.socketpair()
     with ours:
         with theirs:
@@ -49,10 +49,11 @@ def start(members: list[Record]) -> dict[str, int]:
             argv = [sys.executable, "-P", "-m", __name__, str(theirs.fileno())]
             try:
                 server = spawn(argv, os.devnull, dies_with_us=True)
-            except OSError:  # no more processes, or no memory for one
+            except OSError:  # out of processes or memory
                 return {}
         answer = b""
-        with contextlib.suppress(OSError):  # it ended before it read this, so it started nobody
+        # the fork server exited before reading the request, so no member started
+        with contextlib.suppress(OSError):
             ours.sendall(json.dumps(members).encode())
             ours.shutdown(socket.SHUT_WR)
             answer = _read(ours)
@@ -67,22 +68,22 @@ def _read(connection: socket.socket) -> bytes:
 
 
 def serve(connection: socket.socket) -> None:
-    """Fork each member as soon as its module is loaded: the first ones work while the next module is imported."""
+    """Fork each member as soon as its module is imported, so that start-up overlaps with the remaining imports."""
     keeper = os.getppid()
     members = json.loads(_read(connection))
     if not _set_command_line(ctypes.CDLL(None), sys.orig_argv):
-        return  # some kernels refuse this, and then nothing needs to be imported here
+        return  # some kernels do not allow setting the command line, so skip the imports
     gc.disable()
     for module in dict.fromkeys(spec["argv"][3] for spec in members):
         run = importlib.import_module(module).main
-        gc.freeze()  # the members share what is loaded, as long as they don't write to it
+        gc.freeze()  # keep the garbage collector from touching copy-on-write pages
         for spec in members:
             if spec["argv"][3] == module:
                 _fork(keeper, spec, run, connection)
 
 
 def _fork(keeper: int, spec: Record, run: Callable[[list[str]], int], connection: socket.socket) -> None:
-    """Fork a process that forks the member and ends. The member waits until then: the keeper is its parent now."""
+    """Double-fork a member. It waits until the intermediate process has exited, so that the keeper is its parent."""
     reader, writer = os.pipe()
     between = os.fork()
     if between == 0:
@@ -120,17 +121,18 @@ def _live(keeper: int, spec: Record, run: Callable[[list[str]], int], connection
 
 
 def _set_command_line(libc: Any, argv: list[str]) -> bool:
-    """Have the kernel show `argv` as this process's command line, by which people and programs find a member."""
+    """Set the command line that `ps` shows for this process. Return False if the kernel does not allow it."""
     text = b"".join(os.fsencode(word) + b"\0" for word in argv)
     libc.malloc.restype = libc.sbrk.restype = ctypes.c_void_p
-    start = libc.malloc(ctypes.c_size_t(len(text)))  # for as long as the process lives
+    start = libc.malloc(ctypes.c_size_t(len(text)))  # never freed, because the kernel keeps pointing to it
     ctypes.memmove(start, text, len(text))
     after_name = Path("/proc/self/stat").read_bytes().rpartition(b") ")[2].split()
-    field = {number: int(value) for number, value in enumerate(after_name[1:], start=4)}  # numbers as in proc(5)
+    # Fields are numbered as in proc(5).
+    field = {number: int(value) for number, value in enumerate(after_name[1:], start=4)}
     code, data, stack, environment = (field[26], field[27]), (field[45], field[46]), field[28], (field[50], field[51])
     heap = (field[47], libc.sbrk(0))
     layout = (*code, *data, *heap, stack, start, start + len(text), *environment)
-    request = struct.pack("=12QIi", *layout, 0, 0, -1)  # no other auxiliary vector, no other executable
+    request = struct.pack("=12QIi", *layout, 0, 0, -1)  # leave the auxiliary vector and executable unchanged
     refused: int = libc.prctl(PR_SET_MM, PR_SET_MM_MAP, ctypes.c_char_p(request), ctypes.c_ulong(len(request)), 0)
     return not refused
 

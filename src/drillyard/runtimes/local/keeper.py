@@ -1,15 +1,19 @@
-"""The keeper: one small process per deployment that starts its members, sees them end, and carries out requests.
+"""The keeper: a small supervisor process that starts a local cluster's members and records their exits.
 
-Started as `python -P -m drillyard.runtimes.local.keeper DIRECTORY COMMAND_FD READY_FD [LIFELINE_FD]`; it detaches,
-takes the deployment's keeper lock (for life), starts every member of `launch.json`, lets go of COMMAND_FD (the lock of
-the command that starts it: held by both, so that no other command comes between when that one is killed), writes one
-byte to READY_FD and serves JSON lines on a Unix socket. When LIFELINE_FD, a pipe, comes to its end, the deployment's
-owner is gone, and it stops everything.
+Usage: `python -P -m drillyard.runtimes.local.keeper DIRECTORY COMMAND_FD READY_FD [LIFELINE_FD]`
 
-Rules: one thread, because the kernel ties the members' lives to the thread that started them. It signals only its own
-children that it has not reaped. Every request to end a member is in the journal before the signal is sent, every exit
-before it is reported. It polls nothing: the kernel wakes it. Standard library only, no asyncio: it stays small. It is
-never in the data path, knows no PD or TiKV, and does not restart a member that nobody asked for.
+The keeper daemonises, takes the keeper lock for its lifetime, and starts the members in `launch.json`. It then
+unlocks COMMAND_FD, writes one byte to READY_FD, and serves JSON Lines requests on a Unix socket. COMMAND_FD is the
+launching command's lock, shared so that start-up stays exclusive even if that command is killed. EOF on the
+LIFELINE_FD pipe means that the owning process has exited, and the keeper then stops the cluster.
+
+Design constraints:
+
+- It is single-threaded, because Linux ties the members' lifetime to the thread that started them.
+- It signals only its own unreaped children, so PID reuse is not a risk.
+- It journals each stop request before sending the signal, and each exit before reporting it.
+- It never polls. To stay small, it uses neither asyncio nor third-party packages.
+- It is not in the data path, knows nothing about PD or TiKV, and restarts members only on request.
 """
 
 from __future__ import annotations
@@ -39,16 +43,16 @@ if TYPE_CHECKING:
 
     from drillyard.runtimes.journal import Record
 
-LOCK_PATIENCE_S = 10  # another command may be sweeping after a lost keeper
-BRIEF_STOP_S = 0.25  # a member that somebody else stops for less is not paused, but slow
+LOCK_PATIENCE_S = 10  # another command may be cleaning up after a dead keeper
+BRIEF_STOP_S = 0.25  # an external SIGSTOP shorter than this counts as slowness, not as a pause
 
 
 class Refused(Exception):
-    """The request cannot be carried out as things are; the words go back to who asked."""
+    """The request is not valid in the current state. The message is returned to the client."""
 
 
 class Waiter:
-    """Somebody who asked, and is answered when `wanted` happens to the member."""
+    """A pending request, which completes when the `wanted` event is recorded for the member."""
 
     def __init__(self, answer: Callable[[Record], None], member: str, wanted: str) -> None:
         self.answer = answer
@@ -58,17 +62,18 @@ class Waiter:
 
 class Keeper:
     def __init__(self, launch: Record, journal_file: journal.Journal, lock: int, path: Path | None = None) -> None:
-        self.path = path  # of `launch`, which is read again when members were added or removed
+        self.path = path  # launch.json, which is reloaded when members are added or removed
         self.specs: dict[str, Record] = {spec["name"]: spec for spec in launch["members"]}
         self.guard = Guard(lock) if launch["guard"] == "pipe" else None
         self.state = journal.State()
         self.journal_file = journal_file
         self.clients: list[Client] = []
         self.waiters: list[Waiter] = []
-        self.deadlines: dict[str, float] = {}  # member -> when its grace is over
-        self.stops: dict[str, float] = {}  # member -> when its stop, which nobody asked us for, has lasted
+        self.deadlines: dict[str, float] = {}  # member -> end of its grace period
+        self.stops: dict[str, float] = {}  # member -> time at which an external SIGSTOP counts as a pause
         self.restarting: set[str] = set()
-        self.closing: list[Callable[[Record], None]] | None = None  # who waits for the whole to stop; None: it runs
+        # Callbacks waiting for the cluster to stop. None until shutdown begins.
+        self.closing: list[Callable[[Record], None]] | None = None
         self.stopped: list[str] = []
         self.killed: list[str] = []
         self.closed_by = "down"
@@ -84,10 +89,10 @@ class Keeper:
         settled = [w for w in self.waiters if w.member == member and (what == w.wanted or what == journal.EXITED)]
         for waiter in settled:
             if what == journal.EXITED and waiter.wanted == journal.STARTED and self._will_restart(member):
-                continue  # its exit is the first half of what was asked for
+                continue  # this exit is the first half of a restart
             self.waiters.remove(waiter)
             happened = what == waiter.wanted
-            waiter.answer({"ok": True, "record": record} if happened else {"ok": False, "error": f"{member} ended"})
+            waiter.answer({"ok": True, "record": record} if happened else {"ok": False, "error": f"{member} exited"})
 
     def _will_restart(self, member: str) -> bool:
         return member in self.restarting and self.closing is None
@@ -97,13 +102,13 @@ class Keeper:
             mark_start(self.specs[member]["out"])
         together = [self.specs[member] for member in members if fork_server.can_start(self.specs[member]["argv"])]
         started = fork_server.start(together) if len(together) > 1 and self.guard is None else {}
-        for member in members:  # first all of them, then the records: a disk that syncs slowly delays nobody
+        for member in members:  # spawn all members before journalling, so that a slow fsync delays none of them
             if member in started:
                 continue
             spec = self.specs[member]
             try:
                 started[member] = pid = spawn(spec["argv"], spec["out"], dies_with_us=self.guard is None)
-            except OSError as error:  # no more processes, or no memory for one: the others live on
+            except OSError as error:  # out of processes or memory; the other members keep running
                 how = {"pid": None, "code": NOT_STARTED, "signal": None, "asked": False}
                 why = {"by": journal.NEVER_STARTED, "error": str(error), "note": f"could not be started: {error}"}
                 self.record(journal.EXITED, member, **how, **why)
@@ -114,7 +119,7 @@ class Keeper:
             self.record(journal.STARTED, member, pid=pid, identity=identity(pid))
 
     def reap(self) -> None:
-        """Take note of every child that ended, stopped or went on, whoever caused it."""
+        """Record every child process that has exited, stopped or continued."""
         while True:
             pid = 0
             with contextlib.suppress(ChildProcessError):
@@ -130,7 +135,10 @@ class Keeper:
                 self._exited(member, pid, os.waitstatus_to_exitcode(status))
 
     def _turned(self, member: str, pid: int, *, is_stop: bool) -> None:
-        """Record a stop once it has lasted, unless we were asked for it: some are stopped many times a second."""
+        """Handle a member being stopped or continued by a signal.
+
+        An external stop is recorded only if it lasts, because a stutter fault stops a member many times a second.
+        """
         is_asked = any(waiter.member == member and waiter.wanted == journal.PAUSED for waiter in self.waiters)
         if is_stop and not is_asked:
             self.stops[member] = time.monotonic() + BRIEF_STOP_S
@@ -140,7 +148,7 @@ class Keeper:
             self.record(journal.PAUSED if is_stop else journal.RESUMED, member, pid=pid)
 
     def record_lasting_stops(self) -> float | None:
-        """Record the stops that have lasted by now; the seconds to the next one that will have."""
+        """Record lasting external stops as pauses. Return the seconds until the next one is due, or None."""
         now = time.monotonic()
         for member in [name for name, due in self.stops.items() if due <= now]:
             del self.stops[member]
@@ -166,7 +174,7 @@ class Keeper:
             request = json.loads(line)
             number, do = request["id"], str(request["do"])
         except (ValueError, KeyError, TypeError):
-            client.send({"id": None, "ok": False, "error": "this is not a request"})
+            client.send({"id": None, "ok": False, "error": "malformed request"})
             return
 
         def answer(reply: Record) -> None:
@@ -187,9 +195,9 @@ class Keeper:
             answer({"ok": False, "error": str(refusal)})
 
     def reload(self) -> None:
-        """Take in which members there are now. Nothing is started or stopped, and one that runs stays known."""
+        """Reload the member list without starting or stopping anything. Running members are never dropped."""
         if self.path is None:
-            raise Refused("there is no list of members to read")
+            raise Refused("there is no member list to reload")
         specs = {spec["name"]: spec for spec in json.loads(self.path.read_text())["members"]}
         for member in self.specs.keys() - specs.keys():
             if self.state.runs.get(member, journal.new_run())["pid"] is not None:
@@ -202,15 +210,15 @@ class Keeper:
         if member not in self.specs:
             raise Refused(f"there is no member {member!r}")
         if self.closing is not None:
-            raise Refused("the deployment is stopping")
+            raise Refused("the cluster is stopping")
         run = self.state.runs.get(member) or journal.new_run()
         if do in ("start", "restart") and run["pid"] is None:
             self.waiters.append(Waiter(answer, member, journal.STARTED))
             self.start(member)
         elif do == "start":
-            raise Refused(f"{member} is stopping" if run["stopping"] else f"{member} runs already")
+            raise Refused(f"{member} is stopping" if run["stopping"] else f"{member} is already running")
         elif run["pid"] is None:
-            raise Refused(f"{member} does not run")
+            raise Refused(f"{member} is not running")
         elif do in ("stop", "restart", "kill"):
             self.waiters.append(Waiter(answer, member, journal.STARTED if do == "restart" else journal.EXITED))
             (self.restarting.add if do == "restart" else self.restarting.discard)(member)
@@ -218,23 +226,23 @@ class Keeper:
         elif do in ("pause", "resume"):
             is_pause = do == "pause"
             if run["paused"] == is_pause:
-                raise Refused(f"{member} is paused already" if is_pause else f"{member} is not paused")
+                raise Refused(f"{member} is already paused" if is_pause else f"{member} is not paused")
             self.waiters.append(Waiter(answer, member, journal.PAUSED if is_pause else journal.RESUMED))
             os.kill(run["pid"], signal.SIGSTOP if is_pause else signal.SIGCONT)
         else:
-            raise Refused(f"{do!r} is not known here")
+            raise Refused(f"unknown operation {do!r}")
 
     def end(self, member: str, by: str, number: int) -> None:
-        """Write down that the member's end is asked for, then send the signal."""
+        """Record the stop request in the journal, then signal the member."""
         run = self.state.runs[member]
         self.record(journal.STOPPING, member, by=by, pid=run["pid"])
         os.kill(run["pid"], number)
         if number == signal.SIGTERM:
-            os.kill(run["pid"], signal.SIGCONT)  # a paused member would keep the request waiting
+            os.kill(run["pid"], signal.SIGCONT)  # a paused member cannot handle SIGTERM
             self.deadlines.setdefault(member, time.monotonic() + self.specs[member]["grace_s"])
 
     def escalate(self) -> float | None:
-        """Kill those whose grace is over; the seconds to the next such moment."""
+        """Kill members whose grace period has expired. Return the seconds until the next deadline, or None."""
         now = time.monotonic()
         for member in [name for name, deadline in self.deadlines.items() if deadline <= now]:
             del self.deadlines[member]
@@ -250,7 +258,7 @@ class Keeper:
         self._stop_next_rank()
 
     def _stop_next_rank(self) -> None:
-        """Members of a lower rank are gone before those of a higher one are asked: stores need PD, not the reverse."""
+        """Stop the running members with the lowest rank. Stores depend on PD, so they must exit first."""
         running = [name for name, run in self.state.runs.items() if run["pid"] is not None]
         first = min((self.specs[name]["rank"] for name in running), default=None)
         for name in running:
@@ -293,7 +301,7 @@ class Keeper:
     def _accept(self, listener: socket.socket) -> None:
         try:
             client = Client(listener.accept()[0])
-        except OSError:  # it gave up, or there are too many: not worth the members' lives
+        except OSError:  # the client left or file descriptors ran out; crashing here would kill the members
             return
         self.clients.append(client)
         self.selector.register(client.socket, selectors.EVENT_READ, lambda _: self._exchange(client))
@@ -327,8 +335,8 @@ def main(directory: Path, command: int, ready: int, *lifelines: int) -> None:
     signal.set_wakeup_fd(writer.fileno(), warn_on_full_buffer=False)
     signal.signal(signal.SIGHUP, signal.SIG_IGN)
     for number in (signal.SIGCHLD, signal.SIGTERM, signal.SIGINT):
-        signal.signal(number, lambda *_: None)  # the wake-up carries the news
-    Path(launch["socket"]).unlink(missing_ok=True)  # whoever left it is gone: we hold the lock
+        signal.signal(number, lambda *_: None)  # signals are handled through the wakeup socket
+    Path(launch["socket"]).unlink(missing_ok=True)  # any existing socket is stale, since this process has the lock
     listener = socket.socket(socket.AF_UNIX)
     listener.bind(launch["socket"])
     listener.listen(64)
@@ -336,9 +344,10 @@ def main(directory: Path, command: int, ready: int, *lifelines: int) -> None:
     os.environ[release.VARIABLE] = ours = release.of_members()
     keeper.record(journal.KEEPER_STARTED, keeper=os.getpid(), identity=identity(os.getpid()), release=ours)
     keeper.start(*keeper.specs)
-    fcntl.flock(command, fcntl.LOCK_UN)  # a member that was forked and is not executed yet has a copy of the file
+    # Unlock explicitly, because a member between fork and exec still has a copy of the descriptor.
+    fcntl.flock(command, fcntl.LOCK_UN)
     os.close(command)
-    with contextlib.suppress(BrokenPipeError):  # the command was killed meanwhile: the next one finds us
+    with contextlib.suppress(BrokenPipeError):  # keep running even if the launching command was killed
         os.write(ready, b"!")
     os.close(ready)
     for lifeline in lifelines:
@@ -348,5 +357,5 @@ def main(directory: Path, command: int, ready: int, *lifelines: int) -> None:
 
 
 if __name__ == "__main__":
-    if os.fork() == 0:  # so it is nobody's child and no session leader: it outlives the command, without a terminal
+    if os.fork() == 0:  # daemonise, so that the keeper outlives the command and has no controlling terminal
         main(Path(sys.argv[1]), *map(int, sys.argv[2:]))

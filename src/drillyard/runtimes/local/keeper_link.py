@@ -1,7 +1,8 @@
-"""A command's side of the keeper: whether it lives, what it says, and the sweep after one that was lost.
+"""Client for the keeper process: launch it, send it requests, and clean up if it dies.
 
-Rules: the keeper holds `keeper.lock` as long as it lives, so the lock, not a pid file, says whether it does. Whoever
-finds it gone without a farewell takes the lock, ends what it left (pid and start compared), and writes that down.
+The keeper holds `keeper.lock` for its whole life, so the lock shows whether it is running. A command that finds that
+the keeper has died takes the lock, kills any remaining members (matched by PID and start time), and records this in
+the journal.
 """
 
 from __future__ import annotations
@@ -25,27 +26,28 @@ from drillyard.runtimes import journal
 from drillyard.system.locks import is_held, take
 from drillyard.system.processes import identity, signal_if_same
 
-ANSWER_S = 5.0  # a keeper answers within milliseconds; longer means that it is stopped or stuck
-START_S = 60.0  # most of it is the import of the members' modules, on a machine that is busy
+ANSWER_S = 5.0  # the keeper responds within milliseconds unless it is stopped or stuck
+START_S = 60.0  # mostly for importing the members' modules on a busy machine
 SWEEP_S = 10.0
-NO_SOCKET_S = SWEEP_S + 2.0  # how long its lock may be held without a socket: while it comes or goes, or in a sweep
+# How long the lock may be held without a socket, during keeper start-up, shutdown or cleanup.
+NO_SOCKET_S = SWEEP_S + 2.0
 
 
 class KeeperGone(Exception):
-    """Nobody serves the socket."""
+    """No keeper is listening on the socket."""
 
 
 def is_alive(directory: Path) -> bool:
-    """Whether a keeper holds its lock."""
+    """True if a keeper holds the cluster's keeper lock."""
     return is_held(directory / "keeper.lock")
 
 
 def launch(directory: Path, command: int, held: tuple[int, ...], lifeline: int | None = None) -> None:
-    """Start the keeper and return once it serves and has started every member. Blocks.
+    """Start the keeper, and block until it has started all members and accepts requests.
 
-    `command` is the open file of the command lock. The keeper holds it too until it serves: if we are killed before,
-    no other command finds half a start. `held` are open files that it keeps as long as it lives.
-    When `lifeline` comes to its end, it stops.
+    `command` is the file descriptor of the command lock. The keeper shares it until it is ready, so that no other
+    command sees a partial start if this process is killed. The keeper keeps the descriptors in `held` open for its
+    lifetime, and shuts down when `lifeline` reaches EOF.
     """
     reader, writer = os.pipe()
     out = os.open(directory / "keeper.out", os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600)
@@ -59,7 +61,7 @@ def launch(directory: Path, command: int, held: tuple[int, ...], lifeline: int |
         os.close(out)
         os.close(writer)
     try:
-        starter.wait(START_S)  # it leaves the keeper behind and goes
+        starter.wait(START_S)  # the starter forks the keeper and exits
         if _wait_readable(reader, START_S) and os.read(reader, 1):
             return
     except subprocess.TimeoutExpired:
@@ -68,12 +70,15 @@ def launch(directory: Path, command: int, held: tuple[int, ...], lifeline: int |
     finally:
         os.close(reader)
     last = (directory / "keeper.out").read_text(errors="replace").strip().splitlines()[-1:]
-    why = last[0] if last else "it said nothing"
+    why = last[0] if last else "no output"
     raise KeeperFailed(f"the keeper did not start: {why}", f"see {directory / 'keeper.out'}")
 
 
 def sweep(directory: Path) -> bool:
-    """After a keeper that went without a farewell: end what it left, write it down. False when one lives after all."""
+    """If the keeper has died, kill its remaining members and journal their exits.
+
+    Return False if it is still alive.
+    """
     if journal.fold(journal.read(directory / "journal.jsonl")).keeper is None:
         return not is_alive(directory)
     handle = os.open(directory / "keeper.lock", os.O_RDWR | os.O_CREAT, 0o600)
@@ -93,7 +98,7 @@ def _sweep(state: journal.State, book: journal.Journal) -> None:
     swept = {n for n, run in left.items() if signal_if_same(run["pid"], run["identity"] or "", signal.SIGKILL)}
     wait_gone([(run["pid"], run["identity"]) for run in left.values()], SWEEP_S)
     for name, run in left.items():
-        note = "keeper lost, swept" if name in swept else "keeper lost"
+        note = "keeper lost, killed during cleanup" if name in swept else "keeper lost"
         who = {"asked": bool(run["stopping"]), "by": EndedBy.KEEPER_LOST, "note": note}
         book.write(journal.EXITED, name, pid=run["pid"], code=None, signal=None, **who)
     book.write(journal.KEEPER_LOST)
@@ -101,7 +106,7 @@ def _sweep(state: journal.State, book: journal.Journal) -> None:
 
 
 def wait_gone(processes: list[tuple[int, str | None]], timeout_s: float) -> tuple[int, ...]:
-    """Wait until the processes are gone; the pids of those that are not when the time is over. Blocks."""
+    """Block until the processes exit or the timeout expires. Return the PIDs that are still running."""
     deadline = time.monotonic() + timeout_s
     for pid, known in processes:
         while known is not None and identity(pid) == known and (rest := deadline - time.monotonic()) > 0:
@@ -110,7 +115,7 @@ def wait_gone(processes: list[tuple[int, str | None]], timeout_s: float) -> tupl
 
 
 def _wait_for_end(pid: int, timeout_s: float) -> None:
-    """Return when the process ends, or after a moment where the kernel cannot tell us."""
+    """Wait for the process to exit, or just sleep briefly on systems without pidfd."""
     if not hasattr(os, "pidfd_open"):
         time.sleep(0.02)
         return
@@ -125,19 +130,23 @@ def _wait_for_end(pid: int, timeout_s: float) -> None:
 
 
 def _wait_readable(handle: int, timeout_s: float) -> bool:
-    poll = select.poll()  # unlike select(), it takes any file number
+    poll = select.poll()  # unlike select(), poll() supports high file descriptor numbers
     poll.register(handle, select.POLLIN)
     return bool(poll.poll(timeout_s * 1000))
 
 
 async def ask(socket: Path, do: str, member: str = "", timeout_s: float | None = None) -> dict[str, Any]:
-    """One request, one answer. Raises KeeperGone, KeeperFailed when it does not answer, WrongState when it refuses."""
+    """Send a request to the keeper and return its response.
+
+    Raises KeeperGone if the keeper is not listening, KeeperFailed on timeout, and WrongState if it rejects the
+    request.
+    """
     try:
         async with _connection(socket) as (reader, writer):
             writer.write(json.dumps({"id": 1, "do": do, "member": member}).encode() + b"\n")
             answer = await _answer(reader, timeout_s or ANSWER_S)
     except TimeoutError:
-        raise KeeperFailed(f"the keeper at {socket} does not answer", "take the deployment down") from None
+        raise KeeperFailed(f"the keeper process at {socket} is not responding", "take the cluster down") from None
     if answer is None:
         raise KeeperGone
     if not answer["ok"]:
@@ -146,10 +155,10 @@ async def ask(socket: Path, do: str, member: str = "", timeout_s: float | None =
 
 
 async def _answer(reader: asyncio.StreamReader, timeout_s: float) -> dict[str, Any] | None:
-    """The next message; raises TimeoutError.
+    """Read the next message, or raise TimeoutError.
 
-    After this process was stopped, or the machine slept, the time is over and the answer may be there, unread. So the
-    time is waited for in two parts: one pause uses up one of them.
+    The timeout is split into two halves. If this process is suspended or the machine sleeps, only one half expires,
+    which leaves time to read a response that has already arrived.
     """
     reading = asyncio.ensure_future(_read(reader))
     try:
@@ -163,7 +172,7 @@ async def _answer(reader: asyncio.StreamReader, timeout_s: float) -> dict[str, A
 
 
 async def subscribe(socket: Path) -> AsyncGenerator[dict[str, Any], None]:
-    """First the keeper's status, then every record as it is written; ends when the keeper goes."""
+    """Yield the keeper's status, then each new member record, until the keeper disconnects."""
     async with _connection(socket) as (reader, writer):
         writer.write(b'{"id": 1, "do": "subscribe"}\n')
         while (message := await _read(reader)) is not None:

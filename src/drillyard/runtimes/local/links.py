@@ -1,8 +1,7 @@
-"""Links of local members, as `contract.MemberLinks` has them.
+"""Implementation of `contract.MemberLinks` for local members.
 
-An emulated member, and the relay of a real one, apply rules to the connections that were made to them
-(emulator/host/links.py), so each end of a link gets its half. Rules name processes, and end by themselves after a
-while.
+An emulated member, or the relay in front of a real one, applies rules only to the connections that it accepts, so
+both ends of a link need rules. Rules identify peers by PID, and expire unless they are renewed.
 """
 
 from __future__ import annotations
@@ -30,7 +29,7 @@ Rules = list[dict[str, Any]]
 
 
 def rules_of(member: str, conditions: Conditions, pids: Mapping[str, int | None], client_port: int = 0) -> Rules:
-    """The rules that a member needs, by the processes that the members have now. The first that fits counts."""
+    """Build a member's link rules from the members' current PIDs. The first matching rule applies."""
     running = {name: pid for name, pid in pids.items() if pid is not None}
     callers: dict[str, dict[str, Any]] = {
         CLIENT_PORT: {"pids": [pids.get(member)], "is_inverted": True, "port": client_port}
@@ -47,7 +46,7 @@ def rules_of(member: str, conditions: Conditions, pids: Mapping[str, int | None]
 
 class LocalLinks:
     def __init__(self) -> None:
-        self._sent: dict[tuple[int | None, str], tuple[Rules, float]] = {}  # by process: what and when
+        self._sent: dict[tuple[int | None, str], tuple[Rules, float]] = {}  # process -> (rules, time sent)
         self._silences = Silences()
         self.lock = asyncio.Lock()
 
@@ -62,7 +61,7 @@ class LocalLinks:
         return sent != rules or (bool(rules) and CLOCK.monotonic() - at >= RENEW_S)
 
     async def _send(self, deployment: Deployment, member: DeployedMember, rules: Rules) -> bool:
-        """Whether the member has no other rules than these."""
+        """Send the rules to a member. Return True if its previous rules were replaced or have certainly expired."""
         now = CLOCK.monotonic()
         try:
             await _ask(deployment, member, expiring(rules=rules))
@@ -79,7 +78,7 @@ class LocalLinks:
         return LinkMeasure.total(
             rule
             for member, answer in zip(ends, answers, strict=True)
-            if not isinstance(answer, BaseException)  # a paused member measures nothing
+            if not isinstance(answer, BaseException)  # a paused member cannot respond
             for rule in answer["rules"]
             if {member.name, CLIENTS if rule["is_inverted"] else names.get(rule["pids"][0])} in links
         )
@@ -94,7 +93,7 @@ def _with_rules(deployment: Deployment) -> list[DeployedMember]:
 
 
 async def _ask(deployment: Deployment, member: DeployedMember, settings: object = None) -> Any:
-    """Put the settings, if any, and return the rules with their measures. Raises CallFailed."""
+    """Send `settings`, if given, and return the member's rules with their measurements. Raises CallFailed."""
     if member.kind == EMULATED:
         return await ask_emulator(deployment.directory, member, LINKS, settings)
     try:
@@ -105,4 +104,4 @@ async def _ask(deployment: Deployment, member: DeployedMember, settings: object 
                 writer.write(json.dumps(settings).encode() + b"\n")
                 return json.loads(await reader.read())
     except (OSError, ValueError) as error:
-        raise CallFailed(calls.TIMED_OUT, f"the relay of {member.name} does not answer") from error
+        raise CallFailed(calls.TIMED_OUT, f"the relay for {member.name} is not responding") from error

@@ -1,7 +1,7 @@
-"""A deployment's plan: its settled topology and its executables, remembered in plan.json.
+"""The plan of a local cluster: its topology, assigned ports and executables, stored in plan.json.
 
-Rules: what is remembered is enough to come back on the same ports with the same data, and no more; flags, configuration
-files and the launch list of the keeper are made anew from it at each start.
+The plan holds just enough to restart the cluster with the same ports and data. Flags, configuration files and the
+keeper's launch list are regenerated from it on every start.
 """
 
 from __future__ import annotations
@@ -37,24 +37,24 @@ from drillyard.system import ports
 FILE = LOCAL.plan_file
 PLAN_FORMAT = 1
 SECRET_BYTES = 32
-GRACE_S = {Role.TIKV: 10.0, Role.PD: 20.0}  # a real PD has REAL_PD_GRACE_S
+GRACE_S = {Role.TIKV: 10.0, Role.PD: 20.0}  # real PD uses REAL_PD_GRACE_S instead
 RANK = {Role.TIKV: 0, Role.PD: 1}  # stores are stopped before PD
 
 
 @dataclass(frozen=True, slots=True)
 class Executable:
-    """The program for the members of one role. An empty `argv` is our emulator in this Python."""
+    """The server program for one role. An empty `argv` selects the emulator, run with the current interpreter."""
 
     kind: str = EMULATED
     argv: tuple[str, ...] = ()
 
     @classmethod
     def real(cls, binary: str | Path) -> Executable:
-        """A real server, by path or by a name on PATH; refused unless it can be run."""
+        """Locate a real server by path or on PATH. Raises ExecutableUnusable if it is missing or not executable."""
         found = shutil.which(str(binary))
         if found is None:
             why = "is not executable" if Path(binary).is_file() else "does not exist"
-            raise ExecutableUnusable(f"{binary} {why}", "name a pd-server or tikv-server that can be run")
+            raise ExecutableUnusable(f"{binary} {why}", "give the path to a pd-server or tikv-server executable")
         return cls(REAL, (str(Path(found).absolute()),))
 
     def command(self, role: Role) -> tuple[str, ...]:
@@ -64,14 +64,14 @@ class Executable:
 
     def check(self) -> None:
         if self.argv and not os.access(self.argv[0], os.X_OK):
-            raise ExecutableUnusable(f"{self.argv[0]} cannot be run", "put it back, or name another executable")
+            raise ExecutableUnusable(f"{self.argv[0]} cannot be run", "restore the file, or specify another executable")
 
 
 @dataclass(frozen=True, slots=True)
 class Executables:
     pd: Executable = Executable()
     tikv: Executable = Executable()
-    has_relays: bool = False  # each real server is behind a relay, for faults of links
+    has_relays: bool = False  # run each real server behind a relay, to support network faults
 
     def is_relayed(self, role: Role) -> bool:
         return self.has_relays and self.of(role).kind == REAL
@@ -84,10 +84,10 @@ class Executables:
 class Plan:
     name: str
     directory: Path
-    asked: Topology  # as it was asked for, ports open: asking for the same again finds this plan
-    topology: Topology  # settled
+    asked: Topology  # as requested, before port assignment; used to recognise a repeated request
+    topology: Topology  # with all ports assigned
     executables: Executables
-    data_dirs: Mapping[str, str] = field(default_factory=dict)  # by member, where it is not the member's name
+    data_dirs: Mapping[str, str] = field(default_factory=dict)  # member -> directory name, if not the default
 
     @property
     def claims(self) -> dict[int, str]:
@@ -113,12 +113,12 @@ class Plan:
         return member.role is Role.TIKV and self.executables.tikv.kind == REAL
 
     def config_of(self, member: Member) -> Config:
-        """The content of the member's configuration file."""
+        """Return the settings for the member's configuration file."""
         ours = store_settings.SMALL_MACHINE if self.is_real_store(member) else {}
         return {**ours, **self.topology.config_of(member)}
 
     def grace_s(self, member: Member) -> float:
-        """The time between SIGTERM and SIGKILL."""
+        """Return the member's grace period between SIGTERM and SIGKILL, in seconds."""
         if member.role is Role.PD and self.executables.pd.kind == REAL:
             return REAL_PD_GRACE_S
         return GRACE_S[member.role] + store_settings.leader_wait_s(member.config)
@@ -131,7 +131,7 @@ class Plan:
         return (*self.executables.of(member.role).command(member.role), *self.topology.flags_of(member, files))
 
     def _relay_argv(self, member: Member) -> tuple[str, ...]:
-        """What comes before the server's own command line."""
+        """Return the command prefix that runs the server behind a relay, or () if it has no relay."""
         if not self.executables.is_relayed(member.role):
             return ()
         control, numbers = relay_socket(self.directory, member.name), ",".join(map(str, member.ports.values()))
@@ -139,16 +139,16 @@ class Plan:
         return (*program, str(control), member.host, _behind_relay(member.host), numbers)
 
     def write_member_files(self) -> None:
-        """Everything that the members read, made anew."""
+        """Create the members' directories and control secret, and regenerate their configuration files."""
         for part in ("data", "logs", "config", "evidence"):
             (self.directory / part).mkdir(mode=0o700, parents=True, exist_ok=True)
-        if not (self.directory / SECRET_FILE).exists():  # members that run have read it
+        if not (self.directory / SECRET_FILE).exists():  # keep the secret that running members have already read
             write_private(self.directory / SECRET_FILE, os.urandom(SECRET_BYTES).hex())
         for member in self.topology.members:
             write_private(self.config_path(member.name), render_config(self.config_of(member)))
 
     def write_files(self, socket: Path, guard: str) -> None:
-        """Those of the members, and the keeper's list."""
+        """Write the members' files and the keeper's launch.json."""
         self.write_member_files()
         members = [
             {
@@ -165,7 +165,10 @@ class Plan:
 
 
 def _behind_relay(host: str) -> str:
-    """Another loopback address, where the same ports are free. Only Linux has more than one for IPv4."""
+    """Return a different loopback address, so that a server can use the same ports as its relay.
+
+    Only Linux has several IPv4 loopback addresses by default, so other systems use ::1.
+    """
     others = ("127.0.0.2" if sys.platform == "linux" else "::1", LOOPBACK)
     return next(other for other in others if other != host)
 
@@ -184,12 +187,12 @@ def save(plan: Plan, file: str = FILE) -> None:
 
 
 def load(directory: Path, file: str = FILE) -> Plan | None:
-    """The remembered plan; None when there is none. Raises PlanUnreadable."""
+    """Load the plan, or return None if there is none. Raises PlanUnreadable if it is corrupt."""
     return read_plan(directory / file, PLAN_FORMAT, lambda content: _plan_in(directory, content))
 
 
 def longest_stop_s(directory: Path) -> float:
-    """The grace of the stores and of PD, one after the other; also of a deployment whose plan is damaged."""
+    """Return the sum of the store and PD grace periods, using defaults if the plan is corrupt or missing."""
     try:
         plan = load(directory)
     except PlanUnreadable:
@@ -207,7 +210,7 @@ def _plan_in(directory: Path, content: dict[str, Any]) -> Plan:
     executables = Executables(pd, tikv, bool(content["executables"].get("has_relays")))
     names = content.get("data_dirs", {})
     if not all(data_dirs.is_of(member, name) for member, name in names.items()):
-        raise ValueError("a data directory is not its member's")
+        raise ValueError("a data directory name does not match its member")
     return Plan(directory.name, directory, asked, topology, executables, names)
 
 

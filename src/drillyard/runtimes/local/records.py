@@ -1,4 +1,4 @@
-"""From a plan and a keeper's records to the deployment and the events that a runtime reports."""
+"""Build `Deployment` records and member events from a plan and the keeper's journal."""
 
 from __future__ import annotations
 
@@ -61,7 +61,7 @@ def _exit_of(plan: Plan, member: Member, record: dict[str, Any]) -> Exit:
 
 
 def exit_in(record: dict[str, Any]) -> Exit:
-    """The end that a record of the journal tells of."""
+    """Convert an exit record from the journal to an `Exit`."""
     facts = record if "by" in record else _facts_of_old_note(record["note"])
     return Exit(
         code=record["code"],
@@ -76,7 +76,7 @@ def exit_in(record: dict[str, Any]) -> Exit:
 
 
 def _facts_of_old_note(note: str) -> dict[str, Any]:
-    """The cause of a run's end, from a journal of 0.1.0, which has it in the note alone."""
+    """Parse the cause of an exit from its note. Journals from release 0.1.0 have no separate fields for it."""
     head, _, rest = note.partition(": ")
     if head == "could not be started":
         return {"by": EndedBy.NOT_STARTED, "error": rest}
@@ -85,13 +85,13 @@ def _facts_of_old_note(note: str) -> dict[str, Any]:
 
 
 def events_in(deployment: str, seen: journal.State, message: dict[str, Any]) -> Iterator[MemberEvent]:
-    """The events in one message of the keeper: its first has the state of all members, each later one a change."""
+    """Yield the events in a keeper message. The first message is a full snapshot, and later ones are changes."""
     if "runs" in message:
         seen.runs = message["runs"]
         yield from _replays(deployment, seen.runs)
         return
     seen.apply(message)
-    with contextlib.suppress(ValueError):  # an escalation is no event of its own: it shows in the exit's note
+    with contextlib.suppress(ValueError):  # some records, such as a SIGKILL escalation, have no matching event
         kind = RuntimeEventKind(message["what"])
         how = exit_in(message) if kind is RuntimeEventKind.EXITED else None
         yield MemberEvent(deployment, message["member"], kind, message["at"], message.get("pid"), how)

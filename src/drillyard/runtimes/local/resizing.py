@@ -1,8 +1,8 @@
-"""Add members to a local deployment that runs, and remove them from it.
+"""Add and remove members of a running local cluster.
 
-Rules: the plan is changed before a member starts and after one has stopped, so that every interruption leaves a plan
-that `up`, `down` and the next change can work with. PD and the stores are not asked here: whether a member may go is
-for the caller to know.
+The plan is updated before a member starts and after a member stops, so an interruption always leaves a plan that
+`up`, `down` and `scale` can use. This module does not contact PD or the stores, so the caller must check that a
+removal is safe.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ from drillyard.system.waiting import to_its_end
 
 
 class Deployments(Protocol):
-    """What is needed of the runtime."""
+    """The part of the runtime that resizing depends on."""
 
     home: Home
 
@@ -41,8 +41,7 @@ class Deployments(Protocol):
 
 
 class LocalResizing:
-    """Changes of one deployment's members, as `contract.Resizing` has them. The ports that it chooses are held until it
-    is dropped."""
+    """Implementation of `contract.Resizing` for a local cluster. New ports stay reserved while this object exists."""
 
     def __init__(self, runtime: Deployments, name: str, guard: str) -> None:
         self._guard = guard
@@ -63,7 +62,7 @@ class LocalResizing:
                 await self._runtime.act(self._name, member.name, Operation.START)
 
     async def remove(self, member: str) -> None:
-        with contextlib.suppress(WrongState):  # it has ended by itself
+        with contextlib.suppress(WrongState):  # the member has already exited
             await self._runtime.act(self._name, member, Operation.STOP)
         await to_its_end(self._change(lambda plan: _shrunk(plan, member)))
 
@@ -110,7 +109,9 @@ class LocalResizing:
             try:
                 await keeper_link.ask(keeper_socket(directory), "reload")
             except keeper_link.KeeperGone:
-                raise KeeperFailed(f"{self._name} was taken down meanwhile", "see `drillyard status`") from None
+                raise KeeperFailed(
+                    f"{self._name} was taken down during the operation", "see `drillyard status`"
+                ) from None
 
     def _write(self, change: Callable[[Plan], Plan]) -> None:
         with self._runtime.home.planning():
@@ -124,7 +125,8 @@ class LocalResizing:
 def _shrunk(plan: Plan, member: str) -> Plan:
     shutil.rmtree(plan.data_dir(member), ignore_errors=True)
     plan = plan.with_data_dir(member, member)
-    shutil.rmtree(plan.data_dir(member), ignore_errors=True)  # a later member of this name starts empty
+    # Delete the default directory too, so that a future member with this name starts empty.
+    shutil.rmtree(plan.data_dir(member), ignore_errors=True)
     for path in (plan.config_path(member), plan.log_path(member), plan.out_path(member)):
         path.unlink(missing_ok=True)
     topology = resize.without(resize.with_memberships(plan.topology), member)

@@ -1,4 +1,4 @@
-"""Runs of local members, as `contract.Runs` has them: processes, each identified by pid and start time."""
+"""Implementation of `contract.Runs` for local processes, which are identified by PID and start time."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ class ProcessRuns:
                 try:
                     await asyncio.sleep(stop_s)
                 finally:
-                    with contextlib.suppress(psutil.NoSuchProcess):  # it must not hide a cancellation
+                    with contextlib.suppress(psutil.NoSuchProcess):  # this error must not mask a cancellation
                         process.resume()
                 await asyncio.sleep(run_s)
 
@@ -58,8 +58,11 @@ class ProcessRuns:
 
 
 def _process_of(run: Run) -> psutil.Process | None:
-    """None when the run is over. psutil checks the start time before each signal, and unlike `identity` it starts no
-    process for that on macOS."""
+    """Return the run's process, or None if it has exited.
+
+    psutil checks the start time before sending each signal. Unlike `identity`, it needs no subprocess for this on
+    macOS.
+    """
     import psutil
 
     try:

@@ -1,11 +1,9 @@
-"""The local runtime: members are processes of this machine, watched over by one keeper per deployment.
+"""Runtime that runs members as local processes, supervised by one keeper process per cluster.
 
-Everything lies under `home`: deployments/<name>/{plan.json, data/, logs/, config/, evidence/, journal.jsonl, …}.
-
-Rules: a deployment is a directory and, while it runs, a keeper; this object holds no more than the ports of what it
-planned and has not started, so any number of commands may look at once. Starting and stopping a whole deployment takes
-its command lock; ports are planned under one lock for all. `stop` proves what it claims. Nothing is judged here:
-whether the members work is for others to say.
+A cluster's state lives in its keeper and in `deployments/<name>/` under the Drillyard home directory (plan.json,
+journal.jsonl, data/, logs/, config/ and evidence/), so any number of commands can inspect it concurrently. Starting
+or stopping a cluster takes its command lock, and `stop` verifies the cleanup. Ports are allocated under a lock shared
+by all clusters. This module does not check the members' health.
 """
 
 from __future__ import annotations
@@ -68,11 +66,11 @@ from drillyard.system.processes import identity, signal_if_same
 from drillyard.system.waiting import CLOCK, Deadline, to_its_end, until
 from drillyard.wire import tls
 
-MEMBER_MARGIN_S = 10.0  # what a request may take on top of the member's grace
+MEMBER_MARGIN_S = 10.0  # added to a member's grace period to get the request timeout
 RELAY_END_S = 10.0
-STOP_MARGIN_S = 10.0  # what a stop may take on top of the graces of both roles
+STOP_MARGIN_S = 10.0  # added to the store and PD grace periods to get the shutdown timeout
 KEEPER_LEAVES_S = 5.0
-GUARD = "pdeathsig" if sys.platform == "linux" else "pipe"  # what ends the members of a keeper that was killed
+GUARD = "pdeathsig" if sys.platform == "linux" else "pipe"  # how members are killed if the keeper dies
 
 
 def create(home: Home) -> LocalRuntime:
@@ -80,25 +78,28 @@ def create(home: Home) -> LocalRuntime:
 
 
 class LocalRuntime:
-    """Deployments under one home. All methods may be called from any event loop, any number of times."""
+    """Manages the local clusters in one Drillyard home directory. Its methods can be called from any event loop."""
 
     def __init__(self, home: Path | Home | None = None) -> None:
         self.home = home if isinstance(home, Home) else Home(home)
-        self._holds: dict[str, ports.Hold] = {}  # of deployments that were planned and not started yet
+        self._holds: dict[str, ports.Hold] = {}  # port reservations of clusters that are planned but not started
         self._links: dict[str, LocalLinks] = defaultdict(LocalLinks)
         self._disks: dict[str, LocalDisks] = {}
 
     def remembered(self, name: str = DEFAULT_NAME) -> Plan | None:
-        """The plan of an existing deployment; None when there is none of this name."""
+        """Return the cluster's stored plan, or None if the cluster does not exist."""
         return plans.load(self.home.directory(name))
 
     def names(self) -> tuple[str, ...]:
-        """Every deployment that exists, readable or not."""
+        """Return the names of all local clusters, including those with a corrupt plan."""
         return self.home.names(plans.FILE)
 
     async def prepare(self, request: UpRequest) -> Plan:
         if request.images is not None:
-            raise Misuse("an image is for containers", "add `--runtime compose`, or name an executable instead")
+            raise Misuse(
+                "the local runtime cannot run container images",
+                "add `--runtime compose`, or specify an executable instead",
+            )
         topology, binaries = request.topology, (request.pd_binary, request.tikv_binary)
         before, executables = self.remembered(request.name), None
         if request.port is not None:
@@ -116,10 +117,11 @@ class LocalRuntime:
         name: str = DEFAULT_NAME,
         executables: Executables | None = None,
     ) -> Plan:
-        """Choose and reserve the ports, and remember the plan.
+        """Choose and reserve the ports, and save the plan.
 
-        An existing deployment keeps its ports and data: without a topology its plan is taken as it is; a topology with
-        the same members releases what else was asked (profile, flags, settings); other members are refused.
+        An existing cluster keeps its ports and data, and its plan is reused if nothing new is requested. A topology
+        with the same members replaces the profile, flags and settings. A topology with different members is rejected
+        if the cluster has data.
         """
         before = self.remembered(name)
         if before is not None and topology is None and executables in (None, before.executables):
@@ -128,7 +130,7 @@ class LocalRuntime:
             return before
         if before is not None and await self._is_up(before):
             if topology is not None and has_same_members(before.topology, topology):
-                check_urls(before, topology)  # `down` would not help
+                check_urls(before, topology)  # report address conflicts first, because `down` would not fix them
             raise plan_files.refusal_while_up(name, before.topology, topology)
         asked = topology or (before.asked if before else Topology.of())
         chosen = executables or (before.executables if before else Executables())
@@ -137,13 +139,14 @@ class LocalRuntime:
     def _make_plan(self, name: str, asked: Topology, executables: Executables) -> Plan:
         for member in asked.members:
             if not _is_loopback(member.host):
-                wrong = f"{member.name}: host {member.host!r} is not on this machine's loopback"
-                raise Misuse(wrong, "use 127.0.0.1: a local deployment is reachable from this machine only")
+                wrong = f"{member.name}: host {member.host!r} is not a loopback address"
+                raise Misuse(wrong, "use 127.0.0.1, because a local cluster is reachable only from this machine")
         with self.home.planning(), contextlib.ExitStack() as held:
             before = self.remembered(name)
             kept = {}
             if before is not None:
-                if (before.asked, before.executables) == (asked, executables):  # another command was quicker
+                # Another command may have just saved the same plan.
+                if (before.asked, before.executables) == (asked, executables):
                     return before
                 held.enter_context(command_lock(before.directory, "start"))
                 if keeper_link.is_alive(before.directory):
@@ -164,10 +167,10 @@ class LocalRuntime:
             return made
 
     async def start(self, plan: Plan, notify: Notify = lambda _: None) -> Deployment:
-        """Start every member and return at once; whether they come up is for the caller to probe.
+        """Start all members, without waiting for them to become healthy.
 
-        A deployment that runs is returned as it is. Members that ended under a living keeper are only started when
-        all of them did: one that ended alone is somebody's to look at.
+        A running cluster is left unchanged. If the keeper is alive, members are restarted only if all of them have
+        exited, so that a single failure is left for the user to investigate.
         """
         with command_lock(plan.directory, "start") as lock:
             if _content(self.remembered(plan.name) or plan) != _content(plan):
@@ -179,8 +182,8 @@ class LocalRuntime:
         state = await self._state(plan.directory)
         is_idle = all(run["pid"] is None for run in state.runs.values())
         if state.keeper is not None and is_idle and state.keeper.get("release") != release.of_members():
-            state.is_closing = True  # a keeper of this release takes its place
-        if state.is_closing:  # mostly somebody's stop that is still on its way; join it, then start afresh
+            state.is_closing = True  # replace the idle keeper with one from this release
+        if state.is_closing:  # finish any shutdown in progress before starting again
             await self._stop_keeper(plan.directory, state)
         if state.keeper is None or state.is_closing:
             await asyncio.to_thread(self._launch, plan, lock)
@@ -209,8 +212,7 @@ class LocalRuntime:
             hold.release()
 
     async def deployment(self, name: str = DEFAULT_NAME) -> Deployment:
-        """The deployment as it is now: plan, processes, exits. A keeper that was lost is noticed and swept after
-        here."""
+        """Return the cluster's current state, cleaning up first if its keeper has died."""
         plan = self.existing(name)
         for member in plan.topology.members:
             paths = member.tls_paths
@@ -218,8 +220,11 @@ class LocalRuntime:
         return deployment_of(LOCAL, plan, await self._state(plan.directory))
 
     async def act(self, name: str, member: str, operation: Operation) -> DeployedMember:
-        """Have the keeper do it. A start is refused while somebody else has one of the member's ports: the member would
-        only end, and not say who."""
+        """Send the operation to the keeper, and return the member's new state.
+
+        A start is rejected if another process is using one of the member's ports, because the member would just exit
+        without identifying that process.
+        """
         plan = self.existing(name)
         state = await self._state(plan.directory)
         run = state.runs.get(member)
@@ -231,15 +236,15 @@ class LocalRuntime:
         return (await self.deployment(name)).member(member)
 
     async def watch(self, name: str = DEFAULT_NAME) -> AsyncGenerator[MemberEvent, None]:
-        """Every event from now on, pushed as it happens; ends when the deployment is down.
+        """Stream member events until the cluster is down.
 
-        The first events are replays: one per member that tells how it is now, so that nothing is lost between a look
-        and the watch. When the keeper is lost, the exits that the sweep wrote down come last.
+        The stream begins with a replay of each member's current state, so no change since an earlier status query is
+        missed. If the keeper dies, the stream ends with the exits that were recorded during cleanup.
         """
         plan = self.existing(name)
         state = await self._state(plan.directory)
         seen = journal.State()
-        while state.keeper is not None:  # a keeper that found us too slow hung up: then once more, from a replay
+        while state.keeper is not None:  # the keeper disconnects slow clients, so resubscribe while it is alive
             with contextlib.suppress(KeeperGone):
                 messages = keeper_link.subscribe(keeper_socket(plan.directory))
                 async with contextlib.aclosing(messages):
@@ -255,10 +260,10 @@ class LocalRuntime:
                 )
 
     async def start_rest(self, name: str) -> None:
-        """Nothing is held back here: the emulated members ask PD until it answers."""
+        """Do nothing: all local members start together, and emulated stores retry until PD responds."""
 
     async def tails(self, name: str, member: str, lines: int, ended_at: float | None = None) -> tuple[LogTail, ...]:
-        """The ends of a member's log and output, the one that was written to last at the end."""
+        """Return the last lines of the member's log file and output file, with the most recently written file last."""
         found = (await self.deployment(name)).member(member)
         return tuple(
             LogTail(str(path), logs.tail_lines(path, lines))
@@ -266,7 +271,7 @@ class LocalRuntime:
         )
 
     async def follow(self, name: str, member: str | None) -> AsyncGenerator[tuple[str, str], None]:
-        """Every line that the members write from now on, to their logs or their output."""
+        """Yield new lines from the members' log files and output files."""
         deployment = await self.deployment(name)
         chosen = deployment.members if member is None else (deployment.member(member),)
         files = [(one.name, path) for one in chosen for path in logs.by_last_written((one.log_path, one.out_path))]
@@ -274,20 +279,20 @@ class LocalRuntime:
             yield line
 
     async def diagnostics(self, name: str) -> dict[str, bytes]:
-        """Logs, configuration, and what the keeper wrote down."""
+        """Collect the logs, configuration files, plan and journal for an evidence bundle."""
         plan = self.existing(name)
         return await asyncio.to_thread(_diagnostics, plan)
 
     @asynccontextmanager
     async def reach(self, deployment: Deployment) -> AsyncIterator[Reach]:
-        """The members listen on this machine's loopback."""
+        """Provide a direct route, since local members listen on loopback."""
         yield Reach()
 
     async def direct_reach(self, deployment: Deployment) -> Reach:
         return Reach()
 
     async def prepare_faults(self) -> None:
-        """Everything is here."""
+        """Do nothing: local faults need no downloads."""
 
     def runs(self, name: str) -> ProcessRuns:
         return ProcessRuns()
@@ -311,10 +316,10 @@ class LocalRuntime:
         return LocalResizing(self, name, GUARD)
 
     async def stop(self, name: str = DEFAULT_NAME, *, delete_data: bool = False) -> StopReport:
-        """Stop stores, then PDs, then the keeper, and prove that nothing is left. Data stays unless its removal is
-        requested.
+        """Stop the stores, then PD, then the keeper, and verify that nothing is left running.
 
-        Works on a deployment that is down already, whose keeper was lost or is stuck, or whose plan is damaged or gone.
+        Data is kept unless `delete_data` is set. Also works if the cluster is already down, its keeper is dead or
+        stuck, or its plan is corrupt or missing.
         """
         directory = self.home.directory(name)
         if not (directory / plans.FILE).exists() and not keeper_link.is_alive(directory):
@@ -341,7 +346,7 @@ class LocalRuntime:
         patience = plans.longest_stop_s(directory) + STOP_MARGIN_S
         try:
             answer = await keeper_link.ask(socket, "stop-all", timeout_s=patience)
-        except KeeperGone:  # lost on the way; or it lives, and somebody removed its socket
+        except KeeperGone:  # the keeper has died, or its socket file was deleted
             return await self._end_keeper(directory, state, signal.SIGTERM, patience)
         except KeeperFailed:
             return await self._end_keeper(directory, state, signal.SIGKILL, KEEPER_LEAVES_S)
@@ -353,7 +358,7 @@ class LocalRuntime:
     async def _end_keeper(
         self, directory: Path, state: journal.State, number: int, patience_s: float
     ) -> dict[str, Any]:
-        """End a keeper that cannot be asked; its members end with it, and the sweep makes sure."""
+        """Terminate an unresponsive keeper with a signal, then kill any members that survive it."""
         for signal_number, wait_s in ((number, patience_s), (signal.SIGKILL, KEEPER_LEAVES_S)):
             pid, known = _processes(state)[-1]
             if known is not None and signal_if_same(pid, known, signal_number):
@@ -365,7 +370,7 @@ class LocalRuntime:
         return {"stopped": ran, "killed": [name for name, end in ended.items() if end["code"] is None]}
 
     def existing(self, name: str) -> Plan:
-        """The plan of a deployment. Raises NoSuchDeployment."""
+        """Return the cluster's plan. Raises NoSuchDeployment if there is none."""
         plan = self.remembered(name)
         if plan is None:
             raise NoSuchDeployment(name, self.names())
@@ -375,7 +380,7 @@ class LocalRuntime:
         return (await self._state(plan.directory)).keeper is not None
 
     async def _state(self, directory: Path, *, may_kill: bool = False) -> journal.State:
-        """The state as the living keeper tells it, or as the journal does when none lives (sweeping if need be)."""
+        """Get the member state from the keeper. If no keeper is running, clean up and read the journal instead."""
         book = directory / "journal.jsonl"
         deadline = asyncio.get_running_loop().time() + keeper_link.NO_SOCKET_S
         while True:
@@ -385,11 +390,12 @@ class LocalRuntime:
                 answer = await keeper_link.ask(keeper_socket(directory), "status")
             except KeeperGone:
                 if asyncio.get_running_loop().time() < deadline:
-                    await asyncio.sleep(0.02)  # it is between its lock and its socket, or being swept after
+                    await asyncio.sleep(0.02)  # the keeper is still starting, or another command is cleaning up
                     continue
                 if not may_kill:
                     raise KeeperFailed(
-                        "the keeper has no socket", f"`drillyard down{name_option(directory.name)}` ends it"
+                        "the keeper process is running, but its socket is missing",
+                        f"run `drillyard down{name_option(directory.name)}` to stop it",
                     ) from None
                 return journal.fold(journal.read(book))
             except KeeperFailed:
@@ -408,7 +414,7 @@ class LocalRuntime:
             known = tuple(m.name for m in plan.topology.members)
             raise NoSuchMember(name, member, known) from None
         if (await self._state(plan.directory)).keeper is None:
-            raise WrongState(f"deployment {name!r} is down", f"bring it up first (`drillyard up{name_option(name)}`)")
+            raise WrongState(f"cluster {name!r} is down", f"bring it up first (`drillyard up{name_option(name)}`)")
         return await self._ask(plan, do, member)
 
     async def _ask(self, plan: Plan, do: str, member: str) -> dict[str, Any]:
@@ -419,13 +425,15 @@ class LocalRuntime:
         try:
             answer = await keeper_link.ask(socket, do, member, timeout_s=patience)
         except KeeperGone:
-            raise KeeperFailed(f"the keeper of {plan.name!r} was lost on the way", "see `drillyard status`") from None
+            raise KeeperFailed(
+                f"the keeper process of {plan.name!r} exited during the request", "see `drillyard status`"
+            ) from None
         record: dict[str, Any] = answer["record"]
         return record
 
 
 def _content(plan: Plan) -> tuple[str, Executables]:
-    """Equal for a plan and for what is read back from its file."""
+    """Return a comparison key for the plan that is unchanged by saving and reloading it."""
     return json.dumps(plan_files.topology_out(plan.topology), sort_keys=True), plan.executables
 
 
@@ -445,7 +453,7 @@ def _is_loopback(host: str) -> bool:
 
 
 def _processes(state: journal.State) -> list[tuple[int, str | None]]:
-    """Every process of the deployment by pid and identity, the keeper last."""
+    """Return the (PID, identity) of each of the cluster's processes, with the keeper last."""
     known = [(run["pid"], run["identity"]) for run in state.runs.values() if run["pid"] is not None]
     if state.keeper is not None:
         known.append((state.keeper["keeper"], state.keeper["identity"]))
@@ -453,7 +461,7 @@ def _processes(state: journal.State) -> list[tuple[int, str | None]]:
 
 
 async def _relays_ended(directory: Path, topology: Topology | None) -> None:
-    """A relay ends just after its server, and removes its socket."""
+    """Wait for the relays, which exit and delete their sockets shortly after their servers exit."""
     sockets = [relay_socket(directory, member.name) for member in (topology.members if topology else ())]
 
     async def have_ended() -> bool | None:
@@ -461,17 +469,19 @@ async def _relays_ended(directory: Path, topology: Topology | None) -> None:
 
     await until(have_ended, Deadline.after(CLOCK, KEEPER_LEAVES_S))
     for path in sockets:
-        path.unlink(missing_ok=True)  # of a relay that was killed
+        path.unlink(missing_ok=True)  # a relay that was killed leaves its socket behind
 
 
 def _prove(directory: Path, known: list[tuple[int, str | None]], topology: Topology | None) -> StopReport:
-    """Look for every process, port and socket that the deployment had. A port that another program has taken meanwhile
-    is not the deployment's any more."""
+    """Report any of the cluster's processes, ports and sockets that remain after a stop.
+
+    Ports that an unrelated program has since taken are ignored.
+    """
     members = topology.members if topology else ()
     addresses = [(member.host, port) for member in members for port in member.ports.values()]
     socket = keeper_socket(directory)
     if not keeper_link.is_alive(directory):
-        socket.unlink(missing_ok=True)  # a lost keeper could not remove its own
+        socket.unlink(missing_ok=True)  # a keeper that was killed leaves its socket behind
     kept = tuple(path for part in ("data", "logs", "evidence") if (path := directory / part).is_dir())
     return StopReport(
         name=directory.name,
@@ -491,7 +501,10 @@ def _prove(directory: Path, known: list[tuple[int, str | None]], topology: Topol
 
 
 async def _check_ports(member: Member, patience_s: float) -> None:
-    """Raises PortTaken. A relay ends a moment after its server, and has the member's ports until then."""
+    """Raise PortTaken unless the member's ports become free in time.
+
+    A relay holds them briefly after its server exits.
+    """
     deadline = Deadline.after(CLOCK, patience_s)
     while True:
         try:

@@ -1,4 +1,4 @@
-"""The Unix sockets of a deployment: in its directory, or in a short one when that is too long for a socket."""
+"""Paths of a cluster's Unix sockets. They are in the cluster directory, or under /tmp if that path is too long."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from pathlib import Path
 
 from drillyard.errors import StartRefused
 
-SOCKET_PATH_LIMIT = 100  # the shortest limit of any system is 104 bytes with the closing zero
+SOCKET_PATH_LIMIT = 100  # the lowest platform limit is 104 bytes, including the terminating NUL
 
 
 def keeper_socket(directory: Path) -> Path:
@@ -24,9 +24,9 @@ def relay_socket(directory: Path, member: str) -> Path:
 def _short_enough(path: Path, key: Path) -> Path:
     if len(os.fsencode(path)) <= SOCKET_PATH_LIMIT:
         return path
-    short = Path(f"/tmp/drillyard-{os.getuid()}")  # noqa: S108 - not TMPDIR: every command must find the same one
+    short = Path(f"/tmp/drillyard-{os.getuid()}")  # noqa: S108 - TMPDIR may differ between commands
     short.mkdir(mode=0o700, exist_ok=True)
     found = short.lstat()
     if not stat.S_ISDIR(found.st_mode) or found.st_uid != os.getuid() or found.st_mode & 0o077:
-        raise StartRefused(f"{short} is not a private directory of yours", "remove it")
+        raise StartRefused(f"{short} is not a private directory owned by you", "remove it")
     return short / f"{hashlib.sha256(os.fsencode(key)).hexdigest()[:16]}.sock"

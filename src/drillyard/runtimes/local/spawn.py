@@ -1,4 +1,4 @@
-"""The start of a member that cannot outlive its keeper. The keeper imports this, so it imports little."""
+"""Spawn members so that they cannot outlive their keeper. Imports are minimal because the keeper loads this module."""
 
 from __future__ import annotations
 
@@ -13,31 +13,32 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
 RELAYED = "drillyard.emulator.relayed"  # the module that starts a real server behind a relay
-SECRET_FILE = "controls.secret"  # noqa: S105 - in a deployment's directory: opens the control paths of its members
+SECRET_FILE = "controls.secret"  # noqa: S105 - the file that holds the control endpoints' secret
 PR_SET_PDEATHSIG = 1
-GUARD_FILES = 256  # beyond any file the keeper has open when it makes its guard
-NOT_STARTED = 127  # the exit code of a member whose executable could not be run, as a shell reports it
+GUARD_FILES = 256  # upper bound on the keeper's file descriptor numbers when it forks the watchdog
+NOT_STARTED = 127  # exit code for an executable that cannot be run, as in a shell
 
 
 def mark_start(out_path: str) -> None:
-    """Separate a member's output from that of its earlier runs: its lines have no time."""
+    """Append a restart marker to the member's output file, whose lines have no timestamps."""
     try:
-        if os.stat(out_path).st_size:  # noqa: PTH116 - the keeper imports little
+        if os.stat(out_path).st_size:  # noqa: PTH116 - avoids importing pathlib
             with open(out_path, "a") as out:  # noqa: PTH123
                 out.write("[drillyard: started again]\n")
-    except OSError:  # the first run, or a full disk
+    except OSError:  # the file does not exist yet, or the disk is full
         return
 
 
 def spawn(argv: list[str], out_path: str, *, dies_with_us: bool) -> int:
-    """Start a member and return its pid. Call it from the main thread: on Linux the death of the *thread* counts.
+    """Start a member and return its PID.
 
-    What it prints goes to `out_path`. When it cannot be run, the child says so there and exits with NOT_STARTED.
+    Call this from the main thread, because Linux sends the parent-death signal when the calling *thread* exits.
+    Stdout and stderr go to `out_path`. If exec fails, the child writes the error there and exits with NOT_STARTED.
     """
     prctl = _load_prctl() if dies_with_us and IS_LINUX else None
     parent = os.getpid()
-    # A signal between fork and exec would run the parent's handler in the child, and wake the parent through the pipe
-    # that both still share. So they wait until the child has the default handlers.
+    # Block signals until the child has restored the default handlers. Otherwise a signal between fork and exec would
+    # run the parent's handler in the child, and wake the parent through their shared wakeup socket.
     held = signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())
     pid = -1
     try:
@@ -57,9 +58,9 @@ def spawn(argv: list[str], out_path: str, *, dies_with_us: bool) -> int:
         os.dup2(1, 2)
         if prctl is not None:
             prctl(PR_SET_PDEATHSIG, signal.SIGKILL, 0, 0, 0)
-            if os.getppid() != parent:  # it died before the request was in force
+            if os.getppid() != parent:  # the parent died before prctl took effect
                 os._exit(NOT_STARTED)
-        os.execv(argv[0], argv)  # noqa: S606 - the point of this function
+        os.execv(argv[0], argv)  # noqa: S606 - intentionally runs without a shell
     except BaseException as error:
         with contextlib.suppress(OSError):
             os.write(2, f"cannot run {argv[0]}: {error}\n".encode())
@@ -74,9 +75,10 @@ def _load_prctl() -> Callable[..., int]:
 
 
 class Guard:
-    """Kills the members when the keeper is gone, where the kernel does not: a child that reads a pipe until its end.
+    """A watchdog process that kills the members when the keeper dies, for systems without PR_SET_PDEATHSIG.
 
-    Of the keeper's files it holds on to `lock` alone, so that nobody takes the keeper's place before it is done.
+    It detects the keeper's exit as EOF on a pipe. It keeps `lock` open so that no new keeper can start before it has
+    finished.
     """
 
     def __init__(self, lock: int) -> None:

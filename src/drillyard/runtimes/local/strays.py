@@ -1,7 +1,7 @@
-"""Processes that take a member's port, as `contract.Strays` has them.
+"""Implementation of `contract.Strays`: local processes that occupy a member's port.
 
-Rules: a record in the deployment's directory has the pid and its identity. The process ends by itself when that record
-is gone, so none outlives its deployment.
+A record file in the cluster directory holds each process's PID and identity. The process exits when that file is
+deleted, so it cannot outlive its cluster.
 """
 
 from __future__ import annotations
@@ -21,7 +21,8 @@ from drillyard.system.processes import identity, signal_if_same
 from drillyard.system.waiting import CLOCK, Deadline, until
 
 END_S = 10.0
-# Its parent ends at once, so it is nobody's child. The record's path is no argument: operators see those.
+# The program forks to detach itself. The record's path is passed in the environment, because operators can see
+# command lines.
 PROGRAM = """
 import contextlib, os, socket, sys
 listener, record = socket.socket(fileno=int(sys.argv[1])), os.environ["RECORD"]
@@ -57,7 +58,7 @@ class LocalStrays:
             try:
                 await asyncio.to_thread(self._spawn, member)
             except (OSError, subprocess.SubprocessError) as error:
-                raise RuntimeRefusal(f"no process can listen on {member.address}: {error}") from error
+                raise RuntimeRefusal(f"cannot start a process that listens on {member.address}: {error}") from error
 
     def _spawn(self, member: DeployedMember) -> None:
         host, _, port = member.address.rpartition(":")

@@ -1,1 +1,1 @@
-"""The virtual runtime: the shipped servers in this process, on virtual time, with a network in memory."""
+"""Runtime that runs the emulated servers inside this process, in virtual time and on an in-memory network."""

@@ -1,6 +1,6 @@
-"""What faults and flows can do to virtual members: `contract.Runs`, `Disks`, `Strays` and `Resizing`.
+"""Implementations of `contract.Runs`, `Disks`, `Strays` and `Resizing` for virtual members.
 
-Rules for links, limits of space and delays of syncs go to the servers' control paths, as on the local runtime.
+As on the local runtime, link rules, space limits and fsync delays are sent to the servers' control endpoints.
 """
 
 from __future__ import annotations
@@ -113,7 +113,7 @@ class VirtualResizing(LocalResizing):
         self._keeper = keeper
 
     def check_growth(self, topology: Topology) -> None:
-        """No member's address changes."""
+        """Do nothing: virtual members keep their addresses when the cluster grows."""
 
     def _settled(self, topology: Topology, before: Topology) -> Topology:
         return plans.settled(topology, before)

@@ -1,4 +1,4 @@
-"""Starts and ends the members of a virtual deployment, with the records and refusals of the local keeper."""
+"""Start and stop the members of a virtual cluster, with the same journal records and errors as the local keeper."""
 
 from __future__ import annotations
 
@@ -22,14 +22,14 @@ Records = asyncio.Queue["journal.Record"]
 
 
 class VirtualKeeper:
-    """`new_host` makes a process on the host of this name."""
+    """Supervises a virtual cluster's members. `new_host` creates a simulated process on the named host."""
 
     def __init__(self, plan: Plan, new_host: Callable[[str], VirtualHost]) -> None:
         self.plan = plan
         self.state = journal.State()
         self.records: list[journal.Record] = []
-        self.runs: dict[str, MemberRun] = {}  # that have not ended
-        self.strays: dict[str, VirtualHost] = {}  # by the member whose port they have
+        self.runs: dict[str, MemberRun] = {}  # running members, keyed by name
+        self.strays: dict[str, VirtualHost] = {}  # keyed by the member whose port they occupy
         self.new_host = new_host
         self._subscribers: list[Records] = []
         self._ends: dict[str, asyncio.Event] = {}
@@ -55,7 +55,7 @@ class VirtualKeeper:
             self._start(member.name)
 
     async def stop_all(self) -> tuple[str, ...]:
-        """The stores, then PD. Returns those that ran."""
+        """Stop the stores and then PD. Return the names of the members that were running."""
         ran, self.state.is_closing = tuple(self.runs), True
         for role in sorted(RANK, key=RANK.__getitem__):
             names = [one.name for one in self.plan.topology.of_role(role) if one.name in self.runs]
@@ -65,17 +65,17 @@ class VirtualKeeper:
         return ran
 
     async def act(self, member: str, operation: Operation) -> None:
-        """Raises WrongState."""
+        """Apply an operation to a member. Raises WrongState if its current state forbids it."""
         run = self.runs.get(member)
         if self.state.is_closing:
-            raise WrongState("the deployment is stopping")
+            raise WrongState("the cluster is stopping")
         if run is None and operation in (Operation.START, Operation.RESTART):
             self._start(member)
         elif run is None:
-            raise WrongState(f"{member} does not run")
+            raise WrongState(f"{member} is not running")
         elif operation is Operation.START:
             raise WrongState(
-                f"{member} is stopping" if self.state.runs[member]["stopping"] else f"{member} runs already"
+                f"{member} is stopping" if self.state.runs[member]["stopping"] else f"{member} is already running"
             )
         elif operation is Operation.KILL:
             self.record(journal.STOPPING, member, by=operation.value, pid=self._pid(member))
@@ -84,11 +84,11 @@ class VirtualKeeper:
             await to_its_end(self._stop(member, operation.value))
         elif not self.pause(member, is_paused=operation is Operation.PAUSE):
             raise WrongState(
-                f"{member} is paused already" if operation is Operation.PAUSE else f"{member} is not paused"
+                f"{member} is already paused" if operation is Operation.PAUSE else f"{member} is not paused"
             )
 
     def pause(self, member: str, *, is_paused: bool) -> bool:
-        """Whether the member was not in that state."""
+        """Pause or resume a member. Return True if its state changed."""
         host = self.runs[member].host
         if is_paused:
             host.is_paused = True

@@ -1,8 +1,8 @@
-"""Event loops on virtual time: one for each process, and one queue of all that is due.
+"""Virtual-time event loops: one for each simulated process, all driven by a shared scheduler.
 
-Rules: code takes no time. Time jumps to whatever is due next; what is due at the same microsecond comes in the order in
-which it was planned. Nothing here draws a random number, so a task that only waits changes nothing for the others. (The
-loop of `emulator.simulation` does the opposite: it shuffles all that asyncio leaves open, to find bugs.)
+Running code takes no virtual time. The clock jumps to the next event, and events due in the same microsecond run in
+the order in which they were scheduled. Scheduling uses no randomness, so adding a task that only waits does not
+affect other tasks. In contrast, the loop in `emulator.simulation` deliberately randomises ordering to find bugs.
 """
 
 from __future__ import annotations
@@ -27,14 +27,16 @@ T = TypeVar("T")
 
 SECOND_US = 1_000_000
 BOOTED_AT = 1_767_600_000  # 2026-01-05 08:00 UTC
-UP_US = 3600 * SECOND_US  # when a trial begins
-MOST_ROUNDS = 1000  # of one turn; a task that never waits must not stop the clock
+UP_US = 3600 * SECOND_US  # simulated uptime at the start of a trial
+MOST_ROUNDS = 1000  # per turn, so that a task that never sleeps cannot freeze the clock
 ROUNDS_US = 100
-NOT_HERE = "on virtual time asyncio has no real sockets or processes; use `asyncio.to_thread`, or the runtime local"
+NOT_HERE = (
+    "asyncio cannot use real sockets or subprocesses in virtual time; use `asyncio.to_thread` or the local runtime"
+)
 
 
 class Schedule:
-    """The clock, and all that is due."""
+    """The virtual clock and the queue of scheduled events for all loops."""
 
     def __init__(self) -> None:
         self.now_us = UP_US
@@ -43,7 +45,7 @@ class Schedule:
         self._numbers = count()
 
     def add(self, at_us: int, loop: VirtualLoop, handle: asyncio.Handle | None = None) -> None:
-        """A turn of the loop, with this handle in it."""
+        """Schedule a turn of `loop` at `at_us`, which also runs `handle` if one is given."""
         heappush(self._due, (at_us, next(self._numbers), loop, handle))
 
     @property
@@ -51,7 +53,7 @@ class Schedule:
         return bool(self._due) and not self.is_stopped
 
     def advance(self, turns: int) -> None:
-        """Call it outside any task."""
+        """Run up to `turns` scheduled loop turns, advancing the clock. Must be called outside any task."""
         outer, hooks, due = events._get_running_loop(), sys.get_asyncgen_hooks(), self._due
         try:
             while turns and due and not self.is_stopped:
@@ -95,7 +97,7 @@ class VirtualEnvironment(Environment):
 
 
 class _Task(asyncio.Task[T]):
-    """Sets of tasks are in the same order in every run: the usual hash is an address in memory."""
+    """A task that hashes by sequence number instead of memory address, so that sets of tasks iterate reproducibly."""
 
     def __init__(self, number: int, work: Coroutine[Any, Any, T], **options: Any) -> None:
         self._number = number
@@ -106,7 +108,7 @@ class _Task(asyncio.Task[T]):
 
 
 class VirtualLoop(asyncio.AbstractEventLoop):
-    """It waits for what it gives to a thread, so that takes no time."""
+    """The event loop of one simulated process. Executor calls run synchronously, so they take no virtual time."""
 
     def __init__(self, schedule: Schedule, environment: VirtualEnvironment) -> None:
         self.schedule = schedule
@@ -116,12 +118,12 @@ class VirtualLoop(asyncio.AbstractEventLoop):
         self._ready: deque[asyncio.Handle] = deque()
         self._tasks: dict[asyncio.Task[Any], None] = {}
         self._task_numbers = count(1)
-        self._is_due = False  # a turn is planned for what is ready, or it runs
+        self._is_due = False  # a turn is already scheduled or running
         self._is_closed = False
         self._context = Context()
         self._on_error: Callable[[asyncio.AbstractEventLoop, dict[str, Any]], object] | None = None
 
-    # ---- what asyncio and its users call ----
+    # ---- asyncio event loop interface ----
 
     def time(self) -> float:
         return self.schedule.now_us / SECOND_US
@@ -153,19 +155,20 @@ class VirtualLoop(asyncio.AbstractEventLoop):
         self, when: float, callback: Callable[..., object], *args: Any, context: Context | None = None
     ) -> asyncio.TimerHandle:
         handle, schedule = asyncio.TimerHandle(when, callback, args, self, context), self.schedule
-        if when < sys.maxsize:  # else it never comes
-            schedule.add(max(round(when * SECOND_US), schedule.now_us) + 1, self, handle)  # `time` has passed it then
+        if when < sys.maxsize:  # an infinite timer never fires
+            # Add 1 µs so that the loop's time is past `when` when the callback runs.
+            schedule.add(max(round(when * SECOND_US), schedule.now_us) + 1, self, handle)
         return handle
 
     def _timer_handle_cancelled(self, handle: asyncio.TimerHandle) -> None:
-        """It is dropped when its time has come."""
+        """Do nothing: the scheduler discards cancelled timers when they fall due."""
 
     def create_future(self) -> asyncio.Future[Any]:
         return asyncio.Future(loop=self)
 
     def create_task(self, coro: Coroutine[Any, Any, T], **options: Any) -> asyncio.Task[T]:  # type: ignore[override]
         task = _Task(next(self._task_numbers), coro, loop=self, **options)
-        self._tasks[task] = None  # no garbage collection ends one, at a time of its own
+        self._tasks[task] = None  # keep a reference, so that garbage collection cannot end the task unpredictably
         task.add_done_callback(self._tasks.pop)
         return task
 
@@ -196,7 +199,7 @@ class VirtualLoop(asyncio.AbstractEventLoop):
         if not self._is_closed and self._on_error is not None:
             self._on_error(self, context)
 
-    # ---- what the runtime calls ----
+    # ---- Interface for the virtual runtime ----
 
     def after(self, delay_us: int, callback: Callable[..., object], *args: Any) -> None:
         self.schedule.add(self.schedule.now_us + delay_us, self, asyncio.Handle(callback, args, self, self._context))
@@ -206,12 +209,15 @@ class VirtualLoop(asyncio.AbstractEventLoop):
         self._plan_turn()
 
     def close(self) -> None:
-        """Its tasks are cancelled in its next turn, only to free them: cut the process off from all others first."""
+        """Close the loop. Its tasks are cancelled on the next turn to free their resources.
+
+        Disconnect the process first, so that other processes cannot observe the tasks' cleanup code.
+        """
         self._is_closed = True
         self.resume()
 
     def turn(self, handle: asyncio.Handle | None) -> None:
-        """Runs all that is ready, and all that gets ready by it."""
+        """Run all ready callbacks, including any that they schedule to run immediately."""
         ready = self._ready
         if handle is not None and not self._is_closed:
             ready.append(handle)

@@ -1,6 +1,6 @@
-"""One run of a member: a shipped server on a loop of its own, with the flags and the file that a process would get.
+"""Run an emulated server on its own virtual event loop, with the same flags and configuration as a local process.
 
-Rules: the server sees its files under `ROOT`, so that nothing it says depends on where the home is.
+The server sees its files under `ROOT`, so its output does not depend on the location of the Drillyard home directory.
 """
 
 from __future__ import annotations
@@ -28,14 +28,14 @@ from drillyard.runtimes.virtual.network import Socket, VirtualHost
 from drillyard.runtimes.virtual.storage import VirtualStorage
 
 ROOT = Path("/srv/tikv")
-START_S = 0.5  # from the start of a process to the first line of its log
+START_S = 0.5  # simulated delay from process start to the first log line
 BAD_FLAG = 2
 
 Main = Callable[[ServerProcess], Awaitable[None]]
 
 
 class MemberRun:
-    """`on_end` gets the exit code, or the negative number of a signal."""
+    """A simulated server process. `on_end` is called with its exit code, or with -N if signal N killed it."""
 
     def __init__(self, plan: Plan, member: Member, host: VirtualHost, on_end: Callable[[int], None]) -> None:
         self.host = host
@@ -47,7 +47,7 @@ class MemberRun:
         host.create_task(self._live())
 
     def terminate(self) -> None:
-        """SIGTERM, and SIGCONT."""
+        """Simulate SIGTERM followed by SIGCONT."""
         if handler := self.host.signal_handlers.get(signal.SIGTERM):
             self.host.call_soon(handler)
             self.host.resume()
@@ -55,7 +55,7 @@ class MemberRun:
             self.end(-signal.SIGTERM)
 
     def end(self, code: int) -> None:
-        """At once. Nothing that the server does afterwards is seen."""
+        """Exit immediately with `code`. Anything that the server does afterwards has no visible effect."""
         if not self.host.is_closed():
             self.host.close()
             self._log.close()
@@ -71,7 +71,7 @@ class MemberRun:
             await shell.live(main)
         except BadFlag as error:
             self._fail(BAD_FLAG, str(error))
-        except Exception as error:  # as at the top of a real member
+        except Exception as error:  # mirrors the top-level exception handler of a member process
             self._fail(1, log_failure(self._log, error))
         else:
             self._log.info("stopped")
@@ -89,7 +89,7 @@ class MemberRun:
         flags = plan.topology.flags_of(self._member, Files(str(data), str(plan.config_path(name)), str(log_file)))
         if self._member.role is Role.PD:
             if (options := pd_server.options_of(flags)) is None:
-                raise BadFlag("with these flags it does not serve")
+                raise BadFlag("these flags do not start a server")
             log.set_level(options.log_level)
             return pd_server.PdServer(options, log).main
         configuration = configure(list(flags))
@@ -99,7 +99,7 @@ class MemberRun:
 
 
 class _Shell(ServerProcess):
-    """What the server would ask of its operating system."""
+    """Simulates the operating system services that the server uses."""
 
     def __init__(self, run: MemberRun, log: Logger, role: Role, directory: Path) -> None:
         super().__init__(
@@ -117,14 +117,14 @@ class _Shell(ServerProcess):
         self._run.host.check_free((host, port))
 
     def keep(self) -> None:
-        """The garbage collector takes no virtual time."""
+        """Do nothing: garbage collection takes no virtual time, so it needs no tuning."""
 
     def exit(self, code: int) -> None:
         self._run.end(code)
 
 
 class _Links(Links):
-    """All sockets of a process have its pid as their number."""
+    """Link rules for the virtual network, where a socket is identified by the PID of its process."""
 
     def sockets_of(self, pids: Iterable[int]) -> set[int]:
         return set(pids)

@@ -1,8 +1,8 @@
-"""A network in memory, with the service times of one rack.
+"""An in-memory network with the latency and bandwidth of a single rack.
 
-Rules: a host sends one write at a time, so its writes wait for each other when it sends more than its link carries.
-Bytes arrive in order and are never lost, as with TCP. A paused process still accepts connections and bytes. Faults of
-links are not here: members apply them, as they do on real sockets.
+Each host transmits one write at a time, so writes queue up when its link is saturated. As with TCP, bytes arrive in
+order and are never lost, and a paused process still accepts connections and data. Network faults are applied by the
+members themselves, as they are on real sockets.
 """
 
 from __future__ import annotations
@@ -17,11 +17,11 @@ from typing import Any, cast
 
 from drillyard.runtimes.virtual.loop import NOT_HERE, SECOND_US, Schedule, VirtualEnvironment, VirtualLoop
 
-SUBNET = "192.0.2."  # reserved for documentation: no real host has such an address
-LATENCY_US = (200, 300)  # one way, drawn for each write
-WRITE_US = 50  # of the sender's link, for each write
-BLOCK_BYTES, BLOCK_US = 12_500, 100  # and for each full block of it: 1 Gbit/s
-BUFFER_BYTES = 2 << 20  # that the kernels of both ends hold
+SUBNET = "192.0.2."  # reserved for documentation, so no real host uses it
+LATENCY_US = (200, 300)  # range of the one-way latency, sampled for each write
+WRITE_US = 50  # fixed transmission time per write
+BLOCK_BYTES, BLOCK_US = 12_500, 100  # additional transmission time per full block (1 Gbit/s)
+BUFFER_BYTES = 2 << 20  # combined size of the sender's and receiver's kernel buffers
 HIGH_WATER = 64 << 10
 FIRST_PORT = 32768
 
@@ -30,7 +30,7 @@ Factory = Callable[[], asyncio.BaseProtocol]
 
 
 class ListeningSocket:
-    """As `asyncio.Server`, and as its one socket."""
+    """Stands in for both an `asyncio.Server` and its listening socket."""
 
     def __init__(self, host: VirtualHost, address: Address, factory: Factory) -> None:
         self.host = host
@@ -47,7 +47,7 @@ class ListeningSocket:
 
 
 class VirtualHost(VirtualLoop):
-    """The event loop of one process, with its sockets. All hosts of a network share `listeners`."""
+    """A simulated process's event loop, with networking. All hosts on a network share `listeners`."""
 
     def __init__(
         self, schedule: Schedule, environment: VirtualEnvironment, name: str, listeners: dict[Address, ListeningSocket]
@@ -60,7 +60,7 @@ class VirtualHost(VirtualLoop):
         self._sending_until_us = 0
 
     def delay_us(self, size: int) -> int:
-        """Until bytes that are written now arrive."""
+        """Reserve the link for a write of `size` bytes, and return the microseconds until the data arrives."""
         now_us = self.schedule.now_us
         self._sending_until_us = max(now_us, self._sending_until_us) + WRITE_US + size // BLOCK_BYTES * BLOCK_US
         least, most = LATENCY_US
@@ -93,7 +93,7 @@ class VirtualHost(VirtualLoop):
         return near, near.get_protocol()
 
     def close(self) -> None:
-        """The other ends see what they see when a process is killed."""
+        """Close all listeners and connections, as the kernel does when a process is killed."""
         for listener in [one for one in self.listeners.values() if one.host is self]:
             listener.close()
         for socket in tuple(self.sockets):
@@ -102,7 +102,7 @@ class VirtualHost(VirtualLoop):
 
 
 class Socket(asyncio.Transport):
-    """One end of a connection. Empty bytes stand for the end of what is sent."""
+    """One end of a virtual TCP connection. Internally, an empty message signals EOF."""
 
     peer: Socket
 
@@ -111,12 +111,12 @@ class Socket(asyncio.Transport):
         self.host = host
         self.address = address
         self._protocol: asyncio.Protocol | None = None
-        self._unread: deque[bytes] = deque()  # arrived, while reading is paused
+        self._unread: deque[bytes] = deque()  # data received while reading is paused
         self._is_reading = True
         self._is_closed = False
         self._has_sent_end = False
-        self._arrives_us = 0  # the last write
-        self._sent_bytes = 0  # that the other end has not read
+        self._arrives_us = 0  # arrival time of the last write
+        self._sent_bytes = 0  # bytes sent that the peer has not yet read
         self._high_water = HIGH_WATER
         self._is_writing_paused = False
         host.sockets[self] = None
@@ -136,7 +136,7 @@ class Socket(asyncio.Transport):
     def get_extra_info(self, name: str, default: Any = None) -> Any:
         return {"sockname": self.address, "peername": self.peer.address}.get(name, default)
 
-    # ---- writing ----
+    # ---- Writing ----
 
     def write(self, data: bytes | bytearray | memoryview) -> None:
         if not data or self._has_sent_end:
@@ -174,7 +174,7 @@ class Socket(asyncio.Transport):
             self._is_writing_paused = False
             self.get_protocol().resume_writing()
 
-    # ---- reading ----
+    # ---- Reading ----
 
     def _arrive(self, data: bytes) -> None:
         if self._is_closed:
@@ -209,7 +209,7 @@ class Socket(asyncio.Transport):
             self._is_reading = True
             self.host.call_soon(self._read_on)
 
-    # ---- the end ----
+    # ---- Closing ----
 
     def is_closing(self) -> bool:
         return self._is_closed
@@ -228,9 +228,9 @@ class Socket(asyncio.Transport):
             self.host.call_soon(lambda: self.get_protocol().connection_lost(error))
 
     def release(self) -> None:
-        """Close it without a word to its protocol."""
+        """Close the socket without notifying its protocol."""
         self._is_closed = True
         del self.host.sockets[self]
         self.write_eof()
-        if self.peer._sent_bytes:  # they are never read
+        if self.peer._sent_bytes:  # closing with unread data resets the connection
             self.peer.host.after(max(0, self._arrives_us - self.host.schedule.now_us) + LATENCY_US[0], self.peer._reset)

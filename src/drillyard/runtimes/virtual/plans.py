@@ -1,4 +1,4 @@
-"""The plan of a virtual deployment: a local one, in which each member has a host of its own and the usual ports."""
+"""The plan of a virtual cluster: a local plan in which each member has its own host and the standard ports."""
 
 from __future__ import annotations
 
@@ -17,9 +17,9 @@ FIRST_HOST = {Role.PD: 10, Role.TIKV: 100}
 
 
 def settled(topology: Topology, before: Topology | None = None) -> Topology:
-    """Members of `before` keep their hosts. Raises Misuse."""
+    """Assign hosts and ports, keeping the hosts of members in `before`. Raises Misuse if TLS is requested."""
     if any(member.tls_paths for member in topology.members):
-        raise Misuse("the network of the virtual runtime has no TLS", "use --runtime local")
+        raise Misuse("the virtual runtime does not support TLS", "use --runtime local")
     hosts = {member.name: member.host for member in (before.members if before else ())}
     for member in topology.members:
         free = (

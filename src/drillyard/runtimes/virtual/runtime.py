@@ -1,4 +1,7 @@
-"""The virtual runtime, as `contract.Runtime` has it. It works only inside a `world.VirtualWorld`, which makes it."""
+"""Implementation of `contract.Runtime` in virtual time.
+
+It works only inside the `world.VirtualWorld` that creates it.
+"""
 
 from __future__ import annotations
 
@@ -28,7 +31,7 @@ from drillyard.runtimes.virtual.network import VirtualHost
 
 def create(home: Home) -> VirtualRuntime:
     raise Misuse(
-        "a virtual cluster lives only as long as one trial, and has no sockets",
+        "a virtual cluster exists only during a trial and has no real sockets",
         "use it with `drillyard drill run`, or use --runtime local",
     )
 
@@ -40,7 +43,8 @@ class VirtualRuntime:
         self._new_host = new_host
         self._links: dict[str, LocalLinks] = defaultdict(LocalLinks)
         self._disks: dict[str, VirtualDisks] = {}
-        self._reported: dict[str, tuple[tuple[Plan, int, bool], Deployment]] = {}  # with what it was made of
+        # name -> (cache key, cached state)
+        self._reported: dict[str, tuple[tuple[Plan, int, bool], Deployment]] = {}
 
     def _keeper(self, name: str) -> VirtualKeeper:
         if name not in self.keepers:
@@ -67,7 +71,7 @@ class VirtualRuntime:
         return await self.deployment(plan.name)
 
     async def start_rest(self, name: str) -> None:
-        """Nothing is held back."""
+        """Do nothing: all virtual members start together."""
 
     async def deployment(self, name: str) -> Deployment:
         keeper = self._keeper(name)
@@ -80,7 +84,7 @@ class VirtualRuntime:
         deployment = await self.deployment(name)
         deployment.member(member)
         if not deployment.can_start_members:
-            raise WrongState(f"deployment {name!r} is down")
+            raise WrongState(f"cluster {name!r} is down")
         await self._keeper(name).act(member, operation)
         return (await self.deployment(name)).member(member)
 
@@ -107,7 +111,7 @@ class VirtualRuntime:
                 record = await records.get()
 
     async def tails(self, name: str, member: str, lines: int, ended_at: float | None = None) -> tuple[LogTail, ...]:
-        """A member's output has only the last line of a run that failed."""
+        """Return the last lines of the member's log and output. The output holds only errors from failed runs."""
         found = (await self.deployment(name)).member(member)
         has_failed = found.is_down and found.exit is not None and bool(found.exit.code)
         paths = (found.log_path, found.out_path) if has_failed else (found.out_path, found.log_path)
@@ -132,7 +136,7 @@ class VirtualRuntime:
         return Reach()
 
     async def prepare_faults(self) -> None:
-        """Everything is here."""
+        """Do nothing: virtual faults need no downloads."""
 
     def runs(self, name: str) -> VirtualRuns:
         return VirtualRuns(self._keeper(name))

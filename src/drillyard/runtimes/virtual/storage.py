@@ -1,8 +1,10 @@
-"""A member's RocksDB on a disk with stated service times.
+"""RocksDB storage on a simulated disk, independent of real disk timing and RocksDB's background threads.
 
-Rules: nothing depends on the real disk or on RocksDB's threads. A sync is a timer. Tables are written and compacted at
-once, when enough was written. Space is counted: the pairs that the last compaction left, and all batches since. The
-block cache has what was read. A kill loses nothing, as with processes, where the kernel still has what was written.
+- An fsync is simulated with a timer.
+- Flushes and compactions run synchronously once enough data has been written.
+- Disk usage is the size of the key-value pairs at the last compaction, plus all batches written since.
+- Block cache usage is estimated from the bytes read.
+- Killing a member loses no writes, just as a real process's writes survive in the page cache.
 """
 
 from __future__ import annotations
@@ -19,10 +21,10 @@ from drillyard.runtimes.data_dirs import DirectoryUse
 from drillyard.system import environment
 
 DISK_BYTES = 100 << 30
-SYNC_S = (0.001, 0.002)  # drawn for each sync
+SYNC_S = (0.001, 0.002)  # range of the fsync latency, sampled for each call
 BYTES_PER_S = 200e6
-USE_FILE = "USE"  # in a data directory: the times of its files are this machine's
-_CACHE = "rocksdb.block-cache-usage"  # RocksDB's own figure counts what the allocator has added
+USE_FILE = "USE"  # stores a data directory's simulated usage, because file timestamps are in real time
+_CACHE = "rocksdb.block-cache-usage"  # simulated, because RocksDB's value includes allocator overhead
 
 
 class VirtualStorage(Storage):
@@ -33,7 +35,7 @@ class VirtualStorage(Storage):
     @staticmethod
     def _rocksdb_options(options: StorageOptions, cache: Any) -> Any:
         own = Storage._rocksdb_options(options, cache)
-        own.set_write_buffer_size(64 * options.memtable_bytes)  # it is never reached
+        own.set_write_buffer_size(64 * options.memtable_bytes)  # large enough never to trigger a flush
         own.set_arena_block_size(1 << 18)
         own.set_disable_auto_compactions(True)
         own.set_max_file_opening_threads(1)
@@ -82,7 +84,7 @@ class VirtualStorage(Storage):
         self._pair_bytes = sum(len(key) + len(value) for key, value in self._database.items())
         self._batch_bytes = 0
 
-    # ---- syncs ----
+    # ---- Simulated fsync ----
 
     def _order_sync(self, order: Order) -> None:
         self._sync_began = self._environment.monotonic()
@@ -104,12 +106,12 @@ class VirtualStorage(Storage):
             self._begin_sync(order)
 
     def _sync_once(self) -> None:
-        """No power is ever cut."""
+        """Skip the real fsync, because power failures are not simulated."""
 
     def _note(self) -> None:
-        """Nor is a file damaged."""
+        """Do nothing: file corruption is not simulated, so nothing needs to be recorded to detect it."""
 
-    # ---- space ----
+    # ---- Disk usage ----
 
     @property
     def used_bytes(self) -> int:
@@ -131,7 +133,7 @@ class VirtualStorage(Storage):
 
 
 def use_in(directory: Path) -> DirectoryUse | None:
-    """Of a data directory that is not open; None if it never was."""
+    """Return the usage recorded when the data directory was last closed, or None if there is no record."""
     try:
         return msgspec.json.decode((directory / USE_FILE).read_bytes(), type=DirectoryUse)
     except FileNotFoundError:

@@ -1,7 +1,7 @@
-"""A virtual cluster with its client, run in slices on the real event loop: `contract.VirtualTime`.
+"""Implementation of `contract.VirtualTime`, which runs a virtual cluster and its client in slices on the real loop.
 
-Rules: there is one thread. The world has a home of its own, so no other command or trial sees it. That lies under the
-user's home, and the next world removes one whose process was killed.
+Everything runs on one thread. Each simulation has a private home directory inside the user's, so other commands and
+trials cannot see it. If the process is killed, the next simulation deletes that directory.
 """
 
 from __future__ import annotations
@@ -26,14 +26,14 @@ from drillyard.system.waiting import to_its_end
 
 T = TypeVar("T")
 
-FIRST_PID = 5_000_001  # no real process has so high a pid
-SLICE_TURNS = 200  # then the real loop has a turn
+FIRST_PID = 5_000_001  # higher than any real PID
+SLICE_TURNS = 200  # virtual loop turns to run before yielding to the real loop
 LOCK_FILE = "world.lock"
 
 
 @contextmanager
 def create(home: Path, seed: int) -> Iterator[VirtualWorld]:
-    """Call it on the real loop."""
+    """Create a simulation with a temporary home directory. Must be called from the real event loop."""
     folder = home / "virtual"
     folder.mkdir(mode=0o700, parents=True, exist_ok=True)
     with ExitStack() as stack:
@@ -102,7 +102,7 @@ class VirtualWorld:
                 run.end(-signal.SIGKILL)
         self._client.close()
         self.start_clock()
-        while self._schedule.can_advance:  # noqa: ASYNC110  # each round of the real loop is a slice
+        while self._schedule.can_advance:  # noqa: ASYNC110  # each real loop iteration runs one slice
             await asyncio.sleep(0)
 
     def _plan_slice(self) -> None:
@@ -112,7 +112,7 @@ class VirtualWorld:
     def _run_slice(self) -> None:
         try:
             self._schedule.advance(SLICE_TURNS)
-        finally:  # SystemExit and KeyboardInterrupt pass through, and `_end` still needs slices
+        finally:  # keep scheduling slices after SystemExit or KeyboardInterrupt, because shutdown needs them
             self._slice = None
             if self._schedule.can_advance:
                 self._plan_slice()

@@ -70,7 +70,7 @@ EXITS: list[tuple[str, Container, JournalSummary, RecentEnd | None, Exit | None]
             ended(137),
             asked_by(by),
             None,
-            Exit(None, 9, True, AT, f"{by}, killed after its grace", False, EndedBy(by), True),
+            Exit(None, 9, True, AT, f"{by}, killed after the grace period", False, EndedBy(by), True),
         )
         for by in ("stop", "restart", "down")
     ),
@@ -87,7 +87,7 @@ EXITS: list[tuple[str, Container, JournalSummary, RecentEnd | None, Exit | None]
         ended(1, status="restarting", restarts=2),
         NOTHING,
         None,
-        Exit(1, None, False, AT, "its policy will start it again"),
+        Exit(1, None, False, AT, "Docker will restart it"),
     ),
     (
         "the daemon has a word",
@@ -97,32 +97,32 @@ EXITS: list[tuple[str, Container, JournalSummary, RecentEnd | None, Exit | None]
         Exit(127, None, False, AT, "no such device", error="no such device"),
     ),
     (
-        "restarted by its policy, code forgotten",
+        "restarted by Docker, code forgotten",
         container(restarts=1, finished_at=AT),
         NOTHING,
         None,
-        Exit(None, None, False, AT, "restarted by its policy"),
+        Exit(None, None, False, AT, "restarted by Docker"),
     ),
     (
-        "restarted by its policy",
+        "restarted by Docker",
         container(restarts=1, finished_at=AT),
         NOTHING,
         RecentEnd(1, False),
-        Exit(1, None, False, AT, "restarted by its policy"),
+        Exit(1, None, False, AT, "restarted by Docker"),
     ),
     (
         "restarted several times",
         container(restarts=3, finished_at=AT),
         NOTHING,
         RecentEnd(139, False),
-        Exit(None, 11, False, AT, "restarted by its policy 3 times"),
+        Exit(None, 11, False, AT, "restarted by Docker 3 times"),
     ),
     (
         "restarted after it was out of memory",
         container(restarts=1, finished_at=AT),
         NOTHING,
         RecentEnd(137, True),
-        Exit(None, 9, False, AT, "restarted by its policy", True),
+        Exit(None, 9, False, AT, "restarted by Docker", True),
     ),
     ("started by us after an end", container(**ENDED_THEN), KNOWN, RecentEnd(0), None),
     ("held back, with an end of before", ended(0, ended_text=THEN), KNOWN, None, None),
@@ -131,14 +131,14 @@ EXITS: list[tuple[str, Container, JournalSummary, RecentEnd | None, Exit | None]
         container(finished_at=AT, ended_text="later"),
         KNOWN,
         RecentEnd(0, signal="15"),
-        Exit(0, None, False, AT, "started again by somebody else"),
+        Exit(0, None, False, AT, "restarted outside Drillyard"),
     ),
     (
-        "restarted by its policy after a start of ours",
+        "restarted by Docker after a start of ours",
         container(restarts=1, finished_at=AT, ended_text="later"),
         KNOWN,
         RecentEnd(1),
-        Exit(1, None, False, AT, "restarted by its policy"),
+        Exit(1, None, False, AT, "restarted by Docker"),
     ),
     (
         "docker stop by somebody, seen later",
@@ -413,7 +413,7 @@ def test_an_end_that_a_policy_made_good_is_told_with_what_the_daemon_remembers(
     fake.says("events *", events)
     runtime = ComposeRuntime(Home(tmp_path), fake.docker)
     found = asyncio.run(runtime.deployment("default")).member("tikv0")
-    assert found.exit == replace(expected, note="restarted by its policy")
+    assert found.exit == replace(expected, note="restarted by Docker")
     assert (found.running, found.restarts) == (True, 1)
     assert "--since 1789892040.000" in fake.calls[-1], "from before the end that is looked for, and what led to it"
 

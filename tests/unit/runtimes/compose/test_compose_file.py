@@ -149,7 +149,7 @@ def test_every_member_has_its_image_its_limit_its_policy_and_its_health_check(na
 
 
 def test_the_file_names_the_compose_that_it_needs_and_runs_on_an_old_daemon() -> None:
-    assert f"needs Docker Compose {'.'.join(map(str, CONFIGS_SINCE))} or newer" in default()
+    assert f"requires Docker Compose {'.'.join(map(str, CONFIGS_SINCE))} or newer" in default()
     assert not re.search(r"(?m)^\s*(start_interval|name|version|file|env_file):", default())
 
 
@@ -186,10 +186,10 @@ def test_an_env_file_holds_exactly_the_images_that_it_is_for(file: str, variable
 
 def test_the_head_tells_counts_and_memory_of_this_topology() -> None:
     assert default().startswith("# A TiKV cluster of 3 PD and 3 TiKV.")
-    assert "are limits, 6 GiB in all" in default()
+    assert "(6 GiB in total by default)" in default()
     smaller = compose_file.render(compose_file.default_topology(1, 2))
     assert smaller.startswith("# A TiKV cluster of 1 PD and 2 TiKV.")
-    assert "are limits, 3.5 GiB in all" in smaller
+    assert "(3.5 GiB in total by default)" in smaller
 
 
 # --- what a topology asks for ----------------------------------------------------------------------------------------
@@ -326,14 +326,14 @@ REFUSED = [
     (
         "a host",
         Member("pd0", Role.PD, host="10.0.0.1"),
-        "pd0: host '10.0.0.1' cannot be had in containers",
-        "leave the host out: a container is found by its name",
+        "pd0: host '10.0.0.1' is not supported in containers",
+        "remove the host setting, because containers are addressed by name",
     ),
     (
         "a peer port",
         Member("pd0", Role.PD, ports={Purpose.PEER: 2380}),
-        "pd0: a peer port is not published",
-        "leave it out: PD members find each other inside the network",
+        "pd0: a peer port cannot be published",
+        "remove the peer port, because PD members connect through the container network",
     ),
 ]
 

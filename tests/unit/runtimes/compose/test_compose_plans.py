@@ -31,7 +31,7 @@ from drillyard.runtimes.local.runtime import LocalRuntime
 from drillyard.system import ports
 from drillyard.system.waiting import Clock
 
-FIX = "restore the file, or remove the deployment with its data (`drillyard down --delete-data --name {}`)"
+FIX = "restore the file, or remove the cluster and its data (`drillyard down --delete-data --name {}`)"
 PUBLISHED = {("pd0", Purpose.CLIENT): 12379, ("tikv0", Purpose.CLIENT): 30160, ("tikv0", Purpose.STATUS): 30180}
 
 
@@ -150,8 +150,8 @@ def test_a_plan_of_another_format_is_refused_with_both_formats(tmp_path: Path) -
     path.write_text(json.dumps({**json.loads(path.read_text()), "format": 2}))
     with pytest.raises(PlanUnreadable) as raised:
         compose_plans.load(tmp_path)
-    assert raised.value.problem == f"{path} has format 2, this version reads 1"
-    assert raised.value.fix == "use the version that wrote it, or remove the deployment with its data"
+    assert raised.value.problem == f"{path} has format 2, but this version reads format 1"
+    assert raised.value.fix == "use the version that wrote it, or remove the cluster and its data"
 
 
 def test_every_variable_of_the_file_is_set_so_that_the_callers_own_shape_nothing(tmp_path: Path) -> None:
@@ -225,9 +225,12 @@ def test_a_new_deployment_does_not_come_upon_what_another_home_left(
     busy.says("volume ls *", VOLUME.split()[1] + "\n" if VOLUME in left else "")
     with pytest.raises(PlanDiffers) as raised:
         asyncio.run(compose(home, busy).plan())
-    words = f"project drillyard-default is there already, and not from this home: {', '.join(left)}"
+    words = (
+        "project drillyard-default already exists and does not belong "
+        f"to this Drillyard home directory: {', '.join(left)}"
+    )
     assert raised.value.problem == words
-    assert raised.value.fix == "use another name (--name), or remove what it names if nobody needs it"
+    assert raised.value.fix == "use another name (--name), or remove these resources if they are no longer needed"
     assert compose(home, busy).names() == (), "and nothing was planned"
 
 
@@ -252,7 +255,7 @@ def test_the_environments_variables_shape_the_plan_as_they_shape_the_file(
 
 def test_a_variable_that_is_no_port_is_named(home: Path, fake: FakeDocker, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("TIKV_PORT", "many")
-    with pytest.raises(Misuse, match="TIKV_PORT='many' is no port; give a number from 1 to 65535"):
+    with pytest.raises(Misuse, match="TIKV_PORT='many' is not a valid port; give a number from 1 to 65535"):
         asyncio.run(compose(home, fake).plan())
 
 
@@ -270,7 +273,9 @@ def test_a_plan_is_changed_only_while_nothing_runs(home: Path, busy: FakeDocker)
     plan = plan_in(runtime.home.directory("default"))
     compose_plans.save(plan)
     busy.holds(record(file=plan.file))
-    with pytest.raises(PlanDiffers, match="deployment 'default' runs with another plan; take it down first"):
+    with pytest.raises(
+        PlanDiffers, match="cluster 'default' is already running with a different configuration; take it down first"
+    ):
         asyncio.run(runtime.plan(images=Images(pd="pd:x")))
 
 
@@ -303,7 +308,7 @@ def test_other_members_want_a_deployment_without_data(
     wanted = compose_file.default_topology(1, 1)
     if is_refused:
         with pytest.raises(
-            PlanDiffers, match="exists with other members; `drillyard up`, then `drillyard scale --pd 1"
+            PlanDiffers, match="exists with different members; run `drillyard up`, then `drillyard scale --pd 1"
         ):
             asyncio.run(runtime.plan(wanted))
     else:
@@ -315,7 +320,7 @@ def test_an_adopted_project_keeps_its_own_file(home: Path, fake: FakeDocker) -> 
     plan = plan_in(runtime.home.directory("mine"), project="mine", asked=FOUND, adopted=True)
     compose_plans.save(plan)
     assert asyncio.run(runtime.plan(name="mine")) == plan
-    with pytest.raises(PlanDiffers, match="mine was started by somebody else; change its own Compose file"):
+    with pytest.raises(PlanDiffers, match="mine was started outside Drillyard; change its own Compose file"):
         asyncio.run(runtime.plan(name="mine", images=Images(pd="x")))
 
 
@@ -329,7 +334,7 @@ def test_a_home_knows_the_deployments_of_both_runtimes(home: Path, fake: FakeDoc
     assert runtime.home.names() == ("by-container", "by-process")
     assert runtime.names() == ("by-container",)
     assert runtime.home.names(plans.FILE) == ("by-process",)
-    with pytest.raises(NoSuchDeployment, match="there are: by-container, by-process"):
+    with pytest.raises(NoSuchDeployment, match="existing clusters: by-container, by-process"):
         asyncio.run(runtime.deployment("other"))
 
 
@@ -342,8 +347,8 @@ def test_a_port_is_one_deployments_over_both_runtimes(home: Path, fake: FakeDock
     assert len(set.union(*taken)) == sum(len(some) for some in taken)
     reserved = runtime.home.reserved("third")
     assert set(reserved) == taken[0] | taken[1]
-    assert reserved[2379] == "pd0 of deployment 'by-process'"
-    assert reserved[composed.published["tikv0", Purpose.STATUS]] == "tikv0 of deployment 'by-container'"
+    assert reserved[2379] == "pd0 of cluster 'by-process'"
+    assert reserved[composed.published["tikv0", Purpose.STATUS]] == "tikv0 of cluster 'by-container'"
     assert set(runtime.home.reserved("by-process")) == taken[1] | taken[2]
 
 
@@ -351,7 +356,7 @@ def test_an_asked_port_of_the_other_runtimes_deployment_is_refused(home: Path, f
     runtime = compose(home, fake)
     asyncio.run(LocalRuntime(runtime.home).plan(name="by-process"))
     pd = Member("pd0", Role.PD, ports={Purpose.CLIENT: 2381})
-    with pytest.raises(PortTaken, match="port 2381, wanted by pd0, is taken by pd1 of deployment 'by-process'"):
+    with pytest.raises(PortTaken, match="pd0 needs port 2381, which is in use by pd1 of cluster 'by-process'"):
         asyncio.run(runtime.plan(Topology((pd, Member("tikv0", Role.TIKV)), Profile.UPSTREAM)))
     assert runtime.names() == ()
 
@@ -368,9 +373,7 @@ def test_the_port_of_the_first_pd_decides_those_of_the_others(home: Path, fake: 
     assert clients("a", 4000) == {"pd0": 4000, "pd1": 4002, "pd2": 4004}
     assert clients("a") == clients("a", 4000)
     assert clients("a", 5000) == {"pd0": 5000, "pd1": 5002, "pd2": 5004}
-    with pytest.raises(
-        PortTaken, match="port 5002, wanted by pd0, is taken by pd1 of deployment 'a'; use another port"
-    ):
+    with pytest.raises(PortTaken, match="pd0 needs port 5002, which is in use by pd1 of cluster 'a'; use another port"):
         clients("b", 5002)
     assert clients("c", 6000, "compose") == {"pd0": 6000}
 
@@ -388,7 +391,7 @@ def test_a_damaged_plan_reserves_nothing_and_stops_nobody(home: Path, fake: Fake
 
 @pytest.mark.parametrize("name", ["", "Default", "-x", "a/b", "..", "x" * 33])
 def test_no_other_name_becomes_a_path(home: Path, name: str) -> None:
-    with pytest.raises(Misuse, match="is not a valid deployment name; use 1 to 32 lowercase letters"):
+    with pytest.raises(Misuse, match="is not a valid cluster name; use 1 to 32 lowercase letters"):
         Home(home).directory(name)
 
 
@@ -432,7 +435,7 @@ def test_an_adopted_cluster_keeps_its_size(home: Path, fake: FakeDocker) -> None
         scale(scope.access("mine"), Size(tikv=4)),
         up_to_size(scope.access("mine"), UpRequest("mine", compose_file.default_topology(3, 4))),
     ):
-        with pytest.raises(NotSupported, match=r"mine was adopted.*its own Compose file"):
+        with pytest.raises(NotSupported, match=r"mine was adopted.*project's own Compose file"):
             asyncio.run(change)
     assert len(fake.calls) == calls, "Docker was not asked"
 
@@ -447,32 +450,38 @@ WRONG: list[tuple[str, UpRequest, str]] = [
     (
         "a name of the local runtime",
         UpRequest("by-process", runtime="compose"),
-        "deployment 'by-process' exists on the local runtime; use another name, or take it down with its data first",
+        (
+            "cluster 'by-process' already exists on the local runtime; use "
+            "another name, or remove the cluster and its data first"
+        ),
     ),
     (
         "a name of the compose runtime",
         UpRequest("by-container", runtime="local"),
-        "deployment 'by-container' exists on the compose runtime; use another name",
+        "cluster 'by-container' already exists on the compose runtime; use another name",
     ),
     (
         "an image for processes",
         UpRequest("new", images=Images(pd="x")),
-        "an image is for containers; add `--runtime compose`, or name an executable instead",
+        "the local runtime cannot run container images; add `--runtime compose`, or specify an executable instead",
     ),
     (
         "an image for existing processes",
         UpRequest("by-process", images=Images(tikv="x")),
-        "an image is for containers",
+        "the local runtime cannot run container images",
     ),
     (
         "an executable for containers",
         UpRequest("new", runtime="compose", pd_binary=BINARY),
-        "an executable is for local members; name an image instead (`--pd-image`, `--tikv-image`)",
+        (
+            "server executables can be used only with the local runtime; specify "
+            "an image instead (`--pd-image`, `--tikv-image`)"
+        ),
     ),
     (
         "an executable for existing containers",
         UpRequest("by-container", pd_binary=BINARY),
-        "an executable is for local members",
+        "server executables can be used only with the local runtime",
     ),
 ]
 

@@ -138,8 +138,11 @@ def test_containers_of_another_homes_file_are_not_touched(
 
     with pytest.raises(PlanDiffers) as raised:
         asyncio.run(run())
-    assert raised.value.problem == f"project drillyard-default runs from {theirs}, and is not this home's"
-    assert raised.value.fix == "use another name (--name), or the home that it belongs to (DRILLYARD_HOME)"
+    assert (
+        raised.value.problem
+        == f"project drillyard-default was started from {theirs}, which is outside this Drillyard home directory"
+    )
+    assert raised.value.fix == "use another name (--name), or set DRILLYARD_HOME to the directory that owns the project"
     assert acts_of(fake) == []
     assert not (plan.directory / "journal.jsonl").exists(), "and nothing is claimed to have been done"
 
@@ -202,7 +205,7 @@ def test_settings_want_a_compose_that_can_write_them(
     with pytest.raises(DockerRefused) as raised:
         asyncio.run(runtime.start(plan))
     told = version.lstrip("v")
-    assert raised.value.problem == f"`docker compose` {told} cannot write settings into a container"
+    assert raised.value.problem == f"`docker compose` {told} does not support inline configuration files"
     fix = "install 2.23.1 or newer"
     assert raised.value.fix == fix
     assert acts_of(fake) == [], "before anything is made"
@@ -221,7 +224,9 @@ def test_a_start_makes_all_and_starts_pd_alone(runtime: ComposeRuntime, plan: Co
         "tikv0",
         "tikv1",
     ]
-    assert told == ["memory limits: 2 PD with 512m each, 2 TiKV with 1536m each (a TiKV's block cache: 45% of it)"]
+    assert told == [
+        "memory limits: 2 PD with 512m each, 2 TiKV with 1536m each (TiKV uses 45% of its limit for the block cache)"
+    ]
     remembered = compose_plans.load(plan.directory)
     assert remembered is not None
     assert remembered.environment["TIKV_OPEN_FILES"] == "4096", "the same for every kind of store"
@@ -324,7 +329,7 @@ def test_a_service_with_several_containers_is_no_member(runtime: ComposeRuntime,
     with pytest.raises(Misuse) as raised:
         asyncio.run(runtime.adopt("mine", "own"))
     assert raised.value.problem == "service 'kv' has several containers"
-    assert raised.value.fix == "a member is one container: scale it to one"
+    assert raised.value.fix == "scale the service to one container"
     assert runtime.home.names() == (), "and nothing is remembered"
 
 
@@ -332,7 +337,7 @@ def test_ones_own_deployment_is_not_adopted(runtime: ComposeRuntime, plan: Compo
     fake.holds(*all_of(plan))
     with pytest.raises(Misuse) as raised:
         asyncio.run(runtime.adopt("drillyard-default", "own"))
-    assert raised.value.problem == "project 'drillyard-default' is deployment 'default' already"
+    assert raised.value.problem == "project 'drillyard-default' is already managed as cluster 'default'"
     assert raised.value.fix == "use `--name default`"
     assert runtime.home.names() == ("default",)
 
@@ -348,8 +353,8 @@ def test_a_member_that_its_policy_starts_again_and_again_is_not_started(
     fake.says("events *")
     with pytest.raises(WrongState) as raised:
         asyncio.run(runtime.act("default", "tikv0", Operation.START))
-    assert raised.value.problem == "tikv0 ends again and again, and its policy starts it each time"
-    assert raised.value.fix == "`drillyard logs tikv0` tells why; `drillyard stop tikv0` ends it"
+    assert raised.value.problem == "tikv0 is crash-looping, and Docker keeps restarting it"
+    assert raised.value.fix == "run `drillyard logs tikv0` to see why, or `drillyard stop tikv0` to stop it"
     assert acts_of(fake) == []
     assert written(plan, "started") == []
 
@@ -462,7 +467,7 @@ def test_nothing_is_added_to_a_cluster_that_was_taken_down(
     runtime: ComposeRuntime, plan: ComposePlan, fake: FakeDocker
 ) -> None:
     fake.holds()
-    with pytest.raises(WrongState, match="taken down meanwhile"):
+    with pytest.raises(WrongState, match="taken down during the operation"):
         asyncio.run(runtime.resizing("default").add(Role.TIKV, 3))
     assert runtime.existing("default") == plan
     assert acts_of(fake) == []
@@ -592,7 +597,7 @@ def test_an_empty_network_that_docker_does_not_remove_is_kept_and_the_data_is_de
     assert (report.is_clean, report.data_deleted, runtime.names()) == (True, True, ())
     assert "volume rm drillyard-default_pd0-data" in fake.calls
     assert report.kept == (
-        "network drillyard-default_default (empty, but Docker removes it only after a restart of its daemon)",
+        "network drillyard-default_default (empty, but Docker cannot remove it until the daemon is restarted)",
     )
 
 
@@ -643,9 +648,11 @@ def test_a_container_that_vanishes_meanwhile_does_not_lend_its_place_to_another(
     fake.says("logs * drillyard-default-pd0-1", err=GONE, code=1)
     fake.does("logs *", "eval last=\\${$#}; echo of $last")
     kept = asyncio.run(runtime.diagnostics("default"))
-    assert kept["logs/pd0.log"].startswith(b"not to be had: "), "what cannot be had is told in its place"
+    assert kept["logs/pd0.log"].startswith(b"unavailable: "), "what cannot be had is told in its place"
     assert b"No such container" in kept["logs/pd0.log"]
-    assert json.loads(kept["docker/pd0.json"]) == {"not to be had": "the container vanished meanwhile"}
+    assert json.loads(kept["docker/pd0.json"]) == {
+        "unavailable": "the container was removed while evidence was being collected"
+    }
     for name in ("pd1", "tikv0", "tikv1"):
         assert kept[f"logs/{name}.log"] == f"of drillyard-default-{name}-1".encode()
         assert json.loads(kept[f"docker/{name}.json"])["Id"] == id_of(name)
@@ -673,5 +680,5 @@ def test_a_daemon_that_refuses_leaves_the_projects_own_files(
 ) -> None:
     fake.says("*", err="Cannot connect to the Docker daemon at unix:///x.sock.", code=1)
     kept = asyncio.run(runtime.diagnostics("default"))
-    assert b"no Docker daemon answers at unix:///x.sock" in kept["docker/refused.txt"]
+    assert b"cannot connect to the Docker daemon at unix:///x.sock" in kept["docker/refused.txt"]
     assert "deployment/compose.json" in kept

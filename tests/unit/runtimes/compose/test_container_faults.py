@@ -63,7 +63,7 @@ def test_a_drill_is_refused_at_once_without_the_image_of_side_containers(tmp_pat
     monkeypatch.setenv("PATH", str(tmp_path), prepend=":")
     docker.says("image inspect *", out="[]")
     docker.says("pull *", err="manifest unknown", code=1)
-    with pytest.raises(DockerRefused, match="python:3-alpine is not here and cannot be pulled"):
+    with pytest.raises(DockerRefused, match="python:3-alpine is not available locally and cannot be pulled"):
         asyncio.run(Yard(tmp_path / "home").drill("store-full", runtime="compose"))
     assert [call.split()[0] for call in docker.calls] == ["image", "pull"]
 

@@ -20,12 +20,12 @@ from drillyard.system.waiting import Clock, Deadline, until
 
 FOREVER_S, GONE_S = 60.0, 10.0
 SOCKET = "unix:///var/run/docker.sock"
-NO_DAEMON = "no Docker daemon answers"
+NO_DAEMON = "cannot connect to the Docker daemon"
 NO_SOCKET = f"{NO_DAEMON} at {SOCKET}"
-NO_RIGHT = "this user may not talk to the Docker daemon"
+NO_RIGHT = "this user does not have permission to access the Docker daemon"
 NO_COMPOSE = "`docker compose` is missing or older than v2"
-NO_SPACE = "there is no space left for Docker"
-OTHER_MACHINE = "the image is made for another architecture than this machine's"
+NO_SPACE = "Docker has run out of disk space"
+OTHER_MACHINE = "the image is built for a different CPU architecture"
 PROXY = "Error response from daemon: driver failed programming external connectivity on endpoint pd0 (4f8c3e2a): "
 NETWORK = "Error response from daemon: failed to set up container networking: "
 
@@ -68,28 +68,28 @@ REFUSALS = [
     ("docker: 'compose' is not a docker command.\nSee 'docker --help'", NO_COMPOSE, "docker-compose-plugin"),
     ("docker: unknown command: docker compose\n\nRun 'docker --help' for more information", NO_COMPOSE, "install"),
     ("unknown shorthand flag: 'p' in -p\nSee 'docker --help'.", NO_COMPOSE, "docker-compose-v2"),
-    (f"{PROXY}Bind for 127.0.0.1:2379 failed: port is already allocated", "port 2379 is taken", "PD_PORT"),
+    (f"{PROXY}Bind for 127.0.0.1:2379 failed: port is already allocated", "port 2379 is already in use", "PD_PORT"),
     (
         f"{PROXY}Error starting userland proxy: listen tcp4 127.0.0.1:2379: bind: address already in use",
-        "port 2379 is taken",
-        "stop what listens there",
+        "port 2379 is already in use",
+        "stop the process that uses it",
     ),
     (
         "Error response from daemon: Ports are not available: exposing port TCP 127.0.0.1:20160 -> 0.0.0.0:0: "
         "listen tcp 127.0.0.1:20160: bind: address already in use",
-        "port 20160 is taken",
+        "port 20160 is already in use",
         "TIKV_PORT",
     ),
     (
         f"{NETWORK}driver failed programming external connectivity on endpoint pd0 (4f8c3e2a): "
         "failed to bind host port for 127.0.0.1:2379:172.18.0.2:2379/tcp: address already in use",
-        "port 2379 is taken",
+        "port 2379 is already in use",
         "PD_PORT",
     ),
     (
         f"{NETWORK}driver failed programming external connectivity on endpoint pd0 (4f8c3e2a): "
         "failed to bind host port 127.0.0.1:2379/tcp: address already in use",
-        "port 2379 is taken",
+        "port 2379 is already in use",
         "PD_PORT",
     ),
     (
@@ -100,7 +100,7 @@ REFUSALS = [
     ),
     (
         "no matching manifest for linux/arm64/v8 in the manifest list entries",
-        "the image is not made for linux/arm64/v8",
+        "the image is not built for linux/arm64/v8",
         "multi-architecture",
     ),
     ("exec /tikv-server: exec format error", OTHER_MACHINE, "multi-architecture"),
@@ -109,7 +109,7 @@ REFUSALS = [
         "runc create failed: unable to start container process: error during container init: "
         "error setting rlimits for ready process: "
         "error setting rlimit type 7: operation not permitted: unknown",
-        "the Docker daemon may not give a container so many open files",
+        "the container's open-file limit exceeds the Docker daemon's hard limit",
         "TIKV_OPEN_FILES",
     ),
 ]
@@ -129,13 +129,13 @@ def test_what_docker_refuses_is_told_plainly_with_its_mend(words: str, wrong: st
         (("pull", "--quiet", "x"), "first\nsecond: gone\n\n", "`docker pull` failed: second: gone"),
         (("container", "inspect", "x"), "odd\n", "`docker container inspect` failed: odd"),
         (("compose", "-p", "x", "-f", "y", "create", "--pull"), "odd", "`docker compose create` failed: odd"),
-        (("kill", "x"), " \n", "`docker kill x` failed: it did not say why"),
+        (("kill", "x"), " \n", "`docker kill x` failed: no error output"),
     ],
 )
 def test_any_other_refusal_quotes_its_last_line(arguments: tuple[str, ...], words: str, wrong: str) -> None:
     refused = refusal_of(arguments, words)
     assert refused.problem == wrong
-    assert refused.fix == "these are Docker's own words; `docker ps -a` shows what is there"
+    assert refused.fix == "run `docker ps -a` to check the state of the containers"
 
 
 @pytest.mark.parametrize(("words", "wrong"), [case[:2] for case in REFUSALS], ids=[case[0][-40:] for case in REFUSALS])
@@ -160,7 +160,7 @@ def test_a_call_gives_what_the_command_prints(fake: FakeDocker) -> None:
 @pytest.mark.parametrize(("out", "err"), [("", "it broke"), ("it broke", "")], ids=["stderr", "stdout"])
 def test_a_call_that_fails_tells_what_the_command_said(fake: FakeDocker, out: str, err: str) -> None:
     fake.says("kill x", out, err=err, code=3)
-    with pytest.raises(DockerRefused, match="`docker kill x` failed: it broke; these are Docker's own words"):
+    with pytest.raises(DockerRefused, match="`docker kill x` failed: it broke; run `docker ps -a`"):
         asyncio.run(fake.docker.run("kill", "x"))
 
 
@@ -172,7 +172,7 @@ def test_a_call_has_our_environment_and_what_is_added_to_it(fake: FakeDocker, mo
 
 def test_without_a_docker_command_it_is_told_what_to_install(tmp_path: Path) -> None:
     nowhere = Docker(str(tmp_path / "docker"))
-    with pytest.raises(DockerRefused, match=r"there is no `.*docker` command here") as raised:
+    with pytest.raises(DockerRefused, match=r"the `.*docker` command was not found") as raised:
         asyncio.run(nowhere.run("ps"))
     assert "install Docker Engine" in raised.value.fix
 
@@ -212,7 +212,7 @@ def test_a_call_that_hangs_is_ended_with_its_children(fake: FakeDocker, stubborn
 
     async def run() -> None:
         for timeout_s in (0.2, 2.0, 20.0):  # the shell must have come to its wait, or nothing is shown
-            with pytest.raises(DockerRefused, match=rf"docker gave no answer within {timeout_s:g} s \(ps\)") as raised:
+            with pytest.raises(DockerRefused, match=rf"`docker ps` timed out after {timeout_s:g} s") as raised:
                 await fake.docker.run("ps", timeout_s=timeout_s)
             assert "docker info" in raised.value.fix
             if fake.program.with_name("pids").exists():
@@ -316,7 +316,7 @@ def test_lines_that_do_not_come_to_an_end_are_ended_with_their_children(fake: Fa
 
     async def run() -> None:
         for timeout_s in (0.2, 2.0, 20.0):
-            with pytest.raises(DockerRefused, match=rf"docker gave no answer within {timeout_s:g} s \(logs x\)"):
+            with pytest.raises(DockerRefused, match=rf"`docker logs x` timed out after {timeout_s:g} s"):
                 await fake.docker.lines("logs", "x", timeout_s=timeout_s)
             if fake.program.with_name("pids").exists():
                 break
@@ -387,7 +387,7 @@ def test_a_daemon_that_does_not_come_to_the_end_of_what_happened_is_not_waited_f
     fake.knows_the_time()
     fake.does("events *", f"echo '{json.dumps(event())}'; {HANGS}")
     monkeypatch.setattr(Docker.lines, "__kwdefaults__", {"timeout_s": 2.0})
-    with pytest.raises(DockerRefused, match="docker gave no answer within 2 s"):
+    with pytest.raises(DockerRefused, match=r"`docker .*` timed out after 2 s"):
         asyncio.run(fake.docker.past_events("drillyard-x", "5"))
 
 

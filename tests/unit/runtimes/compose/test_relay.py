@@ -272,13 +272,13 @@ def test_members_are_dialled_where_their_containers_are_now(tmp_path: Path) -> N
     assert way.dial("tikv0:20180") == "172.18.0.3:20180"
     way.renew(deployment(tmp_path, pd0="172.18.0.9"))
     assert way.dial("pd0:2380") == "172.18.0.9:2380"
-    with pytest.raises(ConnectionRefusedError, match="no container that runs has tikv0:20160"):
+    with pytest.raises(ConnectionRefusedError, match="no running container has the address tikv0:20160"):
         way.dial("tikv0:20160")
 
 
 @pytest.mark.parametrize("address", ["pd1:2379", "pd0:2378", "172.18.0.2:2379"])
 def test_what_is_no_members_address_is_refused(tmp_path: Path, address: str) -> None:
-    with pytest.raises(ConnectionRefusedError, match=f"no container that runs has {address}"):
+    with pytest.raises(ConnectionRefusedError, match=f"no running container has the address {address}"):
         reach.ByAddress(deployment(tmp_path, pd0="172.18.0.2")).dial(address)
 
 
@@ -291,7 +291,7 @@ def test_a_relay_is_dialled_at_its_ports_of_this_machine() -> None:
     way = reach.ByRelay("drillyard-relay-x", {"pd0:2379": 33001})
     assert way.dial("pd0:2379") == "127.0.0.1:33001"
     assert way.words == "through the relay drillyard-relay-x"
-    with pytest.raises(ConnectionRefusedError, match="the relay does not know pd1:2379"):
+    with pytest.raises(ConnectionRefusedError, match="the relay does not forward pd1:2379"):
         way.dial("pd1:2379")
 
 
@@ -313,7 +313,7 @@ def test_which_way_it_is_is_tried(tmp_path: Path, nowhere: str, monkeypatch: pyt
             return way.words
 
     if answers:
-        assert asyncio.run(run()) == "by the containers' addresses"
+        assert asyncio.run(run()) == "at their container IP addresses"
         assert fake.calls == []
     else:
         with pytest.raises(DockerRefused, match="the relay into net did not start: no such network: net"):
@@ -368,7 +368,7 @@ def refusal_of_a_relay(docker: Docker) -> DockerRefused:
     return raised.value
 
 
-FIX = "name an image with Python that is here in DRILLYARD_RELAY_IMAGE"
+FIX = "set DRILLYARD_RELAY_IMAGE to a local image that contains Python"
 
 
 @pytest.mark.parametrize(
@@ -402,7 +402,7 @@ def test_a_relay_that_says_nothing_is_not_waited_for_and_is_ended(
     fake.says("image inspect *", [{"Id": "sha256:0f3c"}])
     fake.does("run *", 'echo $$ >"$(dirname "$0")/pid"; echo hm; exec sleep 600')
     refused = refusal_of_a_relay(fake.docker)
-    assert refused.problem == "the relay into net did not start: hm no word within 2 s"
+    assert refused.problem == "the relay into net did not start: hm timed out after 2 s"
     assert refused.fix == FIX
     assert is_gone(int((tmp_path / "pid").read_text()))
 
@@ -417,7 +417,10 @@ def test_an_image_for_the_relay_that_is_not_here_is_pulled_first(tmp_path: Path)
         async with reach.reach(fake.docker, deployment(tmp_path, pd0="172.18.0.2"), reach.BY_RELAY):
             raise AssertionError("unreachable")
 
-    wrong = "the relay's image python:3-alpine is not here and cannot be pulled: .*pull access denied for python"
+    wrong = (
+        "the sidecar image python:3-alpine is not available locally and "
+        "cannot be pulled: .*pull access denied for python"
+    )
     with pytest.raises(DockerRefused, match=wrong) as raised:
         asyncio.run(run())
     assert raised.value.fix == FIX
@@ -437,9 +440,9 @@ def test_the_way_may_be_decided_instead_of_tried(tmp_path: Path, monkeypatch: py
 
     monkeypatch.setattr(reach, "is_reachable", never)
     monkeypatch.setenv("DRILLYARD_REACH", "addresses")
-    assert asyncio.run(run()) == "by the containers' addresses"
+    assert asyncio.run(run()) == "at their container IP addresses"
     monkeypatch.setenv("DRILLYARD_REACH", "magic")
-    with pytest.raises(Misuse, match="DRILLYARD_REACH='magic' is no way to reach a container; use addresses or relay"):
+    with pytest.raises(Misuse, match="DRILLYARD_REACH='magic' is not valid; use addresses or relay"):
         asyncio.run(run())
 
 
@@ -450,5 +453,5 @@ def test_without_docker_there_is_no_relay(tmp_path: Path) -> None:
         async with reach.reach(nowhere, deployment(tmp_path, pd0="172.18.0.2"), reach.BY_RELAY):
             raise AssertionError("unreachable")
 
-    with pytest.raises(DockerRefused, match=r"there is no `.*docker` command here"):
+    with pytest.raises(DockerRefused, match=r"the `.*docker` command was not found"):
         asyncio.run(run())

@@ -1,1 +1,1 @@
-"""Programs for side containers. Each is passed to `python3 -c` as text, so it imports the standard library only."""
+"""Programs that run in sidecars. They are sent as source text, so they may import only the standard library."""

@@ -1,11 +1,11 @@
-"""Delays and drops the packets of one network namespace. It needs CAP_NET_ADMIN there, and Linux 5.12.
+"""Delay and drop packets in a network namespace. Requires CAP_NET_ADMIN and Linux 5.12 or newer.
 
-Each line on stdin is a JSON list of rules that replaces the rules before. Each is answered with a line: what has been
-measured for each rule. A rule has a `chain` (input or output), the `peer`'s address (empty: all others) and a
-`condition` (null: the packets pass). The first rule that matches counts.
+Each line on stdin is a JSON list of rules that replaces the previous rules. The response is one line with the
+measurements for each rule. A rule has a `chain` (input or output), a `peer` address (empty matches any address) and a
+`condition` (null lets packets pass). The first matching rule applies.
 
-The kernel puts the packets of a rule into a queue, and this program accepts or drops them. That needs neither netem nor
-any tool in the image. The nftables table is owned by this process: the kernel deletes it when the process ends.
+The kernel queues matching packets (NFQUEUE) and this program accepts or drops them, so the image needs neither netem
+nor any other tool. This process owns the nftables table, so the kernel deletes the table when the process exits.
 """
 
 from __future__ import annotations
@@ -29,8 +29,9 @@ NEW_TABLE, NEW_CHAIN, NEW_RULE, DELETE_RULES = 0xA00, 0xA03, 0xA06, 0xA08
 PACKET, VERDICT, CONFIGURE = 0x300, 0x301, 0x302
 DROP, ACCEPT = 0, 1
 OWNED, BYPASS, LOOPBACK_INDEX, REGISTER = 2, 1, 1, 1
-CHAINS = {"input": (1, 4, 12), "output": (3, 5, 16)}  # hook, meta key of the interface, offset of the peer's address
-MOST_PACKETS = 1 << 16  # in one queue
+# chain -> (netfilter hook, interface meta key, offset of the peer address in the IP header)
+CHAINS = {"input": (1, 4, 12), "output": (3, 5, 16)}
+MOST_PACKETS = 1 << 16  # per queue
 
 
 def attribute(kind: int, value: bytes | str | int) -> bytes:
@@ -42,7 +43,7 @@ def attribute(kind: int, value: bytes | str | int) -> bytes:
 
 
 def fields(*values: bytes | str | int) -> bytes:
-    """Attributes that are numbered from 1."""
+    """Encode the values as netlink attributes, numbered from 1."""
     return b"".join(attribute(kind, value) for kind, value in enumerate(values, 1))
 
 
@@ -64,7 +65,10 @@ def accepted() -> bytes:
 
 
 def queued(number: int, *, is_native: bool) -> bytes:
-    """Kernels have iptables' target, nftables' own expression, or both."""
+    """Encode an expression that sends packets to a queue.
+
+    A kernel may support the native nftables expression, the iptables NFQUEUE target, or both.
+    """
     if is_native:
         return expression("queue", fields(*(struct.pack(">H", value) for value in (number, 1, BYPASS))))
     return expression("target", fields("NFQUEUE", 3, struct.pack("HHHxx", number, 1, BYPASS)))
@@ -75,7 +79,10 @@ def open_netlink() -> socket.socket:
 
 
 def check(link: socket.socket) -> None:
-    """Raises the first error of the requests that were just sent. The kernel has answered them by now."""
+    """Raise OSError if any request just sent has failed.
+
+    The kernel replies synchronously, so there is no need to wait.
+    """
     errors = []
     with contextlib.suppress(BlockingIOError):
         while True:
@@ -85,7 +92,7 @@ def check(link: socket.socket) -> None:
 
 
 class NftTable:
-    """The rules in the kernel."""
+    """The nftables table that holds this process's rules."""
 
     def __init__(self) -> None:
         self._link = open_netlink()
@@ -98,13 +105,13 @@ class NftTable:
         self._commit(table, *(message(NEW_CHAIN, chain, CREATE) for chain in chains))
 
     def _commit(self, *changes: bytes) -> None:
-        """All or nothing."""
+        """Apply the changes atomically."""
         begin, end = (message(kind, resource=TABLES) for kind in (BATCH_BEGIN, BATCH_END))
         self._link.send(b"".join((begin, *changes, end)))
         check(self._link)
 
     def replace(self, rules: list[tuple[str, str, int | None]]) -> None:
-        """Each rule is a chain, a peer and the number of its queue."""
+        """Replace all rules. Each rule is a (chain, peer, queue number) tuple."""
         try:
             self._replace(rules, is_native=False)
         except FileNotFoundError:
@@ -125,16 +132,16 @@ class NftTable:
 
 
 class PacketQueue:
-    """The packets of one rule, in order. They stay in the kernel; only their ids come here."""
+    """The FIFO queue of packets that match one rule. The packets stay in the kernel, and only their IDs are read."""
 
     def __init__(self, number: int) -> None:
         self.number = number
         self.condition: dict[str, Any] = {}
         self.measure = {"longest_wait_ms": 0.0, "packets": 0, "lost": 0}
-        self.held: deque[tuple[float, float, bytes]] = deque()  # when it is due, when it came, its id
+        self.held: deque[tuple[float, float, bytes]] = deque()  # release time, arrival time, packet ID
         self._link = open_netlink()
         self._link.setsockopt(SOL_NETLINK, NO_ENOBUFS, 1)
-        with contextlib.suppress(PermissionError):  # under a rootless daemon
+        with contextlib.suppress(PermissionError):  # not permitted under a rootless Docker daemon
             self._link.setsockopt(socket.SOL_SOCKET, SO_RCVBUFFORCE, 8 << 20)
         bind, ids_only = struct.pack(">BxH", 1, 0), struct.pack(">IB", 0, 1)
         self._link.send(message(CONFIGURE, fields(bind, ids_only, MOST_PACKETS), ACK, number))
@@ -191,7 +198,7 @@ class Shaper:
         return [self._queues[key].measure if condition else None for key, condition in conditions.items()]
 
     def serve(self) -> None:
-        """Until stdin ends. A line comes only after the answer to the one before."""
+        """Process rules and packets until stdin closes. The client must wait for each response before sending more."""
         while True:
             queues = list(self._queues.values())
             due = min((queue.held[0][0] for queue in queues if queue.held), default=None)
@@ -214,4 +221,4 @@ if __name__ == "__main__":
         print("ready", flush=True)
         shaper.serve()
     except OSError as refusal:
-        sys.exit(f"the kernel refuses an owned nftables table or a packet queue: {refusal}")
+        sys.exit(f"cannot create a process-owned nftables table or a packet queue: {refusal}")

@@ -1,8 +1,10 @@
-"""STOP_S RUN_S: stops and continues process 1 of a pid namespace and its descendants. It needs CAP_SYS_PTRACE there.
+"""Repeatedly stop and resume PID 1 and its descendants. Takes STOP_S RUN_S as arguments and requires CAP_SYS_PTRACE.
 
-Process 1 ignores SIGSTOP from its own namespace, and `docker pause` is too slow. So each thread is stopped by ptrace.
-The kernel continues them when this program ends, however it ends. It ends with its stdin. Each line on stdin is
-answered with the share of the time for which process 1 was stopped.
+Each thread is stopped with ptrace, because PID 1 ignores SIGSTOP from its own namespace and `docker pause` is too
+slow. The kernel resumes the threads when this program exits for any reason.
+
+For each line on stdin, the program prints the fraction of time that PID 1 has been stopped. It exits when stdin
+closes.
 """
 
 from __future__ import annotations
@@ -26,7 +28,7 @@ def ptrace(request: int, thread: int, data: int = 0) -> None:
 
 
 def server_threads() -> set[int]:
-    """A health check is no descendant of process 1, and neither is this program."""
+    """Return the thread IDs of PID 1 and its descendants, which excludes health checks and this program."""
     parents = {}
     for process in Path("/proc").glob("[0-9]*"):
         with contextlib.suppress(OSError, IndexError):
@@ -65,13 +67,16 @@ class Stutter:
                 ptrace(SEIZE, thread)
                 self._traced.add(thread)
                 ptrace(INTERRUPT, thread)
-            except OSError:  # it is ending
+            except OSError:  # the thread is exiting
                 if thread == 1:
                     raise
 
     def _release(self, thread: int) -> bool:
-        """Whether it was stopped. One that still waits for the disk is released in a later cycle."""
-        with contextlib.suppress(OSError):  # it has ended
+        """Resume a thread and return True if it had stopped.
+
+        A thread blocked on disk I/O is resumed in a later cycle.
+        """
+        with contextlib.suppress(OSError):  # the thread has exited
             found, status = os.waitpid(thread, os.WNOHANG | ALL_THREADS)
             if not found:
                 return False
@@ -93,4 +98,4 @@ if __name__ == "__main__":
     try:
         Stutter().run(*map(float, sys.argv[1:]))
     except OSError as refusal:
-        sys.exit(f"the kernel refuses to stop process 1 by ptrace: {refusal}")
+        sys.exit(f"cannot stop PID 1 with ptrace: {refusal}")
