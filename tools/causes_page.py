@@ -1,7 +1,6 @@
-"""docs/causes.md: every cause that can be named, from the catalogue itself.
+"""Generates docs/causes.md from the cause catalogue.
 
-What the catalogue cannot say is here: by which symptom somebody looks for a cause, and an example of what it finds. A
-cause without them fails a test.
+This module adds a symptom index and example values for the messages. A test fails if a cause is missing from either.
 """
 
 from __future__ import annotations
@@ -21,54 +20,61 @@ from drillyard.operations import survey
 INTRODUCTION = """\
 # Causes
 
-When a gate is closed or a member ends, Drillyard names the cause where it is known: `error.cause` of the
-[JSON document](json.md), the line `cause:` on a terminal. The name is stable; the sentence behind it tells the details.
+When a health check fails or a member exits, Drillyard tries to identify the root cause. It appears on the `cause:` line
+in the terminal and as `error.cause` in the [JSON output](json.md). Cause names are stable, so scripts can rely on them.
+If you do not have a cause name yet, [look it up by symptom](#by-symptom).
 
-**Root before symptom.** One trouble closes many gates: two stores that were killed are also two stores without
-heartbeats, regions without a leader and writes that hang. So the catalogue is in order, and the first entry that
-fits is the cause:
+One problem usually fails several checks. For example, killing two stores also leads to missing heartbeats, leaderless
+regions and hanging writes. To report the root cause rather than a symptom, Drillyard tries its rules in this order and
+stops at the first match:
 
-1. a bad certificate; then the reason for an unexpected end, from the member's last lines or from the kernel;
-2. what happened to the whole machine: it slept, its clock jumped, somebody else answers in this cluster's place;
-3. quorums that are lost, of PD or of regions, whoever took them away;
-4. members that somebody ended or paused;
-5. trouble with members that run: full disks, slow disks, too few files, a PD without a leader;
-6. what PD says of stores;
-7. cut links, members that do not serve, replicas that are behind;
-8. and last a busy machine, and a member that is stuck or still starting.
+1. Bad certificates, then unexpected exits that the member's log or the kernel explains.
+2. Machine-wide problems: system sleep, a clock jump, or another cluster using the same addresses.
+3. A lost PD or region quorum.
+4. Crashed, killed, paused or stopped members.
+5. Resource limits: a full etcd, a full disk or too many open files.
+6. Members that PD reports as removed, low on space or disconnected.
+7. Slow disks, PD leader problems, network partitions, unresponsive members and lagging replicas.
+8. An overloaded machine, or a member that is stuck or still starting.
 
-Log lines support a cause and never make a gate pass. If no cause fits, it is `unknown`, with the first thing that is
-missing. In the order of precedence:
+Logs are used only for diagnosis and never make a health check pass. If no rule matches, the cause is `unknown`, and the
+message shows the first problem that the checks found.
+
+These are all the causes, in order of precedence:
 """
 
 OPEN_GATES = f"""\
-## Concerns
+## Warnings
 
-Some trouble closes no gate, or lies behind the cause of a closed one. Where PD's state or the stores' metrics, locks
-and directories decide it, `verify` and `watch` print a line `concern:` with its name and the fix, and
-`Cluster.concerns()` returns it:
+Some problems do not fail any health check, or are the underlying reason for a reported cause. Drillyard looks for them
+in PD's state and in the stores' metrics, locks and directories. `verify` and `watch` print each one as a warning with a
+suggested fix, and `Cluster.concerns()` returns them in Python. The possible warnings are:
 
 {", ".join(f"`{name}`" for name in warning_rules.NAMES)}.
 
-- A concern changes no exit code, and is not sent to a webhook, Alertmanager or `--metrics`.
-- There are none where only a relay reaches the containers. Locks are searched while all members run, in at most
-  {survey.MOST_SEARCHED} regions, and never in an attached cluster.
-- `safe-point-held` is `safe-point-dead` or `safe-point-live`: one look cannot tell.
-- The other causes below need what only clients, hosts or people know. So does the slow disk of a PD.
+- Warnings do not affect the exit code, and are not sent to webhooks, Alertmanager or `--metrics`.
+- Warnings are not available if the containers can only be reached through a relay.
+- Drillyard scans at most {survey.MOST_SEARCHED} regions for locks, and only while all members are running. It never
+  scans an attached cluster.
+- `safe-point-held` means either `safe-point-dead` or `safe-point-live`. A single check cannot tell them apart.
+- There are no warnings for a slow PD disk or for the other causes in the next section. Detecting those requires
+  information from clients, hosts or people.
 
 ## Causes in drills
 
-In a [drill](drills.md), each cause above can be the diagnosis, but those of attached clusters and of pods. So can
-these, which need not close a gate:
+In a [drill](drills.md), you can submit any cause above as your diagnosis, except those specific to attached clusters or
+Kubernetes pods. Most diagnoses also need a *subject*, such as the affected member or job.
+
+Drills also use the following causes, which can be present while all health checks pass:
 """
 
-BEHIND = "\nThese two are behind `duplicate-store-address`:\n"
-AS_DIAGNOSIS = "\nThese have a wider meaning as a diagnosis:\n"
+BEHIND = "\nThese two root causes show up as `duplicate-store-address`:\n"
+AS_DIAGNOSIS = "\nThese causes have a broader meaning in drills than in `verify`:\n"
 
-# A symptom, as somebody would tell it, and the causes to look at. Every cause is led to by one.
+# Symptoms as a user would describe them, with their possible causes. Every cause must appear at least once.
 SYMPTOMS: tuple[tuple[str, tuple[str, ...]], ...] = (
     (
-        "a member ends as soon as it is started",
+        "A member exits immediately after starting",
         (
             "wrong-architecture",
             "port-taken",
@@ -90,7 +96,7 @@ SYMPTOMS: tuple[tuple[str, tuple[str, ...]], ...] = (
         ),
     ),
     (
-        "a member that ran is gone",
+        "A member was running but has exited",
         (
             "out-of-memory",
             "removed",
@@ -104,11 +110,11 @@ SYMPTOMS: tuple[tuple[str, tuple[str, ...]], ...] = (
         ),
     ),
     (
-        "`up` does not come to an end",
+        "`up` does not finish",
         ("slow-start", "cpu-starved", "hang", "foreign-cluster", "port-taken", "timestamp-race"),
     ),
     (
-        "clients hang or get errors",
+        "Clients hang or get errors",
         (
             "paused",
             "region-quorum-lost",
@@ -122,25 +128,25 @@ SYMPTOMS: tuple[tuple[str, tuple[str, ...]], ...] = (
             "bad-certificate",
         ),
     ),
-    ("a member of an [attached](attach.md) cluster is gone", ("pd-down", "store-down", "tiflash-down")),
-    ("a [pod](kubernetes.md) does not start", ("unschedulable", "unbound-claim", "missing-image", "crash-loop")),
-    ("writes are refused, reads work", ("disk-full", "low-space")),
-    ("everything is slow", ("cpu-starved", "slow-disk", "open-files", "paused")),
+    ("A member of an [attached](attach.md) cluster is down", ("pd-down", "store-down", "tiflash-down")),
+    ("A [pod](kubernetes.md) does not start", ("unschedulable", "unbound-claim", "missing-image", "crash-loop")),
+    ("Writes are rejected, but reads work", ("disk-full", "low-space")),
+    ("Everything is slow", ("cpu-starved", "slow-disk", "open-files", "paused")),
     (
-        "PD calls a store `Disconnected`, `Down`, `Offline` or `Tombstone`",
+        "PD lists a store as `Disconnected`, `Down`, `Offline` or `Tombstone`",
         ("store-disconnected", "store-down", "store-offline", "store-tombstone", "paused"),
     ),
-    ("all stores are `Up`, but replicas are missing", ("too-few-stores", "low-space", "store-offline", "disk-full")),
-    ("all members run, but no failure is tolerated", ("link-cut", "replica-behind", "disk-full")),
-    ("it worked before the laptop was closed", ("machine-slept", "clock-jump")),
+    ("All stores are `Up`, but replicas are missing", ("too-few-stores", "low-space", "store-offline", "disk-full")),
+    ("All members are running, but the cluster cannot tolerate a failure", ("link-cut", "replica-behind", "disk-full")),
+    ("The cluster stopped working after the laptop slept", ("machine-slept", "clock-jump")),
     (
-        "it worked before data directories or volumes were moved",
+        "The cluster stopped working after data directories or volumes were moved",
         ("cluster-id-mismatch", "pd-data-lost", "not-its-data"),
     ),
-    ("none of these", ("unknown",)),
+    ("None of the above", ("unknown",)),
 )
 
-# What fills {found} in a cause's sentence, such as it could be.
+# Example values for the {found} placeholder in each cause's message.
 EXAMPLES = {
     "bad-certificate": "tikv.pem, checked with ca.pem: certificate has expired",
     "bad-config": "unknown configuration options: lease",
@@ -151,15 +157,15 @@ EXAMPLES = {
     "cpu-starved": "75% of the time",
     "disk-full": "no space left on device",
     "duplicate-store-address": "duplicated store address: 127.0.0.1:20161",
-    "foreign-cluster": "pd0 answers for a foreign cluster",
+    "foreign-cluster": "pd0 reports cluster ID 7713 instead of 7712",
     "hang": "9 s",
-    "link-cut": "tikv1 does not reach tikv0, tikv1 does not reach tikv2",
+    "link-cut": "tikv1 cannot reach tikv0, tikv1 cannot reach tikv2",
     "low-space": "tikv1 has 12% left",
     "machine-slept": "42 s",
     "newer-format": "has on-disk format 3; this version reads up to 2",
     "data-corrupted": "storage failed (corrupted)",
     "not-its-data": "is no data directory of an emulated member",
-    "not-serving": "a write at tikv1 got no answer",
+    "not-serving": "write of a key at tikv1: no response within 2000 ms",
     "open-files": "too many open files",
     "other-release": "another release of drillyard started this cluster",
     "missing-image": 'Back-off pulling image "pingcap/tikv:v0"',
@@ -177,20 +183,20 @@ EXAMPLES = {
     "replica-behind": "tikv1 is behind its leader tikv0 in region 2",
     "slow-disk": "sync duration of 3.1s",
     "slow-start": "2.5 s",
-    "too-few-stores": "3 replicas of each region on 1 TiKV",
+    "too-few-stores": "3 replicas per region, but the cluster has only 1 store",
     "store-disconnected": "last heartbeat 31 s ago",
     "store-down": "last heartbeat 1900 s ago",
     "store-tombstone": "store is tombstone",
     "stopped": "tikv1 is not running: it was killed with `drillyard kill`",
-    "unknown": "tikv1 ended with exit code 7",
+    "unknown": "tikv1 exited with code 7",
 }
 BY = {
-    EndedBy.KEEPER_LOST: "the keeper of the deployment's processes was lost",
-    EndedBy.NO_IMAGE: "Kubernetes could not get its image",
-    EndedBy.UNBOUND: "its claim was without a volume for too long",
-    EndedBy.UNSCHEDULABLE: "its pod was without a node for 20 s",
-    EndedBy.REMOVED: "its container was removed",
-    EndedBy.NOT_STARTED: "the system or Docker could not start it",
+    EndedBy.KEEPER_LOST: "the keeper is no longer running",
+    EndedBy.NO_IMAGE: "Kubernetes reports an image pull error",
+    EndedBy.UNBOUND: "the claim stays unbound for too long",
+    EndedBy.UNSCHEDULABLE: "the pod stays unscheduled for 20 s",
+    EndedBy.REMOVED: "Docker no longer lists the container",
+    EndedBy.NOT_STARTED: "the operating system or Docker cannot start the process",
 }
 MEMBER = "tikv1"
 STORE_DOWN = "tikv-4 is down (nothing listens at 10.0.1.4:20160; PD lists it as Disconnected)"
@@ -208,11 +214,11 @@ def text() -> str:
     names = OF_VERIFY
     order = ",\n".join(f"[`{name}`](#{name})" for name in names)
     rows = [f"| {told} | {', '.join(f'[`{name}`](#{name})' for name in led)} |" for told, led in SYMPTOMS]
-    symptoms = "\n".join(["## By symptom", "", "| what is seen | may be |", "| --- | --- |", *rows, ""])
+    symptoms = "\n".join(["## By symptom", "", "| Symptom | Possible causes |", "| --- | --- |", *rows, ""])
     sections = map(_section, names)
     others = [_listed(WITH_OPEN_GATES), BEHIND, _listed(OF_DUPLICATE_ADDRESS)]
     others += [
-        "\nWith these the closed gate has another cause, which is their symptom:\n",
+        "\nFor these root causes, `verify` reports one of their symptoms as the cause:\n",
         _listed(OF_THE_SETUP),
         AS_DIAGNOSIS,
         _listed(WIDER),
@@ -228,14 +234,14 @@ def _section(name: str) -> str:
     lines = [f"## `{name}`", ""]
     told = _made_in_code(name)
     if name == "out-of-memory":
-        lines += ["Recognised by the kernel's word: a member that ended is marked as out of memory."]
+        lines += ["The kernel killed a member because it used too much memory."]
     for kind in END_RULES:
         if kind.name == name:
             lines += _shown_by(kind)
             lines += ["", *_told(_filled(name, kind.text, kind.data, _fix(kind)))]
     for known in STATE_RULES:
         if known.name == name:
-            lines += [f"{'Also recognised' if len(lines) > 2 else 'Recognised'} by this: {_lower(known.meaning)}"]
+            lines += [f"This cause is also reported when {_lower(known.meaning)}" if len(lines) > 2 else known.meaning]
             lines += ["", *_told(told or _filled(name, known.text, known.data, _fix(known)))]
             told = None
     if told is not None:
@@ -250,18 +256,23 @@ def _fix(entry: EndRule | StateRule) -> str:
 def _shown_by(kind: EndRule) -> list[str]:
     about = BY.get(kind.by, "") if kind.by is not None else ""
     if not kind.pattern:
-        return [f"Recognised by a member that ended because {about}."]
-    lines = ["Recognised by a member that ended, though nobody asked for it, with this in its last words:", ""]
+        return [f"{kind.meaning} Drillyard reports this cause when {about}."]
+    lines = [f"{kind.meaning} Drillyard looks for the following in the log after an unexpected exit:", ""]
     lines += [f"- `{pattern}`" for pattern in alternatives(kind.pattern)]
-    return [*lines, "", f"or because {about}."] if about else lines
+    return [*lines, "", f"This cause is also reported when {about}."] if about else lines
 
 
 def _told(cause: Cause) -> list[str]:
-    return [f"- **Message:** {cause.text}", f"- **The data:** {cause.data}", f"- **Next:** {cause.fix}", ""]
+    return [
+        f"- **Example message:** {cause.text}",
+        f"- **Effect on data:** {cause.data}",
+        f"- **Fix:** {cause.fix}",
+        "",
+    ]
 
 
 def _made_in_code(name: str) -> Cause | None:
-    """The causes whose words are made in code and not in a table, from such an end."""
+    """Return an example of the cause if its message is built in code, or None if it uses a template."""
     ended = {
         "out-of-memory": Exit(None, 9, False, 0.0, is_oom=True),
         "crashed": Exit(None, 11, False, 0.0),
@@ -289,13 +300,13 @@ def _filled(name: str, text: str, data: str, fix: str) -> Cause:
 
 
 def needs_example(name: str) -> bool:
-    """Whether a sentence of this cause has a place for what was found."""
+    """True if a message template of this cause has a {found} placeholder that needs an example value."""
     texts = [(kind.name, kind.text) for kind in END_RULES] + [(known.name, known.text) for known in STATE_RULES]
     return any(one == name and "{found}" in text for one, text in texts) and _made_in_code(name) is None
 
 
 def alternatives(pattern: str) -> list[str]:
-    """A pattern's alternatives, as readable as an expression can be: without the tail that only says "and the rest"."""
+    """Split a regular expression into its top-level alternatives, replacing each trailing `.*` with an ellipsis."""
     depth, parts = 0, [""]
     for character in re.findall(r"\\.|.", pattern):
         depth += (character == "(") - (character == ")")
@@ -307,6 +318,6 @@ def alternatives(pattern: str) -> list[str]:
 
 
 def _lower(words: str) -> str:
-    """A sentence in the middle of another: names that are written large stay."""
+    """Lower-case the first letter of a sentence, unless it starts with an acronym such as PD."""
     first = words.partition(" ")[0].rstrip("',s")
     return words if first.isupper() and len(first) > 1 else words[0].lower() + words[1:]

@@ -1,4 +1,4 @@
-"""Scenes for the judge: a healthy six-member observation, and small changes to it."""
+"""Test data for the health checks: an observation of a healthy six-member cluster, and helpers that modify it."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ def store_address(name: str) -> str:
 
 
 def process(running: bool = True, pid: int | None = None, started_at: float = 0.0, **more: Any) -> DeployedMember:
-    """A member's process: `code`, `signal`, `asked`, `ended_at` and `by` tell of its latest end."""
+    """Build a member's process state. `code`, `signal`, `asked`, `ended_at` and `by` describe its last exit."""
     told = {name: more.pop(name, usual) for name, usual in (("code", None), ("signal", None), ("asked", False))}
     at, by = more.pop("ended_at", 0.0), more.pop("by", EndedBy.UNKNOWN)
     end = Exit(**told, at=at, by=by) if at or any(told.values()) or told["code"] is not None else None
@@ -82,7 +82,7 @@ def stores_seen() -> StoresSeen:
 
 
 def healthy() -> Observation:
-    """Three PD and three TiKV, one region, everything right."""
+    """Return an observation of a healthy cluster with three PD members, three stores and one region."""
     readings = [read(name, Probe.PROCESS, process(True, 100, NOW - 60)) for name in (*PDS, *TIKVS)]
     for name in PDS:
         readings.append(read(name, Probe.PD_MEMBERS, members_seen()))
@@ -108,7 +108,7 @@ def failing(observation: Observation, gone: Reading, failure: Failure) -> Observ
 
 
 def saying(probe: Probe, answer: Answer, member: str = "") -> Callable[[Observation], Observation]:
-    """A change: this probe (at this member, or at all) is answered so."""
+    """Return a function that replaces the probe's response for `member`, or for all members by default."""
 
     def change(observation: Observation) -> Observation:
         return replace(
@@ -123,7 +123,7 @@ def saying(probe: Probe, answer: Answer, member: str = "") -> Callable[[Observat
 
 
 def store(name: str, **changes: object) -> Callable[[Observation], Observation]:
-    """A change: PD's entry of one store differs; `gone=True` removes it."""
+    """Return a function that changes a store's entry in PD's store list. `gone=True` removes the entry."""
 
     def change(observation: Observation) -> Observation:
         stores = []
@@ -139,7 +139,7 @@ def store(name: str, **changes: object) -> Callable[[Observation], Observation]:
 
 
 def also(member: str, probe: Probe, result: Answer | Failure) -> Callable[[Observation], Observation]:
-    """A change: one more reading."""
+    """Return a function that adds a reading to an observation."""
     is_failure = isinstance(result, Failure)
     reading = Reading(member, probe, NOW, NOW, failure=result) if is_failure else read(member, probe, result)
     return lambda observation: observation.with_readings([reading])

@@ -1,30 +1,29 @@
-"""Is a history of key-value operations linearizable? Every answer must fit one order of operations, each at an instant
-between its call and its return.
+"""Checks whether a history of key-value operations is linearizable.
 
-The search is Wing and Gong's, with Lowe's memory of the states already tried, on each key by itself: linearizability is
-local, so a history is linearizable exactly when its part on each key is. Rules:
+A history is linearizable if all responses fit a single order in which each operation takes effect at one instant
+between its call and its return. The checker uses the Wing and Gong search with Lowe's memoisation. Linearizability is
+a local property, so each key is checked separately.
 
-- An operation precedes another only if it returned strictly before the other was called; equal times leave both orders.
-- `OK` happened once, in its interval. `FAILED` certainly did not happen. `UNKNOWN` may have taken effect at any time
-  after its call, or never: no return bounds it, and a read with an unknown outcome says nothing.
-- A client that sends a write again after an attempt that may have been applied has made two writes: its history needs
-  one more `UNKNOWN` write for each such attempt, or a correct cluster can seem wrong.
-- A batch, a delete range or a scan may be recorded as one operation per key, all with the interval of the whole: each
-  key is still read or written at one instant inside it. That holds for a scan's missing keys too, as long as no limit
-  cut the scan before them. A delete range may be split only over keys whose whole history is recorded. What is lost
-  is whether the keys changed *together*, on which a verdict of this module therefore says nothing. A batch that failed
-  half way is `UNKNOWN` for each of its keys.
-- The search is bounded: a key that needs more steps than its budget is `UNDECIDED`, never guessed. Two values that must
-  have held at the same time are found before, without a search.
+- One operation precedes another only if it returned strictly before the other was called. Equal times allow either
+  order.
+- An `OK` operation took effect exactly once, within its interval. A `FAILED` operation had no effect. An `UNKNOWN`
+  write may have taken effect at any time after its call, or never. An `UNKNOWN` read is ignored.
+- If a client retries a write that may already have been applied, it must record an extra `UNKNOWN` write for each
+  such attempt. Otherwise a correct cluster can appear to be wrong.
+- A batch, range deletion or scan may be recorded as one operation per key, each with the interval of the whole
+  request. This includes keys that a scan did not find, unless a limit ended the scan before them. A range deletion
+  may only be split over keys whose full history is recorded. A partly failed batch is `UNKNOWN` for all of its keys.
+  Atomicity across keys is not checked.
+- A key that exceeds its step budget is reported as `UNDECIDED`. A quick check before the search catches histories in
+  which a key would need two values at the same time.
 
-Three short cuts keep the search small, and lose no solution:
+Three pruning rules keep the search small without losing any solution:
 
-- a read that fits the current value is placed at once, for it changes nothing and can only unblock others;
-- a value that is still to be observed and that nobody will write again must not be left;
-- a blind write whose value is observed only by reads that could be placed right now is placed, with them, just before
-  the next blind write: nothing sees the difference.
-
-It does not record histories, knows no clock, and does not judge operations over several keys.
+- A read that matches the current value is placed immediately, because it changes nothing and can only unblock other
+  operations.
+- A value is never overwritten if a remaining operation must observe it and no remaining operation can write it again.
+- If all reads of a blind write's value can be placed now, the write and those reads are placed just before the next
+  blind write. No other operation can tell the difference.
 """
 
 from __future__ import annotations
@@ -39,7 +38,7 @@ from itertools import pairwise
 from drillyard.model.observation import AttemptResult
 
 Outcome = AttemptResult
-_NONE = -1  # "observes nothing" or "writes nothing", where a number of a value is expected
+_NONE = -1  # placeholder value ID for an operation that reads nothing or writes nothing
 _NEVER = float("inf")
 
 
@@ -58,10 +57,10 @@ class HistoryVerdict(Enum):
 
 @dataclass(frozen=True, slots=True)
 class ClientOperation:
-    """One operation as its client saw it; `None` is the value of a key that is not there.
+    """One operation as recorded by its client. A value of None means that the key does not exist.
 
-    `value` is what a get returned, what a put wrote, or what a swap wanted to write. `expected`, `swapped` and
-    `previous` belong to swaps alone. Times are of any one clock that all clients share.
+    `value` is the result of a get, or the new value of a put or swap. `expected`, `swapped` and `previous` apply only
+    to swaps. All clients must use the same clock.
     """
 
     kind: ClientOperationKind
@@ -96,8 +95,11 @@ class ClientOperation:
 
 @dataclass(frozen=True, slots=True)
 class Linearizability:
-    """The verdict on a history. `operations` is empty unless it is not linearizable: then it is a smallest set, found
-    by weakening one operation after another, of operations on `key` that no order satisfies."""
+    """The result of a linearizability check.
+
+    If the history is not linearizable, `operations` is a minimised counterexample: operations on `key` that have no
+    valid order. Otherwise it is empty.
+    """
 
     verdict: HistoryVerdict
     steps: int
@@ -109,8 +111,8 @@ class Linearizability:
         if self.verdict is HistoryVerdict.LINEARIZABLE:
             return f"linearizable ({self.steps} steps)"
         if self.verdict is HistoryVerdict.UNDECIDED:
-            return f"undecided after {self.steps} steps, on the keys {', '.join(map(repr, self.undecided))}"
-        lines = [f"not linearizable: no order of these operations on the key {self.key!r} fits what they returned"]
+            return f"undecided after {self.steps} steps; affected keys: {', '.join(map(repr, self.undecided))}"
+        lines = [f"not linearizable: no order of these operations on the key {self.key!r} explains their results"]
         return "\n".join(lines + [f"  {operation}" for operation in self.operations])
 
 
@@ -120,9 +122,9 @@ def check(
     initial: Mapping[bytes, bytes] | None = None,
     steps_per_key: int = 1_000_000,
 ) -> Linearizability:
-    """Judge a history; `initial` holds the values before it, for keys that were there.
+    """Check a history for linearizability. `initial` holds the keys and values that existed beforehand.
 
-    A step is one operation placed or one choice weighed, so a million are a few seconds.
+    A step places one operation or considers one choice. A million steps take a few seconds.
     """
     before = initial or {}
     by_key: dict[bytes, list[ClientOperation]] = defaultdict(list)
@@ -151,7 +153,10 @@ def _check_key(operations: Sequence[ClientOperation], initial: bytes | None, bud
 
 @dataclass(frozen=True, slots=True)
 class _Act:
-    """An operation reduced to what the search needs: the value that it must meet and the one that it leaves, if any."""
+    """An operation reduced to the value that it must observe (`meets`) and the value that it writes (`leaves`).
+
+    Values are wrapped in tuples to distinguish a missing key, `(None,)`, from no read or write, `None`.
+    """
 
     operation: ClientOperation
     meets: tuple[bytes | None] | None
@@ -160,7 +165,7 @@ class _Act:
 
     @property
     def impossible(self) -> bool:
-        """A swap whose answer contradicts itself fits nowhere."""
+        """True for a compare-and-swap whose result contradicts the previous value that it returned."""
         swap = self.operation
         return (
             self.required and swap.kind is ClientOperationKind.SWAP and swap.swapped != (swap.previous == swap.expected)
@@ -188,7 +193,10 @@ def _act(operation: ClientOperation) -> _Act | None:
 
 
 def _relevant(operations: Iterable[ClientOperation]) -> list[_Act]:
-    """The acts that can matter: a write of unknown outcome that nobody observes may as well not have happened."""
+    """Return the operations that can affect the verdict, sorted by call time.
+
+    Failed operations are dropped, as are writes with an unknown outcome whose value was never observed.
+    """
     acts = [act for op in operations if op.outcome is not Outcome.FAILED and (act := _act(op)) is not None]
     while True:
         observed = {act.meets for act in acts if act.meets is not None}
@@ -200,22 +208,27 @@ def _relevant(operations: Iterable[ClientOperation]) -> list[_Act]:
 
 @dataclass(frozen=True, slots=True)
 class _Interval:
-    """A value that was written once held, without a break, from the first return to the last call of those that wrote
-    or met it; there is one only if that return came before that call."""
+    """A period during which the key must have held a value that was written only once.
+
+    It runs from the earliest return to the latest call among the operations that wrote or observed the value, and
+    exists only if that return precedes that call.
+    """
 
     value: tuple[bytes | None]
     begin: float
     end: float
 
     def excludes(self, act: _Act) -> bool:
-        """The act happened wholly within, and met or left another value."""
+        """True if the operation lies entirely within this interval and either writes or observes a different value."""
         inside = self.begin < act.operation.called and act.returned < self.end
         return inside and (act.leaves is not None or act.meets != self.value)
 
 
 def _must_overlap(acts: Iterable[_Act], initial: bytes | None) -> bool:
-    """Whether two values must have held at once: proves without any search what goes wrong most, a stale read or a
-    lost write, however many operations are under way."""
+    """True if the history requires the key to hold two values at the same time.
+
+    This catches the most common violations, stale reads and lost writes, without a search and at any concurrency.
+    """
     writers: Counter[tuple[bytes | None]] = Counter([(initial,)])
     begins: dict[tuple[bytes | None], float] = {(initial,): -_NEVER}
     ends: dict[tuple[bytes | None], float] = {}
@@ -243,29 +256,30 @@ def _must_overlap(acts: Iterable[_Act], initial: bytes | None) -> bool:
 
 @dataclass(frozen=True, slots=True)
 class _Move:
-    """Acts to place one after the other, and the value that holds then."""
+    """A sequence of operations to place next, and the key's value afterwards."""
 
     acts: tuple[int, ...]
     value: int
 
 
 class _Window:
-    """The acts that could be placed next, sorted by what they do."""
+    """The operations that could be placed next, grouped by kind."""
 
     __slots__ = ("reads", "swaps", "writes")
 
     def __init__(self) -> None:
-        self.reads: dict[int, list[int]] = {}  # by the value that they observed
-        self.writes: dict[int, list[int]] = {}  # by the value that they write; the one to prefer first
-        self.swaps: dict[int, int] = {}  # those that fit the current value, by the value that they write
+        self.reads: dict[int, list[int]] = {}  # keyed by observed value
+        self.writes: dict[int, list[int]] = {}  # keyed by written value, preferred write first
+        self.swaps: dict[int, int] = {}  # swaps that expect the current value, keyed by written value
 
 
 class _Search:
-    """Depth first, with an explicit stack; what was placed is undone along a trail.
+    """A depth-first search for a valid order, with an explicit stack and an undo log.
 
-    The calls and returns of the required acts form a linked list in the order of time; placing an act takes its two
-    entries out. What stands before the first return may be placed next, and since nothing behind it ever was, those
-    acts and the current value name the whole state.
+    The calls and returns of the required (successful) operations form a linked list in time order. Placing an
+    operation unlinks its two entries. The operations called before the first remaining return are the candidates to
+    place next. No later operation has been placed, so the candidates, the placed optional operations and the current
+    value identify the search state.
     """
 
     def __init__(self, acts: Sequence[_Act], initial: bytes | None, budget: int) -> None:
@@ -276,10 +290,10 @@ class _Search:
         self._meets = [_NONE if a.meets is None else numbers.setdefault(a.meets, len(numbers)) for a in self._all]
         self._leaves = [_NONE if a.leaves is None else numbers.setdefault(a.leaves, len(numbers)) for a in self._all]
         self._returned = [act.returned for act in self._all]
-        self._hopeful = range(count, len(self._all))  # outcome unknown: may be placed, need not be
-        self._observers = [0] * len(numbers)  # required acts still to be placed that must meet this value
-        self._hopes = [0] * len(numbers)  # the same among the hopeful
-        self._swappers = [0] * len(numbers)  # of both, those that write as well
+        self._hopeful = range(count, len(self._all))  # operations with an unknown outcome, which are optional
+        self._observers = [0] * len(numbers)  # per value: unplaced required operations that observe it
+        self._hopes = [0] * len(numbers)  # per value: unplaced optional operations that observe it
+        self._swappers = [0] * len(numbers)  # per value: unplaced operations that observe it and then write
         self._writers = [0] * len(numbers)
         self._head = 2 * count
         self._next, self._previous = self._link(count)
@@ -292,7 +306,10 @@ class _Search:
             self._count(act, 1)
 
     def _link(self, count: int) -> tuple[list[int], list[int]]:
-        """Entry 2i is the call of act i, 2i + 1 its return; the head closes the ring. At equal times calls go first."""
+        """Build the circular linked list of calls and returns, and return its next and previous pointers.
+
+        Entry 2i is the call of operation i, and entry 2i + 1 is its return. At equal times, calls come first.
+        """
         times = [(self._all[i].operation.called, 0, 2 * i) for i in range(count)]
         times += [(self._returned[i], 1, 2 * i + 1) for i in range(count)]
         times.sort()
@@ -338,7 +355,7 @@ class _Search:
             self._do(rest.pop())
 
     def _settle(self) -> list[int]:
-        """Place every read that fits, until none does; what could be placed next then."""
+        """Place all reads that match the current value, then return the operations that could be placed next."""
         following, meets, leaves = self._next, self._meets, self._leaves
         while True:
             enabled: list[int] = []
@@ -354,7 +371,7 @@ class _Search:
                 self._place(act)
 
     def _moves(self, enabled: list[int]) -> list[_Move]:
-        """The choices from here that may lead on, the most urgent last."""
+        """Return the viable moves from the current state, with the most urgent move last."""
         window = self._window_of(enabled)
         value = self._value
         moves = [_Move((act,), new) for new, act in window.swaps.items() if self._may_leave(value, act)]
@@ -393,14 +410,14 @@ class _Search:
         return window
 
     def _may_leave(self, value: int, act: int) -> bool:
-        """Whether placing this write leaves no observer of the current value without a writer."""
+        """True if, after this write, every remaining observer of the current value can still be satisfied."""
         if self._leaves[act] == value:
             return True
         met = self._meets[act] == value and self._all[act].required
         return self._observers[value] == met or self._writers[value] > 0
 
     def _urgency(self, move: _Move, window: _Window) -> float:
-        """The earliest return among the write and the reads that wait for it."""
+        """Return the earliest return time among the move's operations and the reads that are waiting for its value."""
         waiting = window.reads.get(move.value, [])
         return min(self._returned[act] for act in (*move.acts, *waiting))
 
@@ -440,15 +457,15 @@ class _Search:
             self._writers[leaves] += change
 
 
-_Pair = tuple[ClientOperation, ClientOperation | None]  # as the history has it, and what is left of it
+_Pair = tuple[ClientOperation, ClientOperation | None]  # (original operation, weakened form or None if dropped)
 
 
 class _Weakening:
-    """Finds operations of a history that fails, as few and as weak as still fail.
+    """Shrinks a non-linearizable history to a small counterexample.
 
-    Forgetting what an operation observed, and then when a write returned, only makes a history easier, so what still
-    fails after that is at fault. An easier history can be harder to refute: an attempt may spend little, and all of
-    them together one budget.
+    It weakens operations by discarding first their observed values and then their return times. Weakening only
+    removes constraints, so a history that still fails contains a real violation. A weaker history can take longer to
+    refute, so each attempt has a small step limit, and all attempts share one budget.
     """
 
     def __init__(self, initial: bytes | None, budget: int) -> None:
@@ -456,7 +473,7 @@ class _Weakening:
         self._left = budget
 
     def smallest(self, operations: Sequence[ClientOperation]) -> tuple[ClientOperation, ...]:
-        """First the shortest part in time, then ever smaller pieces of it are weakened."""
+        """Find the shortest failing prefix of the history, then weaken its operations in ever smaller chunks."""
         ends = sorted(op.returned for op in operations if op.outcome is Outcome.OK)
         low, high = 0, len(ends) - 1
         while low < high:
@@ -490,7 +507,10 @@ class _Weakening:
 
 
 def _blind(operation: ClientOperation) -> ClientOperation | None:
-    """The operation without what it observed: a swap that was done is at least a put, the rest says nothing."""
+    """Discard the value that an operation observed.
+
+    Reads and rejected swaps are dropped, and other swaps become puts.
+    """
     if operation.kind is ClientOperationKind.GET:
         return None
     if operation.kind is not ClientOperationKind.SWAP:
@@ -501,13 +521,13 @@ def _blind(operation: ClientOperation) -> ClientOperation | None:
 
 
 def _endless(operation: ClientOperation) -> ClientOperation | None:
-    """A write without its return."""
+    """Discard a write's return time by marking its outcome as unknown."""
     act = _act(operation)
     return operation if act is None or act.leaves is None else replace(operation, outcome=Outcome.UNKNOWN)
 
 
 def _until(operations: Iterable[ClientOperation], time: float) -> list[_Pair]:
-    """The history as it stood at that time: what had not returned has an unknown outcome."""
+    """Return the history up to `time`. Operations that were still in flight get an unknown outcome."""
     known = [op for op in operations if op.called <= time and op.outcome is not Outcome.FAILED]
     pairs = [(op, op if op.returned <= time else replace(op, outcome=Outcome.UNKNOWN)) for op in known]
     return _that_matter(pairs)

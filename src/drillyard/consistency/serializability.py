@@ -1,21 +1,21 @@
-"""Is a history of transactions strictly serializable? All must fit one order, each at an instant between its call and
-its return, and each must have read what those before it left.
+"""Checks whether a history of transactions is strictly serializable.
 
-What `linearizability` judges key by key is judged here over all keys together: a transfer that moved one account and not
-the other, a sum of balances that never were at the same time. The search is of the same kind: depth first, with a
-memory of the states already tried. Rules:
+The transactions must fit a single order in which each takes effect at one instant between its call and its return,
+and reads the state left by its predecessors. Unlike `linearizability`, this checks all keys together, so it catches
+anomalies such as a half-applied transfer or an inconsistent sum of balances. It also uses a depth-first search with
+memoisation.
 
-- A transaction precedes another only if it returned strictly before the other was called.
-- Reads come before writes; what a transaction read of its own writes is not recorded. `None` is the value of a key that
-  is not there.
-- `OK` happened once, in its interval. `FAILED` certainly did not, and what it read says nothing. `UNKNOWN` may have
-  happened at any time after its call, or never; what it read must fit if it did.
-- The search is bounded: a history that needs more steps than its budget is `UNDECIDED`, never guessed. What keeps it
-  small are reads: a transaction that has read what it writes fits few places. Many blind writes at once do not.
-- Snapshot isolation is weaker. A history of transactions that write whatever they read, and of reads at a fresh
-  timestamp, is strictly serializable under it as well; one with write skew is not.
-
-It does not record histories and knows no clock.
+- One transaction precedes another only if it returned strictly before the other was called.
+- A transaction's reads come before its writes, so reads of its own writes must not be recorded. A value of None means
+  that the key does not exist.
+- An `OK` transaction took effect exactly once, within its interval. A `FAILED` transaction is ignored, including its
+  reads. An `UNKNOWN` transaction may have taken effect at any time after its call, or never. If it did, its reads
+  must match.
+- A history that exceeds the step budget is reported as `UNDECIDED`. Read-modify-write transactions keep the search
+  small because they fit in few positions. Many concurrent blind writes make it large.
+- Snapshot isolation is weaker and allows write skew, which this checker rejects. It still produces strictly
+  serializable histories if each transaction either writes every key that it reads, or only reads at a fresh
+  timestamp.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ _NEVER = float("inf")
 
 @dataclass(frozen=True, slots=True)
 class ClientTransaction:
-    """One transaction as its client saw it. Times are of any one clock that all clients share."""
+    """One transaction as recorded by its client. All clients must use the same clock."""
 
     called: float
     returned: float
@@ -51,8 +51,11 @@ def _words(pairs: Mapping[bytes, bytes | None]) -> str:
 
 @dataclass(frozen=True, slots=True)
 class Serializability:
-    """The verdict on a history. If it is not serializable, `placed` is how many transactions the longest order that was
-    found has, and `stuck` those of which one would have to follow, none of them reading what is there."""
+    """The result of a strict serializability check.
+
+    If the check failed, `placed` is the length of the longest valid order that was found. `stuck` holds the
+    candidates for the next position, none of whose reads match the state at that point.
+    """
 
     verdict: HistoryVerdict
     steps: int
@@ -64,7 +67,10 @@ class Serializability:
             return f"strictly serializable ({self.steps} steps)"
         if self.verdict is HistoryVerdict.UNDECIDED:
             return f"undecided after {self.steps} steps"
-        lines = [f"not strictly serializable: {self.placed} transactions fit an order, and none of these can follow"]
+        lines = [
+            f"not strictly serializable: the longest valid order has length {self.placed}, and none of these "
+            "transactions can follow it"
+        ]
         return "\n".join(lines + [f"  {transaction}" for transaction in self.stuck])
 
 
@@ -74,14 +80,20 @@ def check(
     initial: Mapping[bytes, bytes] | None = None,
     steps: int = 1_000_000,
 ) -> Serializability:
-    """Judge a history; `initial` holds the values before it. A step is one transaction that is weighed for a place, so
-    a million are a few seconds."""
+    """Check a history for strict serializability. `initial` holds the keys and values that existed beforehand.
+
+    A step tries one transaction in one position. A million steps take a few seconds.
+    """
     return _Search(tuple(history), initial or {}, steps).run()
 
 
 class _Search:
-    """Placed transactions are undone along a trail. The transactions that may come next, the hopeful ones that were
-    placed and the values name the whole state: everything required that was called before those has been placed."""
+    """A depth-first search for a valid transaction order, with an undo log for backtracking.
+
+    Committed transactions are required, and those with an unknown outcome are optional. All required transactions
+    before the current candidates have been placed, so the candidates, the placed optional transactions and the values
+    identify the search state.
+    """
 
     def __init__(self, history: Sequence[ClientTransaction], initial: Mapping[bytes, bytes], budget: int) -> None:
         required = [each for each in history if each.outcome is Outcome.OK]
@@ -89,11 +101,11 @@ class _Search:
         self._all = sorted(required, key=lambda each: each.called) + sorted(hopeful, key=lambda each: each.called)
         self._required = len(required)
         self._values: dict[bytes, bytes | None] = dict(initial)
-        for each in self._all:  # all keys from the start, so that states compare
+        for each in self._all:  # add all keys up front, so that states can be compared
             for key in (*each.reads, *each.writes):
                 self._values.setdefault(key, None)
         self._placed = bytearray(len(self._all))
-        self._first = 0  # no required one before it is to be placed
+        self._first = 0  # index of the first required transaction that has not been placed
         self._trail: list[tuple[int, int, list[tuple[bytes, bytes | None]]]] = []
         self._budget = budget
         self._steps = 0
@@ -125,8 +137,10 @@ class _Search:
             self._place(rest.pop())
 
     def _settle(self) -> tuple[list[int], float]:
-        """Place every required transaction that only reads, and fits: it changes nothing and can only unblock others.
-        Then those required ones that may come next, and the first return among them."""
+        """Place all read-only transactions that match the current state, since they can only unblock others.
+
+        Return the required transactions that could come next, and the earliest return time among them.
+        """
         while True:
             enabled, bound = self._window()
             fitting = [at for at in enabled if not self._all[at].writes and self._fits(at)]
@@ -145,7 +159,10 @@ class _Search:
         return enabled, bound
 
     def _moves(self, enabled: list[int], bound: float) -> list[int]:
-        """Those that fit, the most urgent last; a hopeful one only where no required one leads on."""
+        """Return the transactions that can be placed next, most urgent last.
+
+        Required ones are tried before optional ones.
+        """
         hopeful = [
             at
             for at in range(self._required, len(self._all))

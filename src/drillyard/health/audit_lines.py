@@ -1,7 +1,7 @@
-"""Read the lines of PD's audit log, as text or as JSON: which request was made. Pure.
+"""Parses HTTP requests from PD's audit log, in text or JSON format.
 
-PD writes the line before it carries the request out, so a line does not say that the request succeeded. A real PD also
-logs a few reads, such as GET /regions.
+PD logs a request before executing it, so an entry does not mean that the request succeeded. Besides changes, a real
+PD logs a few reads, such as GET /regions.
 """
 
 from __future__ import annotations
@@ -24,14 +24,14 @@ _JSON = json.JSONDecoder()
 @dataclass(frozen=True, slots=True)
 class AuditedRequest:
     method: str
-    path: str  # without /pd/api/v1; decoded
+    path: str  # URL-decoded, without the /pd/api/v1 prefix
     query: Mapping[str, list[str]]
-    body: object  # None: it had none, or no JSON
-    caller: str = field(default="", compare=False)  # the name that the client gave itself
+    body: object  # None if the body was empty or not JSON
+    caller: str = field(default="", compare=False)  # the client's self-reported name
 
 
 def request_in(line: str) -> AuditedRequest | None:
-    """None for any other line, and for one that was cut off."""
+    """Parse an audit log line. Return None if the line is truncated or is not an audit entry."""
     if (found := _INFO.search(line)) is None:
         return None
     try:

@@ -1,16 +1,16 @@
-"""Is the cluster ready? A pure fold of one `Observation` into six gates that open in order.
+"""Evaluates the six health checks against one `Observation`.
 
-Rules: a gate's verdict is `holds`, `violated` or `unknown`. A probe that was not answered, or not asked, makes its gate
-`unknown`: never healthy, never broken. Something that was answered and is wrong makes it `violated`, whatever else is
-unknown. Every gate that does not hold says what it lacks in plain words and names the members concerned. All members
-count, by name; "any one" proves nothing.
+A check passes (`holds`), fails (`violated`) or is `unknown`. A probe that was skipped or got no response makes its
+check unknown. A response that shows a problem makes the check fail, even if other results are missing. A check that
+does not pass lists its unmet conditions and the members involved. Every member is checked individually.
 
-The region gate uses PD's counts and its check endpoints, so that it costs the same on a cluster of a million regions:
-the leaders of all stores add up to the number of regions, the peers add up to regions × replicas, and no region is
-listed as short of a peer, with a pending, a down or a not yet promoted one. What PD learns late or never is
-asked last, of the members that it applies to (`replicas`), and can close an earlier gate again.
+PD's view can be stale, so it is compared with the state of the members. A check fails if a stopped or paused process
+contradicts that view, and is unknown if the view cannot be confirmed.
 
-Not here: asking, waiting, causes.
+The `replicated` check uses PD's counters and region check endpoints, so its cost does not grow with the number of
+regions. The stores' leader counts must add up to the region count, their peer counts must add up to regions ×
+replicas, and no region may have a missing, pending, down or learner peer. Problems that PD learns about late or never
+are probed last, directly on the members (see `replicas`), and can still fail a check that had passed.
 """
 
 from __future__ import annotations
@@ -43,7 +43,7 @@ from drillyard.model.topology import Role, quorum
 
 
 class HealthCheck(StrEnum):
-    """The six gates, in the order in which they open."""
+    """The six health checks, in the order in which they pass as a cluster starts."""
 
     PROCESSES = "processes"
     PD_QUORUM = "pd-quorum"
@@ -61,8 +61,11 @@ class CheckStatus(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class UnmetCondition:
-    """One reason why a gate is not open: a sentence, the members it is about, whether it is broken or only not known,
-    the reading that says so, if there is one, and whether a member was asked."""
+    """One reason why a health check did not pass.
+
+    `is_broken` is True for a definite failure and False for an unknown result. `reading` is the supporting probe
+    result, if any. `is_asked` is False if the probe has not run yet.
+    """
 
     text: str
     members: tuple[str, ...] = ()
@@ -73,7 +76,10 @@ class UnmetCondition:
 
 @dataclass(frozen=True, slots=True)
 class Verdict:
-    """The state of one gate: what was found when it holds, else the reasons why not, the broken before the unknown."""
+    """The result of one health check.
+
+    If the check passed, `found` summarises it. Otherwise `lacks` lists the unmet conditions, definite failures first.
+    """
 
     gate: HealthCheck
     status: CheckStatus
@@ -82,23 +88,23 @@ class Verdict:
 
     @property
     def text(self) -> str:
-        """The missing parts of the gate, as one line; empty when it holds."""
+        """The unmet conditions on one line, or an empty string if the check passed."""
         return "; ".join(lack.text for lack in self.lacks)
 
     @property
     def members(self) -> tuple[str, ...]:
-        """The members that keep the gate closed, each once."""
+        """The members that keep the check from passing, without duplicates."""
         return tuple(dict.fromkeys(name for lack in self.lacks for name in lack.members))
 
     @property
     def is_waiting(self) -> bool:
-        """Whether none of its questions was asked yet: the gates before it are closed."""
+        """True if the check's probes have not run yet because an earlier check has not passed."""
         return bool(self.lacks) and not any(lack.is_asked for lack in self.lacks)
 
 
 @dataclass(frozen=True, slots=True)
 class Readiness:
-    """The verdict of every gate over one observation."""
+    """The results of all health checks for one observation."""
 
     verdicts: tuple[Verdict, ...]
 
@@ -115,7 +121,7 @@ class Readiness:
 
 
 def judge(observation: Observation) -> Readiness:
-    """Fold the readings of one observation into the six verdicts."""
+    """Evaluate all six health checks."""
     return Readiness(tuple(judge_gate(gate, observation) for gate in HealthCheck))
 
 
@@ -127,9 +133,9 @@ def judge_gate(gate: HealthCheck, observation: Observation) -> Verdict:
     return Verdict(gate, status, lacks)
 
 
-NOT_WRITTEN = "writes not tried"
-DISCONNECTED_S = 20.0  # after so long without a heartbeat PD calls a store Disconnected
-CLOCK_SKEW_S = 5.0  # clocks that are further apart are not kept right
+NOT_WRITTEN = "writes not tested"
+DISCONNECTED_S = 20.0  # PD lists a store as Disconnected after this long without a heartbeat
+CLOCK_SKEW_S = 5.0  # maximum tolerated difference between clocks
 PD_PROBES = (Probe.PD_MEMBERS, Probe.PD_SELF, Probe.PD_HEALTH)
 PROBES_OF: dict[HealthCheck, tuple[Probe, ...]] = {
     HealthCheck.PROCESSES: (Probe.PROCESS,),
@@ -141,7 +147,7 @@ PROBES_OF: dict[HealthCheck, tuple[Probe, ...]] = {
 }
 
 
-# --- the gates -------------------------------------------------------------------------------------------------------
+# ---- Health checks ----
 
 
 def _processes(observation: Observation) -> Iterable[UnmetCondition]:
@@ -153,7 +159,7 @@ def _processes(observation: Observation) -> Iterable[UnmetCondition]:
             continue
         since = observation.started.since
         if seen.is_waiting:
-            text = f"{member.name} starts as soon as PD grants timestamps"
+            text = f"{member.name} will start as soon as PD issues timestamps"
             yield UnmetCondition(text, (member.name,), is_broken=False, reading=reading)
         elif seen.pending:
             yield UnmetCondition(
@@ -194,18 +200,18 @@ def _pd_quorum(observation: Observation) -> Iterable[UnmetCondition]:
 
 
 def _view_problems(observation: Observation, member: DeployedMember, view: PdMembersSeen) -> Iterable[UnmetCondition]:
-    """Differences between one PD's member list and the members that were started."""
+    """Yield the differences between one PD member's view of the cluster and the expected members."""
     name, started = member.name, observation.started
     if view.cluster_id == 0:
-        yield UnmetCondition(f"{name} has no cluster id yet", (name,))
+        yield UnmetCondition(f"{name} has no cluster ID yet", (name,))
     elif started.cluster_id is not None and view.cluster_id != started.cluster_id:
-        text = f"{name} answers for cluster {view.cluster_id}, ours is {started.cluster_id}: this is a foreign cluster"
+        text = f"{name} reports cluster ID {view.cluster_id} instead of {started.cluster_id}: this is a foreign cluster"
         yield UnmetCondition(text, (name,))
     ours = {pd.name: pd for pd in started.of_role(Role.PD)}
     theirs = {pd.name for pd in view.members}
     if foreign := sorted(theirs - ours.keys()):
         is_ours = started.cluster_id is not None and view.cluster_id == started.cluster_id
-        text = f"{name} lists {_join(foreign)}, which we did not start"
+        text = f"{name} lists {_join(foreign)}, which Drillyard did not start"
         yield UnmetCondition(text if is_ours else f"{text}: this is a foreign cluster", (name,))
     if missing := sorted(ours.keys() - theirs):
         yield UnmetCondition(f"{name} does not list {_join(missing)}", (name, *missing))
@@ -213,41 +219,44 @@ def _view_problems(observation: Observation, member: DeployedMember, view: PdMem
         if listed.name in ours and listed.client_urls and not _is_at(ours[listed.name].address, listed.client_urls):
             where = _join(listed.client_urls)
             yield UnmetCondition(
-                f"{name} knows {listed.name} at {where}, we started it at {ours[listed.name].address}", (listed.name,)
+                f"{name} lists {listed.name} at {where}, but it was started at {ours[listed.name].address}",
+                (listed.name,),
             )
     if not view.leader:
-        yield UnmetCondition(f"{name} knows no PD leader", (name,))
+        yield UnmetCondition(f"{name} reports no PD leader", (name,))
     elif view.leader not in ours:
-        yield UnmetCondition(f"{name} names {view.leader} as PD leader, which we did not start", (name,))
+        yield UnmetCondition(
+            f"{name} reports that the PD leader is {view.leader}, which Drillyard did not start", (name,)
+        )
 
 
 def _agreement_problems(views: dict[str, PdMembersSeen]) -> Iterable[UnmetCondition]:
-    """PD members that answered, but not with one voice."""
+    """Yield a problem if the PD members disagree about the cluster ID or the leader."""
     clusters = {name: view.cluster_id for name, view in views.items() if view.cluster_id}
     if len(set(clusters.values())) > 1:
-        text = _join([f"{name} for {cluster}" for name, cluster in clusters.items()])
-        yield UnmetCondition(f"the PD members answer for different clusters: {text}", tuple(clusters))
+        text = _join([f"{name} reports {cluster}" for name, cluster in clusters.items()])
+        yield UnmetCondition(f"the PD members disagree about the cluster ID: {text}", tuple(clusters))
     leaders = {name: view.leader for name, view in views.items() if view.leader}
     if len(set(leaders.values())) > 1:
-        text = _join([f"{name} says {leader}" for name, leader in leaders.items()])
-        yield UnmetCondition(f"the PD members name different leaders: {text}", tuple(leaders))
+        text = _join([f"{name} reports {leader}" for name, leader in leaders.items()])
+        yield UnmetCondition(f"the PD members disagree about the leader: {text}", tuple(leaders))
 
 
 def _own_health_problems(observation: Observation, name: str) -> Iterable[UnmetCondition]:
     own = observation.answer(Probe.PD_SELF, name, SelfSeen)
     if own is not None and not own.healthy:
         reading = observation.reading(Probe.PD_SELF, name)
-        yield UnmetCondition(f"{name} says that it is not healthy{_because(own.text)}", (name,), reading=reading)
+        yield UnmetCondition(f"{name} reports itself unhealthy{_because(own.text)}", (name,), reading=reading)
 
 
 def _health_list_problems(observation: Observation, name: str) -> Iterable[UnmetCondition]:
-    """Problems of one PD in the health lists of the other PDs."""
+    """Yield a problem if any PD member's health list omits the member `name` or marks it unhealthy."""
     against: dict[str, list[str]] = {}
     for other in observation.started.of_role(Role.PD):
         seen = observation.answer(Probe.PD_HEALTH, other.name, PdHealthSeen)
         healthy = dict(seen.healthy) if seen is not None else {name: True}
         if not healthy.get(name, False):
-            how = "counts as not healthy" if name in healthy else "is missing"
+            how = "is marked unhealthy" if name in healthy else "is missing"
             against.setdefault(how, []).append(other.name)
     for how, reporters in against.items():
         reading = observation.reading(Probe.PD_HEALTH, reporters[0])
@@ -286,7 +295,7 @@ def _stores_up(observation: Observation) -> Iterable[UnmetCondition]:
         yield from _unanswered(observation, member.name, (Probe.STORE_SELF,))
         own = observation.answer(Probe.STORE_SELF, member.name, SelfSeen)
         if own is not None and not own.healthy:
-            text = f"{member.name} says that it is not healthy{_because(own.text)}"
+            text = f"{member.name} reports itself unhealthy{_because(own.text)}"
             yield UnmetCondition(text, (member.name,), reading=observation.reading(Probe.STORE_SELF, member.name))
     for store in seen.tiflash if seen is not None else ():
         if store.state != "Up" and not store.is_leaving:
@@ -298,7 +307,7 @@ def _stores_up(observation: Observation) -> Iterable[UnmetCondition]:
 def _store_problems(
     observation: Observation, member: DeployedMember, listed: tuple[Reading, StoresSeen]
 ) -> Iterable[UnmetCondition]:
-    """Problems in PD's entry for one started store."""
+    """Yield the problems with a member's entry in PD's store list."""
     reading, seen = listed
     name = member.name
     store = store_at(seen.stores, member.address)
@@ -315,26 +324,26 @@ def _store_problems(
     process = observation.answer(Probe.PROCESS, name, DeployedMember)
     if process is None:
         yield UnmetCondition(
-            f"{name}: not known when its process started, so not whether its heartbeat is fresh", (name,), False
+            f"cannot tell whether {name}'s heartbeat is fresh, because its start time is unknown", (name,), False
         )
     elif store.last_heartbeat < process.began_at:
         yield UnmetCondition(f"{name} is Up in PD's list, but has sent no heartbeat since it was started", (name,))
     if age_s < -CLOCK_SKEW_S:
-        text = f"{name} is Up in PD's list by a heartbeat {-age_s:.0f} s ahead of this machine's clock"
-        yield UnmetCondition(f"{text}: not known whether it is fresh", (name,), False)
+        text = f"{name} is Up in PD's list, but its last heartbeat is {-age_s:.0f} s ahead of this machine's clock"
+        yield UnmetCondition(f"{text} and may be stale", (name,), False)
     if age_s > observation.started.heartbeat_fresh_s:
         yield UnmetCondition(f"{name} is Up in PD's list, but its {_heartbeat_words(store, age_s)}", (name,))
 
 
 def has_too_few_replicas(observation: Observation) -> bool:
-    """Whether a region has fewer replicas than PD is to keep, as far as PD says so."""
+    """True if PD's counters show that a region has fewer replicas than configured."""
     missing = observation.answer_once(Probe.MISS_PEER, CountSeen)
     peers, wanted = _replica_counts(observation)
     return peers < wanted or (missing is not None and missing.count > 0)
 
 
 def _replica_counts(observation: Observation) -> tuple[int, int]:
-    """How many replicas there are, and how many there should be; 0 and 0 when that is not known."""
+    """Return the actual and the expected total number of replicas, or (0, 0) if they are unknown."""
     regions = observation.answer_once(Probe.REGION_COUNT, CountSeen)
     replicas = observation.answer_once(Probe.MAX_REPLICAS, CountSeen)
     stores = observation.answer_once(Probe.STORES, StoresSeen)
@@ -349,7 +358,7 @@ def _replicated(observation: Observation) -> Iterable[UnmetCondition]:
     stores = observation.answer_once(Probe.STORES, StoresSeen)
     yield from _unanswered_once(observation, PROBES_OF[HealthCheck.REPLICATED])
     if regions is not None and regions.count == 0:
-        yield UnmetCondition("PD knows no region yet", reading=observation.once(Probe.REGION_COUNT))
+        yield UnmetCondition("PD has no regions yet", reading=observation.once(Probe.REGION_COUNT))
     if regions is not None and stores is not None:
         reading = observation.once(Probe.STORES)
         leaders = sum(store.leader_count for store in stores.stores)
@@ -369,7 +378,7 @@ def _replicated(observation: Observation) -> Iterable[UnmetCondition]:
             which = f" ({_join([str(region) for region in listed.regions])})" if listed.regions else ""
             text = f"{_regions(listed.count)}{which} with {_CHECK_WORDS[check]}"
             yield UnmetCondition(text, reading=observation.once(check))
-    if not is_counted:  # the regions are read after the counts, and may show more
+    if not is_counted:  # the region list is fetched after the counters, so it may show newer problems
         late = late_by_pd(observation).items()
         yield from (UnmetCondition(text, (name,), reading=observation.once(Probe.REGIONS)) for name, text in late)
     yield from _replica_problems(observation)
@@ -411,7 +420,7 @@ def _describe_store_doubt(observation: Observation, name: str, store: StoreSeen,
 
 
 def _replica_problems(observation: Observation) -> Iterable[UnmetCondition]:
-    """What PD's counts do not show."""
+    """Yield the replication problems that PD's counters miss: replaced stores, cut links and lagging replicas."""
     stores, current = observation.answer_once(Probe.STORES, StoresSeen), observation.store_names()
     for store in stores.stores if stores is not None else ():
         if store.region_count and store.store_id not in current:
@@ -429,20 +438,20 @@ def _replica_problems(observation: Observation) -> Iterable[UnmetCondition]:
 
 
 def _space_problems(observation: Observation, stores: StoresSeen) -> Iterable[UnmetCondition]:
-    """Why PD may be placing no replica: it passes over a store that is low on space."""
+    """Yield the stores that are low on space. PD skips them when placing replicas, which can explain missing ones."""
     names = {member.address: member.name for member in observation.started.of_role(Role.TIKV)}
     for store in stores.stores:
         if store.is_low_on_space:
             name = names.get(store.address, store.address)
             left = f"{store.available / store.capacity:.0%}"
             yield UnmetCondition(
-                f"{name} is low on space ({left} left): PD places no replica there below {LOW_SPACE:.0%}", (name,)
+                f"{name} is low on space ({left} left): PD needs {LOW_SPACE:.0%} free to place replicas on it", (name,)
             )
 
 
 def _data_path(observation: Observation) -> Iterable[UnmetCondition]:
     yield from _unanswered_once(observation, (Probe.DATA_PATH,))
-    named = set[str]()  # one sentence for each store
+    named = set[str]()  # stores already reported, so that each appears only once
     for reading in observation.each(Probe.DATA_PATH, Probe.LEADER_WRITE):
         seen = reading.answer
         if reading.member and reading.member in named:
@@ -455,7 +464,7 @@ def _data_path(observation: Observation) -> Iterable[UnmetCondition]:
         elif reading.failure is not None:
             named.add(reading.failure.member)
             if reading.probe is Probe.LEADER_WRITE:
-                text = f"{reading.member} leads regions and took no write: {reading.failure.text}"
+                text = f"a probe write to a region led by {reading.member} did not complete: {reading.failure.text}"
                 yield UnmetCondition(text, (reading.member,), False, reading)
     for name, text in full_in_effect(observation).items():
         if name not in named:
@@ -480,10 +489,12 @@ def _data_path_summary(seen: Observation) -> str:
 
 
 _FOUND: dict[HealthCheck, Callable[[Observation], str]] = {
-    HealthCheck.PROCESSES: lambda seen: f"{_all(seen.started.members)} members run{_restarts(seen)}",
-    HealthCheck.PD_QUORUM: lambda seen: f"{_all(seen.started.of_role(Role.PD))} PD healthy, leader {_leader(seen)}",
-    HealthCheck.TIMESTAMPS: lambda seen: "PD grants increasing timestamps",
-    HealthCheck.STORES_UP: lambda seen: f"{_all(seen.started.of_role(Role.TIKV))} stores Up",
+    HealthCheck.PROCESSES: lambda seen: f"{_all(seen.started.members, 'member')} running{_restarts(seen)}",
+    HealthCheck.PD_QUORUM: lambda seen: (
+        f"{_all(seen.started.of_role(Role.PD), 'PD member')} healthy, leader {_leader(seen)}"
+    ),
+    HealthCheck.TIMESTAMPS: lambda seen: "PD issues increasing timestamps",
+    HealthCheck.STORES_UP: lambda seen: f"{_all(seen.started.of_role(Role.TIKV), 'store')} Up",
     HealthCheck.REPLICATED: lambda seen: f"every region has {_replicas(seen)} and a leader",
     HealthCheck.DATA_PATH: _data_path_summary,
 }
@@ -491,12 +502,12 @@ _FOUND: dict[HealthCheck, Callable[[Observation], str]] = {
 _CHECK_WORDS = {
     Probe.MISS_PEER: "too few replicas",
     Probe.DOWN_PEER: "a down replica",
-    Probe.PENDING_PEER: "a replica that still catches up",
+    Probe.PENDING_PEER: "a replica that is still catching up",
     Probe.LEARNER_PEER: "a replica that is not a voter yet",
 }
 
 
-# --- words -----------------------------------------------------------------------------------------------------------
+# ---- Message helpers ----
 
 
 def describe_if_inactive(observation: Observation, name: str) -> str:
@@ -513,45 +524,44 @@ def describe_if_inactive(observation: Observation, name: str) -> str:
 
 
 def exit_words(seen: DeployedMember) -> str:
-    """Of a member that does not run, as the rest of a sentence about it."""
+    """Describe a member that is not running, as a phrase that follows its name."""
     if seen.exit is not None and seen.exit.by is EndedBy.UNREACHED:
         return how_ended(seen.exit)
     return f"is not running: it {how_ended(seen.exit)}" if seen.exit is not None else "is not running"
 
 
 def _unanswered(observation: Observation, member: str, probes: Iterable[Probe]) -> Iterable[UnmetCondition]:
-    """The questions that one member was not asked or did not answer; probes that failed in the same way make one
-    sentence."""
+    """Yield an unknown condition for the member's skipped or failed probes, grouping probes with the same failure."""
     for failure, failed in _unanswered_by_failure([(probe, observation.reading(probe, member)) for probe in probes]):
         if failure is None:
             yield UnmetCondition(
-                f"{member} was not asked yet ({_join(failed)})", (member,), is_broken=False, is_asked=False
+                f"{member} has not been probed yet ({_join(failed)})", (member,), is_broken=False, is_asked=False
             )
         else:
-            text = f"{member} gave no answer ({_join(failed)}): {failure.text}"
+            text = f"{member} did not respond ({_join(failed)}): {failure.text}"
             yield UnmetCondition(text, (member,), False, observation.reading(failed[0], member))
 
 
 def _unanswered_once(observation: Observation, probes: Iterable[Probe]) -> Iterable[UnmetCondition]:
-    """The same for the probes that are asked once per cluster."""
+    """Yield an unknown condition for skipped or failed cluster-wide probes, grouping probes with the same failure."""
     for failure, failed in _unanswered_by_failure([(probe, observation.once(probe)) for probe in probes]):
         if failure is None:
-            yield UnmetCondition(f"not known ({_join(failed)}): not asked yet", is_broken=False, is_asked=False)
+            yield UnmetCondition(f"not probed yet ({_join(failed)})", is_broken=False, is_asked=False)
             continue
         reading = observation.once(failed[0])
         members = (reading.member,) if reading is not None and reading.member else ()
-        yield UnmetCondition(f"not known ({_join(failed)}): {failure.text}", members, False, reading)
+        yield UnmetCondition(f"no result ({_join(failed)}): {failure.text}", members, False, reading)
 
 
 def _said_by(reading: Reading | None, lacks: Iterable[UnmetCondition]) -> Iterable[UnmetCondition]:
-    """The same lacks, with the reading that they were found in."""
+    """Attach `reading` to each condition as its evidence."""
     return (replace(lack, reading=reading) for lack in lacks)
 
 
 def _unanswered_by_failure(
     asked: Iterable[tuple[Probe, Reading | None]],
 ) -> Iterable[tuple[Failure | None, list[Probe]]]:
-    """The probes without an answer, those together that failed in the same way; None: they were not asked."""
+    """Group the probes that have no response by their failure. Skipped probes are grouped under None."""
     found: dict[Failure | None, list[Probe]] = {}
     for probe, reading in asked:
         if reading is None or reading.failure is not None:
@@ -559,22 +569,24 @@ def _unanswered_by_failure(
     return found.items()
 
 
-def _all(members: Sequence[object]) -> str:
-    return f"{len(members)} of {len(members)}"
+def _all(members: Sequence[object], noun: str) -> str:
+    return f"{len(members)} of {len(members)} {noun}{'' if len(members) == 1 else 's'}"
 
 
 def _restarts(observation: Observation) -> str:
-    """The members that run only because a restart policy started them again."""
+    """Return a message suffix that lists the members that a restart policy has restarted."""
     text = []
     for member in observation.started.members:
         seen = observation.answer(Probe.PROCESS, member.name, DeployedMember)
         if seen is not None and seen.restarts:
-            text.append(f"{member.name} was restarted {seen.restarts} times by its policy".replace(" 1 times", " once"))
+            text.append(
+                f"{member.name} was restarted {seen.restarts} times by its restart policy".replace(" 1 times", " once")
+            )
     return "".join(f"; {one}" for one in text)
 
 
 def _leader(observation: Observation) -> str:
-    """The leader that the PD members name; asked only when they name one."""
+    """Return the PD leader's name. Only call this once the PD members are known to agree."""
     views = (
         observation.answer(Probe.PD_MEMBERS, pd.name, PdMembersSeen) for pd in observation.started.of_role(Role.PD)
     )

@@ -1,7 +1,7 @@
-"""The loss of clients in a span of time, from the interruptions that outage clients saw, and the seconds of a load.
+"""Summarises an incident's impact on clients, from probe write interruptions and per-second workload statistics.
 
-Rules: an interruption counts when a part of it lies in the span. Times without service are added up so that what
-several clients missed at once counts once. Where no load ran, nothing is said about operations.
+An interruption counts if any part of it falls within the period. Overlapping interruptions count once. Operations are
+only reported if a workload was running.
 """
 
 from __future__ import annotations
@@ -12,12 +12,12 @@ from dataclasses import dataclass
 from drillyard.health.outage import ServiceGap
 
 DETECTION_DELAY_S = 1.0  # allowance for the time between a fault and the observation that shows it
-SLOW_MS = 500.0  # an operation that takes longer is worth a word
+SLOW_MS = 500.0  # the summary mentions latencies above this threshold
 
 
 @dataclass(frozen=True, slots=True)
 class LoadSecond:
-    """One second of a load, or of several together; times are None when no operation succeeded."""
+    """One second of statistics for one or more workloads. The latencies are None if no operation succeeded."""
 
     at: float
     operations: int
@@ -28,8 +28,11 @@ class LoadSecond:
 
 @dataclass(frozen=True, slots=True)
 class MeasuredCost:
-    """`away_s`: how long some keys could not be written. `failed` operations of the load, the slowest in `slowest_ms`;
-    both are None when no load ran."""
+    """The impact on clients during a period.
+
+    `away_s` is how long some keys were unwritable. `failed` counts failed workload operations, and `slowest_ms` is
+    the worst per-second p99 latency. Both are None if no workload was running.
+    """
 
     away_s: float = 0.0
     is_over: bool = True
@@ -43,23 +46,23 @@ class MeasuredCost:
     @property
     def _writes(self) -> str:
         if not self.is_over:
-            return f"Clients cannot write to some keys, for {self.away_s:.1f} s now."
+            return f"Clients have been unable to write to some keys for {self.away_s:.1f} s."
         if self.away_s:
             return f"Clients could not write to some keys for {self.away_s:.1f} s."
-        return "Clients could write all the time."
+        return "Probe writes were not interrupted."
 
     @property
     def _operations(self) -> str:
         if self.failed is None:
             return ""
         failed = f"{self.failed:,} operations" if self.failed != 1 else "1 operation"
-        text = f"{failed} of the load failed" if self.failed else "No operation of the load failed"
+        text = f"{failed} in the workload failed" if self.failed else "No workload operations failed"
         is_slow = self.slowest_ms is not None and self.slowest_ms > SLOW_MS
         return f"{text}; the slowest took {(self.slowest_ms or 0) / 1000:.1f} s." if is_slow else f"{text}."
 
 
 def cost_of(begins: float, ends: float, gaps: Iterable[ServiceGap], load: Sequence[LoadSecond]) -> MeasuredCost:
-    """Of the time from `begins` to `ends`; a gap that is not over lasts until then."""
+    """Return the impact on clients between `begins` and `ends`, including interruptions that are still ongoing."""
     inside = [gap for gap in gaps if gap.begins <= ends and (gap.ends is None or gap.ends >= begins)]
     spans = sorted((gap.begins, gap.begins + gap.length_s) for gap in inside)
     away_s, reached = 0.0, 0.0
@@ -68,7 +71,8 @@ def cost_of(begins: float, ends: float, gaps: Iterable[ServiceGap], load: Sequen
         reached = max(reached, end)
     # An incident is detected some time after clients are first affected.
     since = min([begins - DETECTION_DELAY_S, *(gap.begins for gap in inside)])
-    seconds = [second for second in load if since <= second.at <= ends + 1]  # a line is about the second before it
+    # each sample covers the second before its timestamp
+    seconds = [second for second in load if since <= second.at <= ends + 1]
     slowest = [second.p99_ms for second in seconds if second.p99_ms is not None]
     return MeasuredCost(
         away_s,

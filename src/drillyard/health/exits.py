@@ -1,4 +1,4 @@
-"""A member that has ended, and how it ended in words."""
+"""Describes how a member exited."""
 
 from __future__ import annotations
 
@@ -6,16 +6,16 @@ from dataclasses import dataclass
 
 from drillyard.model.member import DeployedMember, EndedBy, Exit
 
-CRASHES = {4, 5, 6, 7, 8, 11, 31}  # SIGILL, TRAP, ABRT, BUS, FPE, SEGV, SYS: what a program brings upon itself
+CRASHES = {4, 5, 6, 7, 8, 11, 31}  # signals that indicate a crash: SIGILL, TRAP, ABRT, BUS, FPE, SEGV, SYS
 
 
 @dataclass(frozen=True, slots=True)
 class EndedMember:
-    """A member that has ended, and its last log lines."""
+    """A member that has exited, with its log tail."""
 
     member: DeployedMember
     lines: tuple[str, ...] = ()
-    option: str = ""  # what a command needs to mean this deployment, such as " --name other"
+    option: str = ""  # command-line suffix that selects this cluster, such as " --name other"
 
     @property
     def name(self) -> str:
@@ -28,12 +28,12 @@ class EndedMember:
 
 
 def how_ended(end: Exit) -> str:
-    """The end of a member, as the rest of a sentence about it: "was killed with `drillyard kill`"."""
+    """Describe an exit as a phrase that follows the member's name, such as "was killed with `drillyard kill`"."""
     if end.is_oom:
         return "was killed by the kernel because it used too much memory"
     if end.by in _COMMANDS:
         how = _COMMANDS[end.by]
-        return f"{how}, and killed because it did not end in time" if end.is_forced else how
+        return f"{how}, then killed because it did not exit in time" if end.is_forced else how
     if end.by in (EndedBy.NOT_STARTED, EndedBy.UNSCHEDULABLE, EndedBy.UNBOUND, EndedBy.NO_IMAGE):
         return f"could not be started: {end.error}"
     if end.by is EndedBy.UNREACHED:
@@ -41,8 +41,8 @@ def how_ended(end: Exit) -> str:
     if end.signal in CRASHES:
         return f"crashed ({end.signal_name})"
     if end.signal is not None:
-        return f"was ended by an outside signal ({end.signal_name})"
-    return "has ended" if end.code is None else f"exited with code {end.code}"
+        return f"was terminated by an external signal ({end.signal_name})"
+    return "has exited" if end.code is None else f"exited with code {end.code}"
 
 
 _COMMANDS = {
@@ -50,8 +50,8 @@ _COMMANDS = {
     EndedBy.RESTART: "was stopped with `drillyard restart`",
     EndedBy.KILL: "was killed with `drillyard kill`",
     EndedBy.DOWN: "was stopped with `drillyard down`",
-    EndedBy.OWNER_GONE: "was stopped because the program that used it has ended",
-    EndedBy.DOCKER: "was ended with `docker kill` or `docker stop`",
-    EndedBy.KEEPER_LOST: "was ended because the process that manages the members was lost",
-    EndedBy.REMOVED: "has no container any more",
+    EndedBy.OWNER_GONE: "was stopped because the program that owned the cluster exited",
+    EndedBy.DOCKER: "was stopped with `docker kill` or `docker stop`",
+    EndedBy.KEEPER_LOST: "exited because the cluster's supervisor process died",
+    EndedBy.REMOVED: "no longer has a container",
 }

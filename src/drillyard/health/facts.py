@@ -1,6 +1,6 @@
-"""The facts in which a cause is searched: what was observed and judged, who ended, what logs say, how the wait went.
+"""The input to diagnosis: the observation, health check results, exits, logs and timing.
 
-Rules: a record and plain questions to it; no opinions. A member that was not observed counts as running.
+This module only provides accessors and draws no conclusions. A member that was not observed counts as running.
 """
 
 from __future__ import annotations
@@ -15,25 +15,28 @@ from drillyard.model.member import DeployedMember
 from drillyard.model.observation import Observation, Probe, StoreSeen, StoresSeen, store_at
 from drillyard.model.topology import Role
 
-RECENT_S = 60.0  # older log lines are about something else
+RECENT_S = 60.0  # older log lines are considered unrelated
 
 
 @dataclass(frozen=True, slots=True)
 class WaitTiming:
-    """How a wait went: all in seconds; a single check has waited for nothing."""
+    """Timing data collected while waiting for a cluster to become healthy. `waited_s` is 0 for a one-off check."""
 
     waited_s: float = 0.0
-    quiet_s: float = 0.0  # since anything in the picture last changed
-    slept_s: float = 0.0  # the longest that this machine, or we on it, stood still
-    woke_ago_s: float = 0.0  # since the end of that
-    clock_set_s: float = 0.0  # how far this machine's clock was set meanwhile, forwards or (negative) backwards
-    cpu_waits: Mapping[str, float] = field(default_factory=dict)  # the share of it that a member waited for a CPU
+    quiet_s: float = 0.0  # time since the cluster status last changed
+    slept_s: float = 0.0  # longest suspension of this machine or process
+    woke_ago_s: float = 0.0  # time since that suspension ended
+    clock_set_s: float = 0.0  # how far the system clock jumped during the wait; negative means backwards
+    cpu_waits: Mapping[str, float] = field(default_factory=dict)  # member -> fraction of time waiting for a CPU
 
 
 @dataclass(frozen=True, slots=True)
 class Facts:
-    """Everything that the catalogue uses. `words` are the last log lines of each member; `option` is what a command
-    needs to mean this deployment, such as " --name other"."""
+    """All the data that the diagnosis rules read.
+
+    `words` maps each member to its log tail. `option` is the command-line suffix that selects this cluster, such as "
+    --name other".
+    """
 
     observation: Observation
     readiness: Readiness
@@ -41,7 +44,7 @@ class Facts:
     words: Mapping[str, tuple[str, ...]] = field(default_factory=dict)
     pace: WaitTiming = WaitTiming()
     option: str = ""
-    certificates: Mapping[str, str] = field(default_factory=dict)  # what is wrong with a member's TLS files
+    certificates: Mapping[str, str] = field(default_factory=dict)  # member -> problem with its TLS files
 
     @property
     def pds(self) -> tuple[DeployedMember, ...]:
@@ -60,7 +63,7 @@ class Facts:
         return seen.running and not seen.paused
 
     def is_gone(self, name: str) -> bool:
-        """Whether it ended or is paused; one that was not started yet is not gone."""
+        """True if the member has exited or is paused. False if it is still waiting to be started."""
         return not self.runs(name) and not self.process(name).is_waiting
 
     @property
@@ -69,22 +72,22 @@ class Facts:
 
     @property
     def is_down(self) -> bool:
-        """Whether nothing runs, so that `up` is the fix."""
+        """True if no member is running and `drillyard up` can start the cluster."""
         return not self.is_attached and not any(
             self.process(member.name).running for member in self.observation.started.members
         )
 
     @property
     def unasked(self) -> list[EndedMember]:
-        """The ends that nobody asked for, the first first."""
+        """The members that exited unexpectedly, earliest first."""
         return sorted((end for end in self.ends if not end.end.asked), key=lambda end: end.end.at)
 
     def age_s(self, name: str) -> float:
-        """How long the member has run."""
+        """Return the member's uptime in seconds."""
         return self.observation.at - self.process(name).began_at
 
     def failures(self, name: str, probes: Iterable[Probe]) -> list[str]:
-        """Why these probes have no answer from the member; one without an entry was answered or not asked."""
+        """Return the error messages of the given probes that failed on the member."""
         asked = (self.observation.reading(probe, name) for probe in probes)
         return [reading.failure.text for reading in asked if reading is not None and reading.failure is not None]
 
@@ -93,17 +96,17 @@ class Facts:
         return any(reading is not None and reading.answer is not None for reading in asked)
 
     def store(self, member: DeployedMember) -> StoreSeen | None:
-        """PD's entry of the member, if PD was asked and has one."""
+        """Return the member's entry in PD's store list, or None if it is not available."""
         seen = self.observation.answer_once(Probe.STORES, StoresSeen)
         return store_at(seen.stores, member.address) if seen else None
 
     def recent(self, name: str) -> tuple[str, ...]:
-        """Log lines of the member's present run that have a time, the newest first, none older than a minute."""
+        """Return the lines that the member's current run logged in the last minute, newest first."""
         lines = reversed(of_last_run(self.words.get(name, ())))
         return tuple(line for line in lines if self.observation.at - logged_at(line, 0.0) <= RECENT_S)
 
     def named(self) -> tuple[str, ...]:
-        """The members that keep a gate closed; who was not asked yet does not."""
+        """Return the members that keep a health check from passing, except those that have not been probed yet."""
         closed = (verdict for verdict in self.readiness.verdicts if verdict.status is not CheckStatus.HOLDS)
         lacks = (lack for verdict in closed for lack in verdict.lacks if lack.is_asked)
         return tuple(dict.fromkeys(name for lack in lacks for name in lack.members))

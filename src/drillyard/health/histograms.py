@@ -1,4 +1,4 @@
-"""The means of histograms between two readings of a member's metrics."""
+"""Computes histogram means between two scrapes of a member's metrics."""
 
 from __future__ import annotations
 
@@ -10,8 +10,10 @@ _TOTAL = re.compile(r"(\w+)_(sum|count)(\{.*\})? (\S+)")
 
 
 def means(before: Iterable[str], after: Iterable[str], match: str) -> list[str]:
-    """A line for each series whose name or labels contain `match`. Series without new values are left out, unless no
-    series of their histogram has any."""
+    """Return one line with the mean and count for each series whose name or labels contain `match`.
+
+    Series without new samples are omitted. A histogram with no new samples at all gets a single "count 0" line.
+    """
     old, new = _totals(before), _totals(after)
     found: dict[str, list[str]] = {}
     for name, part, labels in new:

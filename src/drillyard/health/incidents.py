@@ -1,15 +1,14 @@
-"""Incidents: what is wrong with a cluster over time, folded from one observation after the other.
+"""Tracks incidents across successive observations of a cluster.
 
-An incident has a stable key (`store-down/tikv1`), the time at which it was first seen, and the time at which it was
-last seen. Rules:
+An incident has a stable key, such as `store-down/tikv1`, and the times at which it was first and last seen.
 
-- A member whose process ended or is frozen is an incident at once. What heals by itself in every healthy cluster, such
-  as a replica that catches up or a store that answers late, has to last (`PATIENCE_S`).
-- An incident closes when an observation shows that it is over: a member has to answer again. An observation that could
-  not observe is no proof: blindness is an incident of its own, and closes no other. Nor is one that began before the
-  incident was last seen: what it shows may be older.
+- An exited or paused member opens an incident immediately. Symptoms that also occur briefly in healthy clusters, such
+  as a lagging replica or a slow response, must persist first (see `PATIENCE_S`).
+- An incident closes only on positive evidence, such as the member responding again. An observation that cannot query
+  PD counts towards a separate `blind` incident instead. An observation that began before the incident was last seen
+  cannot close it, because its data may be stale.
 
-The keys say what is seen, not why: finding the cause is the work of `causes`, or of whoever is on call.
+Keys describe symptoms. Finding the cause is left to the `causes` package or the person on call.
 """
 
 from __future__ import annotations
@@ -36,12 +35,12 @@ from drillyard.model.topology import Role
 class Symptom(StrEnum):
     PD_DOWN = "pd-down"
     STORE_DOWN = "store-down"
-    PD_UNAVAILABLE = "pd-unavailable"  # it grants no timestamps
+    PD_UNAVAILABLE = "pd-unavailable"  # PD is not issuing timestamps
     UNDER_REPLICATED = "under-replicated"
     WRITES_FAIL = "writes-fail"
     SLOW_REQUESTS = "slow-requests"
     LOW_SPACE = "low-space"
-    BLIND = "blind"  # nobody could be asked
+    BLIND = "blind"  # the store list cannot be fetched from PD
 
 
 PATIENCE_S: Mapping[Symptom, float] = {
@@ -52,8 +51,8 @@ PATIENCE_S: Mapping[Symptom, float] = {
     Symptom.LOW_SPACE: 10.0,
     Symptom.BLIND: 5.0,
 }
-SILENT_S = 5.0  # a running member that answers nothing for so long is down
-SLOW_S = 0.5  # a write that takes longer is slow
+SILENT_S = 5.0  # a running member counts as down after being unresponsive for this long
+SLOW_S = 0.5  # latency above which a probe write counts as slow
 
 
 class IncidentChange(StrEnum):
@@ -63,7 +62,7 @@ class IncidentChange(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Finding:
-    """Something that one observation shows. `is_certain`: it need not last to be an incident."""
+    """A symptom seen in one observation. If `is_certain` is True, it opens an incident immediately."""
 
     symptom: Symptom
     text: str
@@ -80,7 +79,7 @@ class Incident:
     finding: Finding
     first: float
     last: float
-    is_open: bool = False  # seen for long enough
+    is_open: bool = False  # True once the finding has persisted for long enough
 
     @property
     def key(self) -> str:
@@ -96,7 +95,7 @@ class IncidentEvent:
 
 @dataclass(frozen=True, slots=True)
 class OpenIncidents:
-    """All that is known: incidents that are open, and findings that have not lasted yet."""
+    """The open incidents, plus the findings that have not yet persisted for long enough to open one."""
 
     incidents: Mapping[str, Incident] = field(default_factory=dict)
 
@@ -105,8 +104,11 @@ class OpenIncidents:
         return tuple(incident for incident in self.incidents.values() if incident.is_open)
 
     def after(self, observation: Observation) -> tuple[OpenIncidents, tuple[IncidentEvent, ...]]:
-        """The book with one more observation, and what changed by it. Openings come before closings: whoever reads
-        them one by one must not see a moment without an incident that never was."""
+        """Apply an observation, and return the new state and the resulting events.
+
+        Opening events come before closing events, so that a consumer never sees a false all-clear between two
+        incidents.
+        """
         at = observation.at
         findings = {finding.key: finding for finding in findings_of(observation)}
         present = {"", *(member.name for member in observation.started.members)}
@@ -138,7 +140,7 @@ def _patience_s(finding: Finding) -> float:
     return 0.0 if finding.is_certain else PATIENCE_S.get(finding.symptom, SILENT_S)
 
 
-# ---- what one observation shows ----
+# ---- Findings in a single observation ----
 
 
 def findings_of(observation: Observation) -> Iterable[Finding]:
@@ -151,7 +153,7 @@ def findings_of(observation: Observation) -> Iterable[Finding]:
 
 
 def cleared_by(observation: Observation) -> Iterable[str]:
-    """The keys of which this observation would have shown a finding: if there is none, it is over."""
+    """Yield the incident keys that this observation was able to check. Those without a finding can be closed."""
     for member in observation.started.members:
         if observation.answer(_self_probe(member), member.name, SelfSeen) is not None:
             yield f"{_down(member)}/{member.name}"
@@ -179,23 +181,24 @@ def _self_probe(member: DeployedMember) -> Probe:
 def _of_member(observation: Observation, member: DeployedMember) -> Iterable[Finding]:
     process = observation.answer(Probe.PROCESS, member.name, DeployedMember)
     if process is not None and not process.is_waiting and (not process.running or process.paused):
-        yield Finding(_down(member), f"{member.name} does not serve", member.name, is_certain=True)
+        # Drill files use the same alert text, so that the wording does not reveal which drill is running.
+        yield Finding(_down(member), f"{member.name} is not serving requests", member.name, is_certain=True)
         return
     asked = observation.reading(_self_probe(member), member.name)
     if asked is not None and asked.failure is not None:
-        yield Finding(_down(member), f"{member.name} does not answer", member.name)
+        yield Finding(_down(member), f"{member.name} is not responding", member.name)
 
 
 def _of_pd(observation: Observation) -> Iterable[Finding]:
     asked = observation.once(Probe.TIMESTAMPS)
     if asked is not None and asked.failure is not None:
-        yield Finding(Symptom.PD_UNAVAILABLE, "PD grants no timestamps")
+        yield Finding(Symptom.PD_UNAVAILABLE, "PD is not issuing timestamps")
 
 
 def _of_stores(observation: Observation) -> Iterable[Finding]:
     reading = observation.once(Probe.STORES)
     if reading is not None and reading.failure is not None:
-        yield Finding(Symptom.BLIND, "PD does not say how the stores are")
+        yield Finding(Symptom.BLIND, "cannot get the store list from PD")
         return
     seen = observation.answer_once(Probe.STORES, StoresSeen)
     names = {member.address: member.name for member in observation.started.of_role(Role.TIKV)}
@@ -209,8 +212,8 @@ def _of_regions(observation: Observation) -> Iterable[Finding]:
     counts = [observation.answer_once(probe, CountSeen) for probe in REGION_CHECKS]
     short = max((seen.count for seen in counts if seen is not None), default=0)
     if short:
-        regions = "1 region has" if short == 1 else f"{short} regions have"
-        yield Finding(Symptom.UNDER_REPLICATED, f"{regions} not all replicas")
+        regions = "1 region is" if short == 1 else f"{short} regions are"
+        yield Finding(Symptom.UNDER_REPLICATED, f"{regions} under-replicated")
     elif lagging(observation):
         yield Finding(Symptom.UNDER_REPLICATED, "replicas are behind their leaders")
 
@@ -219,8 +222,8 @@ def _of_writes(observation: Observation) -> Iterable[Finding]:
     writes = observation.each(Probe.DATA_PATH, Probe.LEADER_WRITE)
     request = "write" if observation.started.may_write else "read"
     if failed_writes(observation):
-        yield Finding(Symptom.WRITES_FAIL, f"a {request} of the watcher failed")
+        yield Finding(Symptom.WRITES_FAIL, f"a probe {request} failed")
     elif full_in_effect(observation):
-        yield Finding(Symptom.WRITES_FAIL, "a store refuses transactions")
+        yield Finding(Symptom.WRITES_FAIL, "a store is rejecting transactions")
     elif any(write.answered_at - write.asked_at > SLOW_S for write in writes):
-        yield Finding(Symptom.SLOW_REQUESTS, f"{request}s of the watcher are slow")
+        yield Finding(Symptom.SLOW_REQUESTS, f"probe {request}s are slow")

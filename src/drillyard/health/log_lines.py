@@ -1,7 +1,4 @@
-"""Read the log lines of PD and TiKV, as text or as JSON: their time, level, run and message.
-
-Not here: what a message means (ends, causes).
-"""
+"""Parses PD and TiKV log lines in text or JSON format. The `causes` package interprets the messages."""
 
 from __future__ import annotations
 
@@ -9,10 +6,10 @@ import re
 from collections.abc import Iterable
 from datetime import datetime
 
-MOST_QUOTED = 240  # characters of a line in a sentence
-MOST_SHOWN = 500  # characters of a line that is shown by itself; TiKV logs its configuration in one line of 25 KB
+MOST_QUOTED = 240  # maximum length of a log excerpt inside a message
+MOST_SHOWN = 500  # maximum length of a displayed line; TiKV logs its configuration as a single 25 KB line
 FATAL = frozenset({"FATAL", "CRITICAL", "PANIC"})
-STARTED_AGAIN = "[drillyard: started again]"  # the keeper's line between two runs in a member's output
+STARTED_AGAIN = "[drillyard: started again]"  # the keeper writes this to a member's output between runs
 _TIME = r"(\d{4}/\d\d/\d\d \d\d:\d\d:\d\d\.\d{3} [+-]\d\d:\d\d)"
 STAMP = re.compile(rf"\[{_TIME}\]")
 _JSON_STAMP = re.compile(rf'\{{.*?"time": ?"{_TIME}"')
@@ -22,7 +19,7 @@ _DETAILS = re.compile(r' \[(?:backtrace|stack|errorVerbose|thread_id|fix)=|,"(?:
 _PANICS = (
     re.compile(r'\[FATAL\] \[[^\]]*\] \["?(.*?)"?\] \[backtrace='),  # TiKV
     re.compile(r'^\{(?=.*"level":"FATAL")(?=.*"backtrace":).*?"message":"(.*?)","'),
-    re.compile(r"^(thread '.*' panicked at .*?):?$"),  # TiKV before its log is open
+    re.compile(r"^(thread '.*' panicked at .*?):?$"),  # TiKV, before logging is initialised
     re.compile(r"^(?:panic|fatal error): (.*)"),  # PD
     re.compile(r"^(SIG[A-Z]+: .*)"),  # PD after a signal such as SIGABRT; it exits with code 2
     re.compile(r"\[FATAL\] \[[^\]]*\] \[panic\] \[recover=(.*)"),
@@ -33,7 +30,10 @@ _GO_STACK = re.compile(r"goroutine \d+ .*\[.*\]:$")
 
 
 def logged_at(line: str, otherwise: float) -> float:
-    """When a line was written, in seconds since the epoch: PD and TiKV write [2026/09/20 08:15:30.123 +00:00]."""
+    """Return the line's timestamp as Unix time, or `otherwise` if it has none.
+
+    PD and TiKV use the format [2026/09/20 08:15:30.123 +00:00].
+    """
     found = STAMP.match(line) or _JSON_STAMP.match(line)
     if found is None:
         return otherwise
@@ -44,21 +44,24 @@ def logged_at(line: str, otherwise: float) -> float:
 
 
 def level_of(line: str) -> str:
-    """In capitals; empty for plain output, which a server prints when it cannot start or go on."""
+    """Return the log level in upper case, or an empty string for unstructured output such as a start-up error."""
     found = _LEVEL.match(line)
     return (found[1] or found[2]).upper() if found else ""
 
 
 def of_last_run(lines: tuple[str, ...]) -> tuple[str, ...]:
-    """Without the lines of earlier runs. `lines` may be a log and an output, one after the other."""
+    """Return only the lines from the latest run. `lines` may be a log file followed by the process's output."""
     welcome = max((at for at, line in enumerate(lines) if _WELCOME.search(line)), default=0)
     again = max((at for at, line in enumerate(lines) if line.endswith(STARTED_AGAIN)), default=-1)
     return tuple(line for at, line in enumerate(lines) if at >= welcome and (at > again or level_of(line)))
 
 
 def find(pattern: str, lines: Iterable[str]) -> str | None:
-    """The first match, quoted; its group `found` if it has one. A match of the group `over` ends the search without a
-    result. Stacks are not searched."""
+    """Return an excerpt of the first match of `pattern`, ignoring stack traces.
+
+    If the pattern has a group called `found`, only that group is returned. If a group called `over` matches, the
+    problem has cleared, and the search stops and returns None.
+    """
     for line in lines:
         if match := re.search(pattern, _without_details(line), re.IGNORECASE):
             groups = match.groupdict()
@@ -67,18 +70,21 @@ def find(pattern: str, lines: Iterable[str]) -> str | None:
 
 
 def panic_in(lines: Iterable[str]) -> str | None:
-    """The message of the first panic. PD may print thousands of lines of stacks after it, so they count alone too."""
+    """Return the message of the first panic, or None if there is no panic.
+
+    A goroutine dump alone also counts, because it can be long enough to push PD's panic message out of the log tail.
+    """
     otherwise = None
     for line in lines:
         if found := next(filter(None, (panic.search(line) for panic in _PANICS)), None):
             return quoted(found[1])
         if _GO_STACK.match(line):
-            otherwise = "it printed the stacks of its goroutines"
+            otherwise = "it printed a goroutine dump"
     return otherwise
 
 
 def quoted(words: str) -> str:
-    """A part of a log line for a sentence: without the line's own quotes, brackets and escapes, and without a stack."""
+    """Clean up a log excerpt for use in a message, by removing field quotes, brackets, escapes and stack traces."""
     text = _without_details(words).partition("\\n")[0].partition('","')[0]
     text = re.sub(r'"?\] \[([\w-]+)="?', r", \1=", text)
     text = re.sub(r'\\+"', '"', text).lstrip(' "').rstrip(' "\\')

@@ -1,4 +1,4 @@
-"""Pages of metrics in Prometheus' text format: the values in one, and the course of series over several."""
+"""Parses metrics in the Prometheus text format and builds time series from successive scrapes."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from itertools import pairwise
 
-Series = dict[str, list[float | None]]  # by name and labels: a value for each page
+Series = dict[str, list[float | None]]  # series name with labels -> one value per scrape
 
 
 def samples(page: str, match: str) -> Iterator[tuple[str, float]]:
@@ -20,12 +20,15 @@ def samples(page: str, match: str) -> Iterator[tuple[str, float]]:
 
 
 def values_of(page: str, name: str) -> list[float]:
-    """Of all series of one metric."""
+    """Return the values of all series of the metric `name`."""
     return [value for series, value in samples(page, name) if series.partition("{")[0] == name]
 
 
 def course_of(pages: Sequence[str], match: str) -> Series:
-    """The series whose name or labels contain `match`. A histogram is the mean of what it got since the page before."""
+    """Return a time series for each metric whose name or labels contain `match`.
+
+    A histogram is reduced to the mean of the samples that were added since the previous scrape.
+    """
     found: Series = {}
     for number, page in enumerate(pages):
         for series, value in samples(page, match):
@@ -41,7 +44,7 @@ def course_of(pages: Sequence[str], match: str) -> Series:
 
 
 def _mean(before: tuple[float | None, float | None], after: tuple[float | None, float | None]) -> float | None:
-    """A count that fell began anew, with a restart."""
+    """Return the mean between two (sum, count) pairs. A decreasing count is treated as a counter reset."""
     total, count = after
     if total is None or count is None:
         return None

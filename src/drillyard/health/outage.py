@@ -1,25 +1,23 @@
-"""How long was a service not there, as one client saw it? From that client's own history, and what PD said meanwhile.
+"""Computes outages from a client's request history and the changes that PD reported during the same period.
 
-An outage client asks for one service (writes to one key of a region, or timestamps) in a closed loop. Definitions:
+An outage client repeatedly requests one service: either writes to one key in a region, or timestamps. Definitions:
 
-- A *gap* is the time from one acknowledgement (of a write or a knock, or a timestamp) to the next. It is an
-  *interruption* when an attempt that began in it failed or brought no answer; a gap without one was slow, and nothing
-  more.
-- The *outage* of an operation is the longest interruption that was not over when the operation was asked for: from the
-  last good write before it to the first good write after it, both by the moment of their acknowledgement. The others
-  are reported beside it. So it holds what a client lost: at most one pause between two writes more than the service was
-  away, at each end.
-- PD *noticed* when it first contradicted what it said before: the region has another leader than the member, the
-  member's store is no longer Up, or PD itself has another leader than the member.
-- An acknowledged write is *lost* when a later read shows an older one that was acknowledged too, or nothing: the client
-  writes increasing numbers to a key of its own, one after the other. A read that shows an older write without an answer
-  proves nothing, for such a write may take effect late. Outage clients read that key before they write it again after
-  an interruption: the next write would hide a loss. A timestamp is lost in this sense when it is not above all that
-  were granted before it.
-- The service is *steady* when the last attempts were all acknowledged: so many, over so long, all begun after the
-  operation was done. Not to have become steady in the time given is a result.
+- A *gap* is the time between two consecutive acknowledged writes or timestamps. A gap is an *interruption* if an
+  attempt that began during it failed or got no response. Otherwise the service was merely slow.
+- The *outage* caused by a disruption is the longest interruption that had not ended when the disruption was
+  requested. Other interruptions are reported separately. An outage is measured between acknowledgements, so it can
+  overstate the true downtime by one request interval at each end.
+- PD has *noticed* the disruption once it reports that the member is no longer the region's leader, no longer Up, or
+  no longer the PD leader.
+- The client writes increasing numbers to its own key. An acknowledged write is *lost* if a later read returns an
+  older acknowledged number or nothing. Reading an older write whose outcome was unknown does not indicate a loss,
+  because that write may have been applied late. After an interruption the client reads the key first, since a new
+  write would hide a loss. A timestamp counts as lost if it is not greater than all earlier timestamps.
+- The service is *steady* once the last `STEADY_ATTEMPTS` or more attempts have succeeded, span at least `STEADY_S`,
+  and all began after the disruption. Failing to become steady in time is reported as a result, not raised as an
+  error.
 
-Rules: times are of one clock; attempts are in the order of their ends. It asks nobody and waits for nothing.
+All times must come from the same clock, and attempts must be sorted by end time.
 """
 
 from __future__ import annotations
@@ -39,7 +37,7 @@ UP = "Up"
 
 @dataclass(frozen=True, slots=True)
 class Disruption:
-    """The operation: on which member, and from when until when."""
+    """The operation being measured, such as a kill: its target member, and when it was requested and completed."""
 
     member: str
     role: Role
@@ -49,7 +47,7 @@ class Disruption:
 
 @dataclass(frozen=True, slots=True)
 class WatchedChanges:
-    """The operation, the changes in PD's answers, and until when both were watched."""
+    """A disruption, the changes that PD reported, and the time at which the measurement ended."""
 
     strike: Disruption
     changes: tuple[PdChange, ...]
@@ -58,13 +56,13 @@ class WatchedChanges:
 
 @dataclass(frozen=True, slots=True)
 class ServiceGap:
-    """Between two acknowledgements. `ends` is None when the watch ended first."""
+    """The interval between two acknowledged requests. `ends` is None if the measurement ended during the gap."""
 
     begins: float
     ends: float | None
     length_s: float
-    failures: int  # attempts that began in it and failed or brought no answer
-    left: str  # the member that gave the acknowledgement before it, and the one that gave the one after it
+    failures: int  # attempts that began during the gap and failed or got no response
+    left: str  # `left` and `came` are the members that served the requests before and after the gap
     came: str
 
 
@@ -77,15 +75,15 @@ class LeaderMove:
 
 @dataclass(frozen=True, slots=True)
 class Outage:
-    """The measurements of one outage client for one operation. `region_id` is 0 for timestamps."""
+    """The effect of one disruption on one outage client. `region_id` is 0 for the timestamp client."""
 
     region_id: int
-    gap: ServiceGap | None  # the outage; None: none was seen
+    gap: ServiceGap | None  # the longest interruption, or None if there was none
     further: tuple[ServiceGap, ...]  # the other interruptions
-    longest_s: float  # of all gaps, interruptions or not
-    noticed: PdChange | None  # None: not while it was watched
+    longest_s: float  # length of the longest gap, including gaps without failures
+    noticed: PdChange | None  # None if PD did not notice the disruption during the measurement
     moved: LeaderMove | None
-    lost: int | None  # acknowledgements that proved wrong; None: nothing was read since
+    lost: int | None  # lost writes or non-increasing timestamps; None if the key could not be read back
     is_steady: bool
 
     @property
@@ -94,12 +92,12 @@ class Outage:
 
     @property
     def is_good(self) -> bool:
-        """Served again, and nothing is known to be lost."""
+        """True if the service has recovered and no loss was detected."""
         return self.is_served and not self.lost
 
 
 def judge_region(region_id: int, history: Sequence[Attempt], watch: WatchedChanges) -> Outage:
-    """The effect of the operation on the writes of a region. At least one must have been acknowledged before it."""
+    """Compute a region's write outage. At least one write must have been acknowledged before the disruption."""
     one = _judge(region_id, history, watch, _lost_writes(history, watch.strike.asked_at))
     return replace(one, moved=_move(region_id, watch) or one.moved)
 
@@ -109,9 +107,14 @@ def judge_timestamps(history: Sequence[Attempt], watch: WatchedChanges) -> Outag
 
 
 def _judge(region_id: int, history: Sequence[Attempt], watch: WatchedChanges, lost: int | None) -> Outage:
-    """All but what was lost, which the reads after the watch show too, and PD's word on where the leader went."""
+    """Compute the parts of an `Outage` that are common to writes and timestamps.
+
+    The caller counts losses, since that also uses reads after the measurement, and adds leader changes reported by
+    PD.
+    """
     watched = [attempt for attempt in history if attempt.ended <= watch.until]
-    if not is_steady(watched, watch.strike.done_at):  # else the watch ended for that, whatever was still in flight
+    # Attempts that were still in flight at the end only count if the service had not become steady.
+    if not is_steady(watched, watch.strike.done_at):
         watched = [attempt for attempt in history if attempt.began <= watch.until]
     gaps = _gaps(watched, watch.strike.asked_at, watch.until)
     outage, further = _outage(gaps)
@@ -128,7 +131,7 @@ def _judge(region_id: int, history: Sequence[Attempt], watch: WatchedChanges, lo
 
 
 def is_steady(history: Sequence[Attempt], since: float) -> bool:
-    """Whether all attempts since are good, up to the last one and for long enough."""
+    """True if the history ends with a long enough run of successful attempts that all began at or after `since`."""
     good: list[Attempt] = []
     for attempt in reversed(history):
         if attempt.result is not AttemptResult.OK or attempt.began < since:
@@ -140,7 +143,7 @@ def is_steady(history: Sequence[Attempt], since: float) -> bool:
 
 
 def noticed(region_id: int, strike: Disruption, changes: Iterable[PdChange]) -> PdChange | None:
-    """The first word of PD by which the operation shows. `region_id` 0: of what concerns no region."""
+    """Return the first change in PD that reflects the disruption. A `region_id` of 0 ignores region leader changes."""
     for change in changes:
         if change.at > strike.asked_at and _shows(change, region_id, strike):
             return change
@@ -157,25 +160,25 @@ def _shows(change: PdChange, region_id: int, strike: Disruption) -> bool:
             return change.before == strike.member
 
 
-# --- gaps ------------------------------------------------------------------------------------------------------------
+# ---- Gaps ----
 
 
 def interruptions(history: Sequence[Attempt], until: float) -> tuple[ServiceGap, ...]:
-    """Those in a history that was watched until then, from its first acknowledgement on."""
+    """Return the interruptions between the first acknowledged request and `until`."""
     first = next((attempt for attempt in history if is_service(attempt)), None)
     return tuple(gap for gap in _gaps(history, first.ended, until) if gap.failures) if first is not None else ()
 
 
 def is_service(attempt: Attempt) -> bool:
-    """Whether it was acknowledged, and more than a read."""
+    """True if the attempt is a successful write or timestamp request."""
     return attempt.act is not AttemptKind.READ and attempt.result is AttemptResult.OK
 
 
 def _gaps(history: Sequence[Attempt], asked_at: float, watched_until: float) -> list[ServiceGap]:
-    """Every gap that was not over when the operation was asked for; the last one ends with the watch."""
+    """Return the gaps that had not ended by `asked_at`. An unfinished last gap is measured up to `watched_until`."""
     good = [attempt for attempt in history if is_service(attempt)]
     if not good or good[0].ended > asked_at:
-        raise ValueError("nothing was acknowledged before the operation: there is no service to miss")
+        raise ValueError("nothing was acknowledged before the operation, so there is no outage to measure")
     bad = [attempt for attempt in history if attempt.result is not AttemptResult.OK and attempt.ended > asked_at]
     begins = sorted(attempt.began for attempt in bad)
     gaps = []
@@ -189,12 +192,12 @@ def _gaps(history: Sequence[Attempt], asked_at: float, watched_until: float) -> 
         closed_at = after.ended if after is not None else None
         gaps.append(ServiceGap(before.ended, closed_at, until - before.ended, failures, before.member, came))
     if gaps[-1].ends is None and not gaps[-1].failures and len(gaps) > 1:
-        gaps.pop()  # the watch ended between two acknowledgements
+        gaps.pop()  # not an interruption: the measurement simply ended between two requests
     return gaps
 
 
 def _outage(gaps: Iterable[ServiceGap]) -> tuple[ServiceGap | None, tuple[ServiceGap, ...]]:
-    """The longest interruption, and the others."""
+    """Return the longest interruption and a tuple of the remaining ones."""
     interruptions = [gap for gap in gaps if gap.failures]
     if not interruptions:
         return None, ()
@@ -203,7 +206,7 @@ def _outage(gaps: Iterable[ServiceGap]) -> tuple[ServiceGap | None, tuple[Servic
 
 
 def _move(region_id: int, watch: WatchedChanges) -> LeaderMove | None:
-    """Where the leader went, by PD's word."""
+    """Return the first leader change that PD reported for the region after the disruption."""
     for change in watch.changes:
         is_of_region = change.word is PdChangeKind.REGION_LEADER and change.subject == str(region_id)
         if is_of_region and change.at > watch.strike.asked_at:
@@ -212,17 +215,20 @@ def _move(region_id: int, watch: WatchedChanges) -> LeaderMove | None:
 
 
 def _between(outage: ServiceGap | None) -> LeaderMove | None:
-    """And by who acknowledged before and after."""
+    """Infer a leader change from the members that served the requests before and after the outage."""
     if outage is None or outage.ends is None or outage.left == outage.came:
         return None
     return LeaderMove(outage.ends, outage.left, outage.came)
 
 
-# --- what was acknowledged and is not there --------------------------------------------------------------------------
+# ---- Lost writes and timestamp regressions ----
 
 
 def _lost_writes(history: Sequence[Attempt], asked_at: float) -> int | None:
-    """How many acknowledged writes a read since the operation proves lost; None when there was no read since."""
+    """Count the acknowledged writes that reads after `asked_at` show to be lost.
+
+    Return None if there were no reads.
+    """
     writes = [attempt for attempt in history if attempt.act is AttemptKind.WRITE]
     good = [write for write in writes if write.result is AttemptResult.OK]
     numbers, ends = [write.number for write in good], [write.ended for write in good]
@@ -241,7 +247,7 @@ def _lost_writes(history: Sequence[Attempt], asked_at: float) -> int | None:
 
 
 def _fallen_timestamps(history: Iterable[Attempt]) -> int:
-    """How many timestamps were not above all that had been granted before they were asked for."""
+    """Count the timestamps that were not greater than every timestamp issued before they were requested."""
     granted = [
         attempt for attempt in history if attempt.act is AttemptKind.TIMESTAMP and attempt.result is AttemptResult.OK
     ]

@@ -1,6 +1,6 @@
-"""What the members show and PD does not know: cut links, replicas that are behind, full stores, failed writes.
+"""Finds replication problems that PD may not know about: cut links, lagging replicas, full stores and failed writes.
 
-Gates, survivability, causes and incidents all read these.
+Health checks, failure tolerance, diagnosis and incident tracking all share these functions.
 """
 
 from __future__ import annotations
@@ -20,12 +20,14 @@ from drillyard.model.observation import (
 )
 from drillyard.model.topology import quorum
 
-Link = tuple[str, str]  # from one member to another
+Link = tuple[str, str]  # (source member, destination member)
 
 
 def cut_links(seen: Observation) -> list[Link]:
-    """A link over which a probe write was just replicated is not cut: a real store reconnects later for forwarded calls
-    than for Raft."""
+    """Return the links that failed the link probe, except those that have just replicated a probe write.
+
+    The link probe uses forwarded calls, and a real store takes longer to reconnect for those than for Raft traffic.
+    """
     written = {name for name, write in seen.answers(Probe.LEADER_WRITE, DataPathSeen).items() if not write.reason}
     progress = seen.answers(Probe.PROGRESS, ProgressSeen)
     proven = [{leader, other} for leader in written & progress.keys() for other in progress[leader].current]
@@ -34,11 +36,11 @@ def cut_links(seen: Observation) -> list[Link]:
 
 
 def link_text(link: Link) -> str:
-    return f"{link[0]} does not reach {link[1]}"
+    return f"{link[0]} cannot reach {link[1]}"
 
 
 def lagging(seen: Observation) -> dict[Link, str]:
-    """From a leader to each member whose replica has not confirmed its log, with a sentence."""
+    """Return a message for each (leader, follower) pair whose follower has not acknowledged the committed log."""
     return {
         (leader, name): f"{name} is behind its leader {leader} in region {progress.region_id}"
         for leader, progress in seen.answers(Probe.PROGRESS, ProgressSeen).items()
@@ -47,18 +49,18 @@ def lagging(seen: Observation) -> dict[Link, str]:
 
 
 def late_by_pd(seen: Observation) -> dict[str, str]:
-    """The members of which PD lists a pending or a down replica, each with a sentence."""
+    """Return a message for each member on which PD reports a pending or down replica."""
     names = seen.store_names()
     checks = filter(None, (seen.answer_once(check, CountSeen) for check in (Probe.PENDING_PEER, Probe.DOWN_PEER)))
     store_ids = {store_id for check in checks for store_id in check.stores}
     for region in (seen.answer_once(Probe.REGIONS, RegionsSeen) or RegionsSeen(())).regions:
         store_ids |= {peer.store_id for peer in region.peers if peer.peer_id in (*region.pending, *region.down)}
     late = sorted(names[store_id] for store_id in store_ids if store_id in names)
-    return {name: f"PD lists replicas on {name} that do not keep up" for name in late}
+    return {name: f"PD reports lagging replicas on {name}" for name in late}
 
 
 def unread_holders(seen: Observation) -> set[str]:
-    """The members that may have replicas of regions that were not read."""
+    """Return the members that may hold replicas of regions beyond the end of a truncated region list."""
     regions = seen.answer_once(Probe.REGIONS, RegionsSeen)
     stores = seen.answer_once(Probe.STORES, StoresSeen)
     if regions is None or regions.is_complete or stores is None:
@@ -67,22 +69,26 @@ def unread_holders(seen: Observation) -> set[str]:
 
 
 def spare_voters(seen: Observation) -> int:
-    """How many voters a region with all its replicas can lose; 0 when PD has not said how many it keeps."""
+    """Return how many voters a fully replicated region can lose, or 0 if max-replicas is unknown."""
     replicas = (seen.answer_once(Probe.MAX_REPLICAS, CountSeen) or CountSeen(1)).count
     return replicas - quorum(replicas)
 
 
 def full_stores(seen: Observation) -> dict[str, str]:
-    """Each with the evidence. A real leader also refuses writes when its followers are full, so a refusal counts
-    against the leader only when no store shows too little space."""
+    """Return the stores whose disks are full, each with a description of the evidence.
+
+    A real leader also rejects writes when its followers are full. A rejected write is therefore only attributed to
+    the leader if no store reports a lack of space.
+    """
     full = {name: space.text for name, space in seen.answers(Probe.SPACE, SpaceSeen).items() if space.is_full}
     answers = (reading.answer for reading in failed_writes(seen))
     return full or {one.store: one.reason for one in answers if isinstance(one, DataPathSeen) and one.is_disk_full}
 
 
 def full_in_effect(seen: Observation) -> dict[str, str]:
-    """The full stores that keep a region from taking transactions, each with a sentence: they lead it, or its other
-    voters are no majority."""
+    """Return a message for each full store that blocks transactions, because it leads a region or is needed for a
+    quorum.
+    """
     full = {name: space.text for name, space in seen.answers(Probe.SPACE, SpaceSeen).items() if space.is_full}
     if not full:
         return {}
@@ -98,7 +104,10 @@ def full_in_effect(seen: Observation) -> dict[str, str]:
 
 
 def _needed_together(seen: Observation, members: set[str]) -> set[str]:
-    """Those of the members without which, together, a region has no majority. An unread region may have any of them."""
+    """Return the subset of `members` whose combined loss would leave some region without a quorum.
+
+    A region that was not fetched is assumed to have replicas on any of them.
+    """
     unread = members & unread_holders(seen)
     needed = unread if len(unread) > spare_voters(seen) else set()
     names = seen.store_names()
@@ -111,6 +120,6 @@ def _needed_together(seen: Observation, members: set[str]) -> set[str]:
 
 
 def failed_writes(seen: Observation) -> list[Reading]:
-    """The probe writes that were refused or not answered."""
+    """Return the probe writes that were rejected or got no response."""
     writes = seen.each(Probe.DATA_PATH, Probe.LEADER_WRITE)
     return [one for one in writes if not isinstance(one.answer, DataPathSeen) or one.answer.reason]

@@ -1,7 +1,7 @@
-"""The results of a flow: the records that every face shows in the same words.
+"""Immutable result records for cluster operations, shared by the CLI, the Python API and the dashboard.
 
-Rules: frozen records, made of what was observed and judged; nothing here asks, waits or prints. A face may lay them out
-in its own way, but adds no sentence of its own about the cluster.
+An interface chooses its own layout but takes all statements about the cluster from these records, so the wording is
+the same everywhere.
 """
 
 from __future__ import annotations
@@ -38,11 +38,11 @@ from drillyard.model.observation import (
 )
 from drillyard.model.topology import Role
 
-PAGE = "index.html"  # of an evidence bundle
+PAGE = "index.html"  # file name of the HTML report in an evidence bundle
 
 
 class ReportOutcome(StrEnum):
-    """How a flow ended. Faces map each to an exit code."""
+    """The outcome of an operation. Each value maps to an exit code."""
 
     OK = "ok"
     NOT_READY = "not-ready"
@@ -54,19 +54,19 @@ class ReportOutcome(StrEnum):
 
 
 class EventKind(Enum):
-    """The subject of an entry of the time line."""
+    """The kind of event that a timeline entry records."""
 
     OTHER = "other"
     GATE_OPENED = "gate opened"
     GATE_CLOSED = "gate closed"
     MEMBER_STARTED = "member started"
-    MEMBER_STOPPED = "member stopped"  # somebody asked for its end
-    MEMBER_FELL = "member fell"  # nobody did
+    MEMBER_STOPPED = "member stopped"  # a requested exit
+    MEMBER_FELL = "member fell"  # an unexpected exit
 
 
 @dataclass(frozen=True, slots=True)
 class TimelineEntry:
-    """One line of the time line."""
+    """One event in an operation's timeline."""
 
     at: float
     text: str
@@ -77,7 +77,7 @@ class TimelineEntry:
 
 @dataclass(frozen=True, slots=True)
 class ClusterStatus:
-    """A deployment at one instant: its processes, what was read, and the verdicts over it."""
+    """A snapshot of a cluster: its processes, probe results and health check results."""
 
     deployment: Deployment
     observation: Observation
@@ -86,8 +86,11 @@ class ClusterStatus:
 
 
 class ProgressListener(Protocol):
-    """The receiver of a flow's progress: each observation, each entry of the time line, and what is known of a flow
-    that was interrupted and so returns nothing."""
+    """Receives progress updates from a running operation.
+
+    `see` is called with each cluster status and `hear` with each timeline entry. `cut_short` delivers the partial
+    result if the operation is interrupted and cannot return one.
+    """
 
     def see(self, picture: ClusterStatus) -> None: ...
 
@@ -97,7 +100,7 @@ class ProgressListener(Protocol):
 
 
 class Silence:
-    """Nobody listens."""
+    """A progress listener that ignores all updates."""
 
     def see(self, picture: ClusterStatus) -> None:
         pass
@@ -111,9 +114,12 @@ class Silence:
 
 @dataclass(frozen=True, slots=True)
 class MemberRow:
-    """One member as its runtime sees it. `kind` is emulated or real; `state` is running, paused, stopped (requested),
-    exited (unexpected), not started, starting (a pod) or down (attached); `exit_…` describe its last end; `addresses`
-    are host:port by purpose (client, peer, status)."""
+    """A member's status, as reported by its runtime.
+
+    `kind` is "emulated" or "real". `state` is "running", "paused", "stopped" (on request), "exited" (unexpectedly),
+    "not started", "starting" (pods only) or "down" (attached clusters only). The `exit_*` fields describe the last
+    exit. `addresses` maps "client", "peer" and "status" to host:port.
+    """
 
     name: str
     role: str
@@ -124,10 +130,10 @@ class MemberRow:
     exit_signal: str
     exit_asked: bool | None
     addresses: dict[str, str]
-    log_path: Path | None  # None for a container, whose log Docker has
+    log_path: Path | None  # None for containers, because Docker stores their logs
     version: str = ""
     container: str = ""
-    restarts: int = 0  # by its restart policy
+    restarts: int = 0  # automatic restarts by the restart policy
     exit_oom: bool = False
 
     @property
@@ -144,8 +150,11 @@ class MemberRow:
 
 @dataclass(frozen=True, slots=True)
 class HealthCheckRow:
-    """The verdict of one gate: `status` is holds, violated or unknown; `members` are those that keep it closed;
-    `open_after_s` is when it opened in this wait."""
+    """The result of one health check in a report.
+
+    `status` is "holds" (passed), "violated" (failed) or "unknown". `members` are the members that keep the check from
+    passing. `open_after_s` is how many seconds into the wait the check first passed.
+    """
 
     gate: str
     status: str
@@ -153,17 +162,17 @@ class HealthCheckRow:
     members: tuple[str, ...] = ()
     found: str = ""
     open_after_s: float | None = None
-    is_waiting: bool = False  # nothing was asked yet, because a gate before it is closed
+    is_waiting: bool = False  # not probed yet, because an earlier check has not passed
 
     @property
     def text(self) -> str:
-        """The finding, or the missing part."""
+        """The summary if the check passed, otherwise its unmet conditions."""
         return self.found or "; ".join(self.lacks)
 
 
 @dataclass(frozen=True, slots=True)
 class SavedEvidence:
-    """The directory of a bundle, or why there is none."""
+    """The result of saving an evidence bundle. `text` is its directory, or the reason why it was not saved."""
 
     text: str
     is_saved: bool = True
@@ -171,7 +180,7 @@ class SavedEvidence:
 
 @dataclass(frozen=True, slots=True)
 class Problem:
-    """Why a flow did not end well, and what to do: everything a person needs to go on from here."""
+    """Explains why an operation failed and what to do next."""
 
     ending: ReportOutcome
     text: str
@@ -185,9 +194,9 @@ class Problem:
     next_command: str = ""
     state: str = ""
     cause: Cause | None = None
-    is_down: bool = False  # nothing runs: the text and the next command say all that a person needs
-    is_saved: bool = False  # `evidence` is a directory and not the reason why there is none
-    is_log_telling: bool = True  # the log lines may say more than the cause
+    is_down: bool = False  # no member is running, so only `text` and `next_command` need to be shown
+    is_saved: bool = False  # if True, `evidence` is a directory; otherwise it explains why nothing was saved
+    is_log_telling: bool = True  # `log_lines` may add information beyond the cause
 
     def with_evidence(self, saved: SavedEvidence) -> Problem:
         return replace(self, evidence=saved.text, is_saved=saved.is_saved)
@@ -195,7 +204,7 @@ class Problem:
 
 @dataclass(frozen=True, slots=True)
 class Report:
-    """The result of checking a deployment, of waiting for it, or of the whole procedure."""
+    """The result of starting, checking or waiting for a cluster."""
 
     deployment: str
     runtime: str
@@ -204,31 +213,31 @@ class Report:
     gates: tuple[HealthCheckRow, ...]
     members: tuple[MemberRow, ...]
     pd_endpoints: tuple[str, ...]
-    network: Network | None = None  # None: the members listen on this machine itself
+    network: Network | None = None  # None if the members listen directly on this machine
     pd_leader: str = ""
     cluster_id: int = 0
     proven: str = ""
     elapsed_s: float = 0.0
     timeline: tuple[TimelineEntry, ...] = ()
     trouble: Problem | None = None
-    survivability: Survivability | None = None  # None: a wait that ended before all gates were open did not ask
-    were_writes_tried: bool = True  # False: `is_ready` is proven for reads alone
+    survivability: Survivability | None = None  # None if the wait ended before the regions were fetched
+    were_writes_tried: bool = True  # if False, `is_ready` only covers reads
     tiflash: tuple[TiFlashStore, ...] = ()
 
     @property
     def ready_words(self) -> str:
-        """What `is_ready` means, as the rest of a sentence about the deployment."""
-        return "is ready" if self.were_writes_tried else f"serves reads, {NOT_WRITTEN}"
+        """The phrase that follows the cluster's name when `is_ready` is True."""
+        return "is healthy" if self.were_writes_tried else f"serves reads, {NOT_WRITTEN}"
 
     @property
     def may_be_removed(self) -> bool:
-        """Whether the deployment's data may go: there was no trouble, or its evidence is saved."""
+        """True if the cluster's data can be deleted, because there was no problem or the evidence has been saved."""
         return self.trouble is None or self.trouble.is_saved
 
 
 @dataclass(frozen=True, slots=True)
 class Diagnosis:
-    """The result of one full observation, and the directory in which all of it is kept, or why there is none."""
+    """A full health report. `evidence` is the evidence bundle's directory, or the reason why none was saved."""
 
     report: Report
     evidence: str
@@ -236,13 +245,13 @@ class Diagnosis:
 
     @property
     def page(self) -> Path | None:
-        """Where to begin reading; None when nothing could be saved."""
+        """The path of the bundle's HTML report, or None if the bundle was not saved."""
         return Path(self.evidence) / PAGE if self.is_saved else None
 
 
 @dataclass(frozen=True, slots=True)
 class DownReport:
-    """The result of `down`, and the proof that nothing is left."""
+    """The result of `down`, including the check for leftover processes, ports and containers."""
 
     deployment: str
     is_clean: bool
@@ -255,18 +264,18 @@ class DownReport:
     is_data_deleted: bool = False
     kept: tuple[str, ...] = ()
     evidence: str = ""
-    is_detached: bool = False  # it was only forgotten, and runs on
+    is_detached: bool = False  # the cluster was only detached and is still running
 
 
 @dataclass(frozen=True, slots=True)
 class ResetReport:
-    """The result of a warm reset; its `report` says whether the deployment is ready, and then it is empty too."""
+    """The result of resetting a running cluster. If `report` shows that the cluster is healthy, it is also empty."""
 
     report: Report
     started: tuple[str, ...] = ()
     resumed: tuple[str, ...] = ()
     is_data_deleted: bool = False
-    evidence: str = ""  # of an unexpected exit, saved before the reset
+    evidence: str = ""  # evidence bundle saved before the reset, if a member had exited unexpectedly
 
     @property
     def ending(self) -> ReportOutcome:
@@ -275,7 +284,7 @@ class ResetReport:
 
 @dataclass(frozen=True, slots=True)
 class ProofReport:
-    """The whole procedure: brought up, proven, taken down, nothing left."""
+    """The result of starting a cluster, verifying its health, stopping it and checking for leftovers."""
 
     report: Report
     down: DownReport | None
@@ -291,7 +300,7 @@ class ProofReport:
 def report_of(
     picture: ClusterStatus, timeline: Iterable[TimelineEntry], opened: dict[HealthCheck, float], ending: ReportOutcome
 ) -> Report:
-    """The records for one picture. `opened` says how many seconds after the start each gate opened."""
+    """Build a report from a cluster status. `opened` maps each health check to the seconds it took to pass."""
     deployment, observation = picture.deployment, picture.observation
     members = member_rows(deployment, observation)
     return Report(
@@ -351,7 +360,7 @@ def member_row(member: DeployedMember, version: tuple[str, str] = ("", "")) -> M
 
 
 def cause_record(cause: Cause) -> dict[str, Any]:
-    """As JSON has it, in documents and in bundles."""
+    """Return the JSON representation of a cause, as used in `--json` output and evidence bundles."""
     members = list(cause.members)
     return {"name": cause.name, "text": cause.text, "data": cause.data, "mend": cause.fix, "members": members}
 
@@ -362,7 +371,7 @@ def started_entry(member: str, at: float, pid: int | None) -> TimelineEntry:
 
 def ended_entry(member: str, end: Exit) -> TimelineEntry:
     what = EventKind.MEMBER_STOPPED if end.asked else EventKind.MEMBER_FELL
-    return TimelineEntry(end.at, f"{member} ended: {end}", member, what=what)
+    return TimelineEntry(end.at, f"{member} exited: {end}", member, what=what)
 
 
 def pid_words(pid: int | None) -> str:
@@ -380,7 +389,7 @@ def state_of(member: DeployedMember) -> str:
 
 
 def leader_of(observation: Observation) -> str:
-    """The PD leader, when all PD members that answered name the same."""
+    """Return the PD leader's name, or an empty string if the members disagree or the leader is stopped or paused."""
     named = {view.leader for view in _views(observation) if view.leader}
     leader = named.pop() if len(named) == 1 else ""
     return "" if describe_if_inactive(observation, leader) else leader  # followers remember a dead leader for a while
@@ -392,7 +401,7 @@ def cluster_id_of(observation: Observation) -> int:
 
 
 def versions_of(observation: Observation) -> dict[str, tuple[str, str]]:
-    """By member: its kind ("real" or "emulated") and its version, in the members' own words."""
+    """Return each member's self-reported kind ("real" or "emulated") and version."""
     found: dict[str, tuple[str, str]] = {}
     for view in _views(observation):
         for pd in view.members:
@@ -408,9 +417,10 @@ def versions_of(observation: Observation) -> dict[str, tuple[str, str]]:
 
 
 def proven_words(rows: Iterable[MemberRow]) -> str:
-    """The running servers, in one line: "emulated PD 8.1.0, emulated TiKV 8.1.0".
+    """Summarise the server versions on one line, such as "emulated PD 8.1.0, emulated TiKV 8.1.0".
 
-    A PD publishes its version some time after it serves; until then its siblings of the same kind speak for it.
+    A PD member publishes its version some time after it starts serving. Until then it is assumed to match the other
+    members of its kind.
     """
     versions: dict[tuple[str, str], set[str]] = {}
     for row in sorted(rows, key=lambda row: (row.role, row.kind)):
@@ -420,14 +430,14 @@ def proven_words(rows: Iterable[MemberRow]) -> str:
 
 
 def clock_text(at: float) -> str:
-    """A time of day with milliseconds, in UTC as the members' logs have it."""
+    """Format a time as HH:MM:SS.mmm in UTC, to match the members' logs."""
     return f"{datetime.fromtimestamp(at, UTC):%H:%M:%S}.{int(at % 1 * 1000):03d}"
 
 
 def answer_words(answer: Answer | None) -> str:
-    """An answer, in a few words."""
+    """Return a short description of a probe response."""
     if isinstance(answer, DeployedMember):
-        return exit_words(answer) if not answer.running else "paused" if answer.paused else "runs"
+        return exit_words(answer) if not answer.running else "paused" if answer.paused else "running"
     if isinstance(answer, PdMembersSeen):
         names = ", ".join(member.name for member in answer.members)
         return f"leader {answer.leader or 'unknown'}, members {names or 'unknown'}, cluster {answer.cluster_id}"
@@ -435,16 +445,18 @@ def answer_words(answer: Answer | None) -> str:
         return ", ".join(f"{name} {'healthy' if healthy else 'not healthy'}" for name, healthy in answer.healthy)
     if isinstance(answer, StoresSeen):
         return ", ".join(
-            f"{store.address} {store.state} ({store.leader_count} of {store.region_count} regions led)"
+            f"{store.address} {store.state} (regions: {store.region_count}, leaders: {store.leader_count})"
             for store in answer.stores
         )
     if isinstance(answer, CountSeen):
         regions = ", ".join(str(region) for region in answer.regions)
-        return f"{answer.count}" + (f" (regions {regions})" if regions else "")
+        return f"{answer.count}" + (f" (region{'' if len(answer.regions) == 1 else 's'} {regions})" if regions else "")
     if isinstance(answer, RegionsSeen):
-        return f"{len(answer.regions)} regions" + ("" if answer.is_complete else ", and more")
+        return f"{len(answer.regions)} region{'' if len(answer.regions) == 1 else 's'}" + (
+            "" if answer.is_complete else " (list truncated)"
+        )
     if isinstance(answer, SelfSeen):
-        return f"healthy {str(answer.healthy).lower()} {answer.text}".strip()
+        return f"{'healthy' if answer.healthy else 'unhealthy:' if answer.text else 'unhealthy'} {answer.text}".strip()
     if isinstance(answer, TimestampsSeen):
         return f"{answer.first}, then {answer.second}"
     return "" if answer is None else _replica_words(answer)
@@ -452,14 +464,14 @@ def answer_words(answer: Answer | None) -> str:
 
 def _replica_words(answer: DataPathSeen | LinksSeen | ProgressSeen | SpaceSeen) -> str:
     if isinstance(answer, LinksSeen):
-        wrong = [*(f"cut from {name}" for name in answer.cut), *(f"slow to {name}" for name in answer.slow)]
-        return ", ".join(wrong) or "reaches the other members"
+        wrong = [*(f"cannot reach {name}" for name in answer.cut), *(f"slow link to {name}" for name in answer.slow)]
+        return ", ".join(wrong) or "can reach the other members"
     if isinstance(answer, ProgressSeen):
-        return f"behind in region {answer.region_id}: {', '.join(answer.behind) or 'no replica'}"
+        return f"lagging replicas in region {answer.region_id}: {', '.join(answer.behind) or 'none'}"
     if isinstance(answer, SpaceSeen):
         return answer.text
     if not answer.reason:
-        return f"region {answer.region_id} served it"
+        return f"succeeded in region {answer.region_id}"
     return f"{answer.step} in region {answer.region_id}: {answer.reason}"
 
 

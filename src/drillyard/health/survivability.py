@@ -1,23 +1,22 @@
-"""Which members may still fail, of PD and of TiKV: how many, whichever they are, and which members must not.
+"""Computes how many more PD and TiKV failures a cluster can tolerate, and which members must not fail.
 
-Rules: PD needs more than half of its members; a region needs more than half of its voters, and while its replicas are
-changed in a joint step, more than half of the old voters and of the new. What does not count: a member that does not
-run, is paused or silent, a store that PD does not call Up, a replica that still catches up or that its leader calls
-down, a full store, a learner. A replica that is behind in the probed region of a leader counts in no region of that
-leader. Where links are cut, a quorum needs a voter that reaches enough others. `may_fail` is the largest number such
-that the failure of any so many members of a role, whichever they are, leaves every quorum; it is 0 when one is missing
-already.
+PD needs a majority of its members, and each region needs a majority of its voters. During joint consensus, a region
+needs a majority of both the old and the new voters. If links are cut, some voter must be able to reach a majority.
+`may_fail` is the largest N for which any N members of a role can fail without losing a quorum. It is 0 if a quorum is
+already lost.
 
-A quorum alone serves nobody: a store may be elected that is full or that clients do not reach, or a PD that stores do
-not reach. With such a *doubt* no member is said to be able to fail.
+These do not count towards a quorum: stopped, paused or unresponsive members, stores that PD does not list as Up or
+Offline, full stores, pending or down replicas, and learners. A store that lags in a leader's probed region is assumed
+to lag in all of that leader's regions.
 
-What is not known is taken once for good and once for bad. Where both come to the same it does not matter; where they
-differ, the number is not known. A quorum that is reported as missing, or as lost with one member, is so even in the
-good case: it is certain, but need not be all.
+A quorum does not guarantee service. The new leader could be a store that is full or unreachable for clients, or a PD
+member that the stores cannot reach. If there is such a *doubt*, no failure is reported as tolerable.
 
-The regions that are read are bounded. The others are judged by the stores and by PD's counts.
+Voters in an unknown state are evaluated twice, once as available and once as unavailable. If the two results differ,
+the tolerance is unknown. Lost quorums and critical members come from the optimistic result, so they are certain but
+may be incomplete.
 
-Not here: asking, and what to do about it.
+Only a limited number of regions is fetched. The rest are assessed from the store states and PD's counters.
 """
 
 from __future__ import annotations
@@ -55,18 +54,21 @@ from drillyard.model.observation import (
 )
 from drillyard.model.topology import Role
 
-MOST_NAMED = 3  # regions in a sentence, and sentences about single members
+MOST_NAMED = 3  # maximum number of regions, reasons or critical-member lines to list
 OLD_HALF = {PeerRole.VOTER, PeerRole.DEMOTING_VOTER}
 NEW_HALF = {PeerRole.VOTER, PeerRole.INCOMING_VOTER}
-SERVING = {"Up", "Offline"}  # PD calls a store Offline that it is emptying; its replicas vote until they are moved
-NO_PD_ANSWERS = "no PD answers"
+SERVING = {"Up", "Offline"}  # an Offline store is being drained, and its replicas vote until they are moved
+NO_PD_ANSWERS = "no PD member is responding"
 UNREAD = "regions that were not checked may have no replica to spare"
 
 
 @dataclass(frozen=True, slots=True)
 class LostQuorums:
-    """Quorums that are missing or would be: PD's own, or those of so many regions, of which the first are named.
-    `because` says who does not count already, or that there is nothing to spare."""
+    """Quorums that are lost, or would be lost if a member failed.
+
+    `count` is the number of regions, or 1 for PD's own quorum. `regions` holds the first few region IDs. `because`
+    explains which voters are already unavailable, or that there is no redundancy.
+    """
 
     count: int = 0
     regions: tuple[int, ...] = ()
@@ -75,7 +77,7 @@ class LostQuorums:
 
 @dataclass(frozen=True, slots=True)
 class CriticalMember:
-    """A member that must not fail now, and the quorums that would be lost with it."""
+    """A member that must not fail, and the quorums that its failure would break."""
 
     member: str
     breaks: LostQuorums
@@ -83,9 +85,14 @@ class CriticalMember:
 
 @dataclass(frozen=True, slots=True)
 class FailureTolerance:
-    """The failures that one role tolerates. `may_fail` is None when it is not known; `unknown` says what is not. `lost`
-    are the quorums that are missing, `short` those that are there only with replicas that still catch up. `others` are
-    the members that are there and may fail, one of them. `is_pd_silent`: nothing is known because no PD answers."""
+    """The failure tolerance of one role (PD or TiKV).
+
+    - `may_fail`: how many members can fail, or None if that is unknown. `unknown` gives the reasons.
+    - `lost`: quorums that are already lost.
+    - `short`: quorums that depend on replicas that are still catching up.
+    - `others`: available members that are not critical. Any one of them can fail.
+    - `is_pd_silent`: True if nothing is known because no PD member responds.
+    """
 
     role: Role
     may_fail: int | None
@@ -98,14 +105,16 @@ class FailureTolerance:
 
     @property
     def spare(self) -> int | None:
-        """`may_fail`, and -1 when a quorum is missing."""
+        """The same as `may_fail`, except that it is -1 if a quorum is already lost."""
         return -1 if self.lost.count else self.may_fail
 
 
 @dataclass(frozen=True, slots=True)
 class Survivability:
-    """The failures that a cluster tolerates. `regions` is how many were checked, `is_complete` whether those are
-    all."""
+    """The failure tolerance of a cluster.
+
+    `regions` is the number of regions that were checked. `is_complete` is False if the cluster has more.
+    """
 
     pd: FailureTolerance
     tikv: FailureTolerance
@@ -117,51 +126,54 @@ class Survivability:
         return self.pd if role is Role.PD else self.tikv
 
     def is_known(self, role: Role) -> bool:
-        """Whether `critical` names every member of this role that must not fail."""
+        """True if the list of critical members for this role is known to be complete."""
         margin = self.of(role)
         return margin.may_fail is not None and (self.is_complete or not margin.unknown)
 
     @property
     def text(self) -> tuple[str, ...]:
-        """All of it in sentences."""
+        """A human-readable summary, one string per line."""
         return tuple(f"{label} {rest}".strip() for label, rest in self.lines)
 
     @property
     def lines(self) -> tuple[tuple[str, str], ...]:
-        """The same, each with the word that it begins with apart, or none."""
+        """The summary as (label, text) pairs for aligned output. The label may be empty."""
         return tuple(_lines(self))
 
 
 def survivability_of(observation: Observation) -> Survivability:
-    """Judge one observation, which needs readings of PROCESS, PD_MEMBERS, PD_SELF, STORES and REGIONS."""
+    """Compute the failure tolerance from the PROCESS, PD_MEMBERS, PD_SELF, STORES and REGIONS readings."""
     seen = observation.answer_once(Probe.REGIONS, RegionsSeen) or RegionsSeen(())
     has_all_links = all(links.is_complete for links in observation.answers(Probe.LINKS, LinksSeen).values())
     margins = _margin_of_pd(observation), _margin_of_tikv(observation)
     return Survivability(*margins, len(seen.regions), seen.is_complete, has_all_links)
 
 
-# --- quorums ---------------------------------------------------------------------------------------------------------
+# ---- Quorums ----
 
 
 class _Unusable(Enum):
-    """Why a voter does not count, as the rest of a sentence about one or about several."""
+    """The reason why a voter does not count towards a quorum, as a (singular, plural) phrase."""
 
     DOWN = ("is down", "are down")
     PAUSED = ("is paused", "are paused")
     UNHEALTHY = ("is not healthy", "are not healthy")
     NOT_UP = ("is not Up", "are not Up")
-    SILENT = ("is silent", "are silent")
-    BEHIND = ("still catches up", "still catch up")
+    SILENT = ("has no recent heartbeat", "have no recent heartbeat")
+    BEHIND = ("is still catching up", "are still catching up")
     FULL = ("has no space left", "have no space left")
-    REPLACED = ("has no data any more", "have no data any more")
+    REPLACED = ("no longer has any data", "no longer have any data")
     PEER_DOWN = ("has a down replica", "have a down replica")
     UNLISTED = ("is not in PD's list", "are not in PD's list")
 
 
 @dataclass(frozen=True, slots=True)
 class _Group:
-    """Quorums of the same voters in the same state: PD's, or those of the regions that are alike. `sure` are the voters
-    that count, `hoped` those and the ones of which it is not known."""
+    """The voters of PD, or of a set of regions that have the same voters in the same state.
+
+    `halves` holds the old and new configurations of a joint consensus. `sure` holds the voters that are known to be
+    available, and `hoped` adds the voters whose state is unknown.
+    """
 
     halves: tuple[frozenset[str], ...]
     sure: frozenset[str]
@@ -171,23 +183,23 @@ class _Group:
     cuts: tuple[Link, ...] = ()
 
     def with_cuts(self, cuts: Iterable[Link]) -> _Group:
-        """With those links that are between its voters, one for each pair."""
+        """Return a copy that records the cut links between this group's voters, one per pair of members."""
         voters = frozenset[str]().union(*self.halves)
         pairs = {frozenset(link): link for link in sorted(cuts, reverse=True) if voters.issuperset(link)}
         return replace(self, cuts=tuple(pairs.values()))
 
     def has_quorum(self, counting: frozenset[str]) -> bool:
-        """Whether one of these voters reaches enough of the others."""
+        """True if some voter in `counting` can reach enough of the others to form a majority."""
         unreached = ({name for link in self.cuts if one in link for name in link} - {one} for one in counting)
         return any(min(self.spare(counting - others)) >= 0 for others in unreached)
 
     def spare(self, counting: frozenset[str]) -> list[int]:
-        """For each half, how many more of these voters it has than it needs; below 0 it has no quorum."""
+        """Return the number of voters beyond a majority in each configuration. A negative number means no quorum."""
         return [len(half & counting) - (len(half) // 2 + 1) for half in self.halves]
 
     @property
     def is_short(self) -> bool:
-        """Whether there is a quorum once those have caught up that still do."""
+        """True if the group will have a quorum once its lagging replicas catch up."""
         behind = {name for name, unusable in self.unusable if unusable is _Unusable.BEHIND}
         return self.has_quorum(self.hoped | behind)
 
@@ -195,7 +207,7 @@ class _Group:
 def _margin_of(
     role: Role, groups: Sequence[_Group], there: Iterable[str], unknown: tuple[str, ...] = ()
 ) -> FailureTolerance:
-    """The failures that the members that are `there` tolerate, when these quorums are to be kept."""
+    """Compute a role's failure tolerance from its voter groups. `there` lists the available members."""
     best = _outcome_of([(group, group.hoped) for group in groups])
     worst = _outcome_of([(group, group.sure) for group in groups])
     return FailureTolerance(
@@ -228,7 +240,7 @@ class _Outcome:
 
 
 def _outcome_of(votes: Sequence[tuple[_Group, frozenset[str]]]) -> _Outcome:
-    """The result of the groups when exactly these voters of each count."""
+    """Find the lost quorums, critical members and tolerance, given the available voters of each group."""
     outcome, least = _Outcome(), []
     for group, counting in votes:
         if not group.has_quorum(counting):
@@ -236,7 +248,7 @@ def _outcome_of(votes: Sequence[tuple[_Group, frozenset[str]]]) -> _Outcome:
             outcome.lost.append(group)
             continue
         critical = [member for member in counting if not group.has_quorum(counting - {member})]
-        # With cut links only single failures are tried.
+        # If links are cut, only single failures are evaluated.
         least.append(0 if critical else 1 if group.cuts else min(group.spare(counting)))
         for member in critical:
             outcome.critical.setdefault(member, []).append(group)
@@ -251,7 +263,7 @@ def _quorums(groups: Sequence[_Group]) -> LostQuorums:
 
 
 def _because(groups: Sequence[_Group]) -> str:
-    """The voters of these quorums that do not count; where all do, that none can be spared."""
+    """Explain why these quorums are lost or at risk: cut links, unavailable voters, or a lack of redundancy."""
     by_reason: dict[_Unusable, set[str]] = {}
     for group in groups:
         for member, unusable in group.unusable:
@@ -266,12 +278,12 @@ def _because(groups: Sequence[_Group]) -> str:
     if not groups:
         return ""
     if len(set(groups[0].halves)) > 1:
-        return "its replicas are being changed"
+        return "a membership change is in progress"
     voters = len(groups[0].halves[0])
     return "there is only 1 voter" if voters == 1 else f"all {voters} voters are needed"
 
 
-# --- PD --------------------------------------------------------------------------------------------------------------
+# ---- PD ----
 
 
 def _margin_of_pd(observation: Observation) -> FailureTolerance:
@@ -285,10 +297,10 @@ def _margin_of_pd(observation: Observation) -> FailureTolerance:
     unknown: dict[str, str] = {}
     for name, health in own.items():
         if health is None:
-            unknown[name] = _why_silent(observation.reading(Probe.PD_SELF, name)) or f"{name} was not asked"
-        elif not health.healthy and has_quorum:  # it alone does not reach the others
+            unknown[name] = _why_silent(observation.reading(Probe.PD_SELF, name)) or f"{name} was not probed"
+        elif not health.healthy and has_quorum:  # this member is isolated from a working quorum
             unusable[name] = _Unusable.UNHEALTHY
-        elif not health.healthy:  # all say the same during an election and when the quorum is lost
+        elif not health.healthy:  # ambiguous: all members are unhealthy during an election or without a quorum
             unknown[name] = f"{name} is not healthy"
     hoped = frozenset(voters) - unusable.keys()
     group = _Group((frozenset(voters),), hoped - unknown.keys(), hoped, tuple(unusable.items()))
@@ -302,7 +314,7 @@ def _margin_of_pd(observation: Observation) -> FailureTolerance:
 
 
 def _pd_voters(observation: Observation) -> tuple[str, ...]:
-    """The members of PD: as its leader lists them, or any member that answers; else as they were started."""
+    """Return the names of the PD voters, preferring the leader's list, then a follower's, then the started members."""
     started = [member.name for member in observation.started.of_role(Role.PD)]
     views = [(name, observation.answer(Probe.PD_MEMBERS, name, PdMembersSeen)) for name in started]
     lists = [(view.leader != name, view.members) for name, view in views if view is not None and view.members]
@@ -312,7 +324,7 @@ def _pd_voters(observation: Observation) -> tuple[str, ...]:
 
 
 def _unusable_process(observation: Observation, name: str) -> _Unusable | None:
-    """Why a member cannot count, by its process alone; None also when that is not known."""
+    """Return DOWN or PAUSED according to the member's process, or None if it is running or its state is unknown."""
     process = observation.answer(Probe.PROCESS, name, DeployedMember)
     if process is not None and not process.running:
         return _Unusable.DOWN
@@ -320,18 +332,18 @@ def _unusable_process(observation: Observation, name: str) -> _Unusable | None:
 
 
 def _why_silent(reading: Reading | None) -> str:
-    """The members that did not answer, and why; empty when none was asked."""
+    """Return a failed reading's error, prefixed with the member's name. Return an empty string if it did not fail."""
     if reading is None or reading.failure is None:
         return ""
     return f"{reading.member}: {reading.failure.text}" if reading.member else reading.failure.text
 
 
-# --- TiKV ------------------------------------------------------------------------------------------------------------
+# ---- TiKV ----
 
 
 @dataclass(frozen=True, slots=True)
 class _Store:
-    """A store as a member. `unusable` is why its replicas do not count; `is_known` is False when that is unknown."""
+    """A store's availability. `unusable` is the reason why its replicas do not count towards a quorum, if any."""
 
     name: str
     unusable: _Unusable | None
@@ -345,19 +357,19 @@ def _margin_of_tikv(observation: Observation) -> FailureTolerance:
         if _is_pd_silent(observation):
             return FailureTolerance(Role.TIKV, None, unknown=(NO_PD_ANSWERS,), is_pd_silent=True)
         readings = (observation.once(probe) for probe in (Probe.STORES, Probe.REGIONS))
-        why = next(filter(None, map(_why_silent, readings)), "PD was not asked")
+        why = next(filter(None, map(_why_silent, readings)), "PD was not queried")
         return FailureTolerance(Role.TIKV, None, unknown=(why,))
     if not regions.regions:
-        return FailureTolerance(Role.TIKV, None, unknown=("PD knows no region yet",))
+        return FailureTolerance(Role.TIKV, None, unknown=("PD has no regions yet",))
     stores = _stores(observation, listed.answer, listed.answered_at)
     unknown = [
-        _why_silent(observation.reading(Probe.STORE_SELF, one.name)) or f"it is not known whether {one.name} runs"
+        _why_silent(observation.reading(Probe.STORE_SELF, one.name)) or f"cannot tell whether {one.name} is running"
         for one in stores.values()
         if not one.is_known
     ]
     leaderless = [region.region_id for region in regions.regions if not region.leader_store]
     if leaderless:
-        unknown.append(f"PD has had no report of {_named(len(leaderless), leaderless)} since its leader leads")
+        unknown.append(f"the current PD leader has received no heartbeat from {_named(len(leaderless), leaderless)}")
     there = [one.name for one in stores.values() if one.unusable is None]
     cuts = cut_links(observation)
     groups = [group.with_cuts(cuts) for group in _groups_of(regions.regions, stores, lagging(observation))]
@@ -370,8 +382,11 @@ def _margin_of_tikv(observation: Observation) -> FailureTolerance:
 
 
 def _with_unread(margin: FailureTolerance, observation: Observation, stores: Collection[_Store]) -> FailureTolerance:
-    """A region that was not read may have its replicas on any stores. It is like the others only while all stores with
-    replicas count, all links work, and PD's counts show no region with a missing or a late replica."""
+    """Adjust the tolerance for regions that were not fetched, whose replicas could be on any store.
+
+    The fetched regions are only representative if all stores with replicas are available, all links work, and PD's
+    counters show no missing or lagging replicas.
+    """
     holders = unread_holders(observation)
     away = [one for one in stores if one.unusable is _Unusable.REPLACED or (one.unusable and one.name in holders)]
     checks = [observation.answer_once(check, CountSeen) for check in REGION_CHECKS]
@@ -387,10 +402,10 @@ def _with_unread(margin: FailureTolerance, observation: Observation, stores: Col
 
 
 def _doubts(observation: Observation, stores: Collection[str]) -> Iterable[str]:
-    """Why clients may not be served after a failure, though these stores keep every quorum."""
+    """Yield reasons why a failure could interrupt clients even if these stores keep every quorum."""
     yield from (f"{name} has no space left" for name in full_stores(observation) if name in stores)
     yield from _unanswered(observation, stores, Probe.STORE_SELF, Probe.LINKS, Probe.PROGRESS, Probe.SPACE)
-    yield from (f"{one.member} took no write" for one in failed_writes(observation) if one.member in stores)
+    yield from (f"a probe write to {one.member} failed" for one in failed_writes(observation) if one.member in stores)
     yield from (link_text(link) for link in cut_links(observation) if link[0] in stores)
     for name, links in observation.answers(Probe.LINKS, LinksSeen).items():
         yield from (f"the link from {name} to {other} is slow" for other in links.slow if other in stores)
@@ -402,7 +417,7 @@ def _stores(observation: Observation, listed: StoresSeen, at: float) -> dict[int
     for one in listed.stores:
         store = _store(observation, one, at)
         if one.store_id not in current:
-            store = _Store(f"the old store {one.store_id} of {store.name}", _Unusable.REPLACED)
+            store = _Store(f"{store.name}'s old store {one.store_id}", _Unusable.REPLACED)
         elif store.unusable is None and store.name in full:
             store = _Store(store.name, _Unusable.FULL)
         elif store.unusable is None and _why_silent(observation.reading(Probe.STORE_SELF, store.name)):
@@ -417,7 +432,7 @@ def _is_pd_silent(observation: Observation) -> bool:
 
 
 def _store(observation: Observation, store: StoreSeen, at: float) -> _Store:
-    """Judged as the gate of the stores does it: by its process, by PD's word, and by a fresh heartbeat of this run."""
+    """Assess a store from its process, its state in PD and its last heartbeat, as `stores-up` does."""
     started = observation.started
     name = next((member.name for member in started.members if member.address == store.address), None)
     process = observation.answer(Probe.PROCESS, name or "", DeployedMember)
@@ -427,18 +442,18 @@ def _store(observation: Observation, store: StoreSeen, at: float) -> _Store:
     since = process.began_at if process is not None else 0.0
     if unusable is None and (store.last_heartbeat < since or at - store.last_heartbeat > started.heartbeat_fresh_s):
         unusable = _Unusable.SILENT
-    # A store that PD calls Up by a heartbeat too old for that shows that PD's clock is not ours: then nothing is known
-    # of its silence.
+    # If PD lists the store as Up despite such an old heartbeat, PD's clock differs from the local clock, and the
+    # heartbeat's age is meaningless.
     is_skewed = store.state == "Up" and at - store.last_heartbeat > DISCONNECTED_S + CLOCK_SKEW_S
     if unusable is _Unusable.SILENT and is_skewed:
         return _Store(name or store.address, None, is_known=name is None)
-    # Of a store that somebody else started, PD's word is all there is.
+    # For a store that Drillyard did not start, PD is the only source of information.
     is_known = unusable is not None or name is None or process is not None
     return _Store(name or store.address, unusable, is_known)
 
 
 def _groups_of(regions: Iterable[RegionSeen], stores: Mapping[int, _Store], lags: Collection[Link]) -> list[_Group]:
-    """The regions by what they have in common: a few groups also for thousands of regions."""
+    """Group regions by their peers and peer states. Even thousands of regions produce only a few groups."""
     alike: dict[tuple[object, ...], list[RegionSeen]] = {}
     names = {store_id: store.name for store_id, store in stores.items()}
     for listed in regions:
@@ -475,10 +490,10 @@ def _group(region: RegionSeen, region_ids: tuple[int, ...], stores: Mapping[int,
     return _Group(both, hoped - unknown, hoped, tuple(unusable.items()), region_ids)
 
 
-# --- words -----------------------------------------------------------------------------------------------------------
+# ---- Formatting ----
 
 
-Line = tuple[str, str]  # a label, or none, and the rest of the sentence
+Line = tuple[str, str]  # (label, text); the label may be empty
 TOLERATES = "tolerates"
 
 
@@ -487,14 +502,14 @@ def _lines(seen: Survivability) -> Iterable[Line]:
     if pd.may_fail and tikv.may_fail:
         yield TOLERATES, f"{_failures(pd)} and {_failures(tikv)}"
     elif pd.may_fail is None and tikv.is_pd_silent:
-        yield "", f"unknown: {'; '.join(pd.unknown)}"
+        yield "", f"failure tolerance unknown: {'; '.join(pd.unknown)}"
     else:
         yield from _lines_of(pd)
         yield from _lines_of(tikv)
     if not seen.is_complete:
         yield "", f"only the first {seen.regions} regions were checked"
     if not seen.has_all_links:
-        yield "", "only three links of each store were checked"
+        yield "", "only three links per store were checked"
 
 
 def _failures(margin: FailureTolerance) -> str:
@@ -506,7 +521,7 @@ def _lines_of(margin: FailureTolerance) -> Iterable[Line]:
     if margin.may_fail:
         yield TOLERATES, _failures(margin)
     if margin.may_fail is None:
-        yield "", f"unknown for {title}: {'; '.join(margin.unknown)}"
+        yield "", f"{title} failure tolerance unknown: {'; '.join(margin.unknown)}"
     if lost.count:
         has_lost = "has lost its quorum" if lost.count == 1 else "have lost their quorums"
         yield "", f"{_whose(margin.role, lost)} {has_lost} ({lost.because})"
@@ -515,7 +530,7 @@ def _lines_of(margin: FailureTolerance) -> Iterable[Line]:
         yield "", f"{_whose(margin.role, short)} {has} too few up-to-date replicas ({short.because})"
     yield from _lines_of_losses(margin)
     if margin.unknown and margin.may_fail == 0:
-        yield "", f"unknown for the other {title}: {'; '.join(margin.unknown)}"
+        yield "", f"other {title} members may also be critical: {'; '.join(margin.unknown)}"
 
 
 def _lines_of_losses(margin: FailureTolerance) -> Iterable[Line]:
@@ -532,7 +547,7 @@ def _lines_of_losses(margin: FailureTolerance) -> Iterable[Line]:
     for breaks, sentence in found[:MOST_NAMED]:
         yield "", f"{sentence} ({breaks.because})"
     if more := sum(len(members) for members in list(alike.values())[MOST_NAMED:]):
-        yield "", f"without any of {more} more {title}, other regions would lose their quorums"
+        yield "", f"{more} more {title} {'member is' if more == 1 else 'members are'} critical for other regions"
     if found and margin.others and is_whole:
         yield TOLERATES, f"the failure of 1 other {title}"
 
@@ -547,7 +562,7 @@ def _whose(role: Role, quorums: LostQuorums) -> str:
 
 
 def _named(count: int, regions: Sequence[int]) -> str:
-    """So many regions, the first of them by their ids."""
+    """Format a list of regions, such as "regions 2, 5, 7 and 4 more"."""
     named = [str(region) for region in regions[:MOST_NAMED]]
     if count > len(named):
         named.append(f"{count - len(named)} more")

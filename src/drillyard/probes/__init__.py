@@ -1,1 +1,1 @@
-"""Questions to the members, turned into readings. What the answers mean is for the judge."""
+"""Queries cluster members and records the responses as readings, which the `health` package evaluates."""

@@ -1,6 +1,6 @@
-"""What is wrong with the members' TLS files, found by handshakes in memory. No member is asked.
+"""Validates the members' TLS files with in-memory handshakes, without contacting any member.
 
-So it also explains a member that ended at its start, and members that we reach but that refuse each other.
+This can explain why a member exited during start-up, or why reachable members reject each other's connections.
 """
 
 from __future__ import annotations
@@ -15,18 +15,20 @@ from pathlib import Path
 from drillyard.model.topology import Member
 from drillyard.wire.tls import TlsFiles
 
-_ROUNDS = 3  # of a handshake, until each side has checked the other
+_ROUNDS = 3  # handshake rounds needed for both sides to verify each other
 
 
 def certificate_problems(members: Iterable[Member], real: Collection[str] = ()) -> dict[str, str]:
-    """A sentence for each member whose files cannot be used or are refused by a member. Only `real` members compare
-    the names in a certificate with the address."""
+    """Return an error message for each member whose TLS files are unusable or would be rejected by a member.
+
+    Only the members listed in `real` verify that a certificate matches the host name.
+    """
     secured = [(member, TlsFiles(*member.tls_paths)) for member in members if member.tls_paths]
     unusable, refusal = cache(_unusable), cache(_refusal)
     problems = {member.name: why for member, files in secured if (why := unusable(files))}
     if problems:
         return problems
-    # Each with its own authority first: one wrong authority refuses the certificates of all.
+    # Check each member against its own CA first. Otherwise one wrong CA file would make every certificate look bad.
     for pairs in (zip(secured, secured, strict=True), product(secured, secured)):
         for (member, files), (other, trusted) in pairs:
             if why := refusal(files, trusted.authority, member.host if other.name in real else None):
@@ -45,11 +47,11 @@ def _unusable(files: TlsFiles) -> str:
     try:
         ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).load_verify_locations(files.authority)
     except OSError:
-        return f"{files.authority} holds no certificate in PEM form"
+        return f"{files.authority} contains no PEM certificate"
     try:
         _context(ssl.PROTOCOL_TLS_CLIENT, files, files.authority)
     except OSError:
-        return f"{files.certificate} and {files.key} are not a certificate and its unencrypted key in PEM form"
+        return f"{files.certificate} and {files.key} are not a matching PEM certificate and unencrypted key"
     return ""
 
 
@@ -62,7 +64,10 @@ def _context(protocol: int, files: TlsFiles, authority: str) -> ssl.SSLContext:
 
 
 def _refusal(files: TlsFiles, authority: str, host: str | None) -> str:
-    """Why whoever trusts this authority refuses the certificate, from a server or from a client."""
+    """Verify a certificate against `authority` for both server and client use.
+
+    Return the error, or "" if it is valid.
+    """
     there, back = ssl.MemoryBIO(), ssl.MemoryBIO()
     try:
         client = _context(ssl.PROTOCOL_TLS_CLIENT, files, authority)

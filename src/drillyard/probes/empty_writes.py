@@ -1,7 +1,7 @@
-"""Writes that go through a region's Raft log and change nothing that a client can read. Pure.
+"""Builds no-op writes, which go through a region's Raft log without changing any data that clients can read.
 
-Each deletes a key that nobody has written: it has our prefix and a random end. API version 2 takes RawKV only behind
-`r`, so in the other regions the write is the transactional deletion of the range with that one key.
+Each write deletes a nonexistent key made from Drillyard's reserved prefix and a random suffix. API V2 only allows
+RawKV on keys that start with `r`, so other regions get a transactional range deletion that covers just that key.
 """
 
 from __future__ import annotations
@@ -16,13 +16,14 @@ Write = tuple[Method[Any, Any], Any]
 
 _V1, _V2 = kvrpcpb.APIVersion.V1, kvrpcpb.APIVersion.V2
 _RAW = b"r"
-_REQUEST_VERSIONS = {_RAW: _V2, b"x": _V2, b"m": _V1, b"t": _V1}  # on a store of version 2, by a key's first byte
-_LONGEST_STEM = 1024  # stores refuse keys above `storage.max-key-size`, 8 KiB by default
-_KEYSPACE_BYTES = 4  # with the first byte
+# The API version that a request to an API V2 store must use, by the first byte of its key.
+_REQUEST_VERSIONS = {_RAW: _V2, b"x": _V2, b"m": _V1, b"t": _V1}
+_LONGEST_STEM = 1024  # stores reject keys longer than `storage.max-key-size` (8 KiB by default)
+_KEYSPACE_BYTES = 4  # length of the keyspace prefix, including the mode byte
 
 
 def empty_write(start: bytes, end: bytes, nonce: bytes, *, is_version_2: bool) -> Write | None:
-    """For the region with these bounds. None: it has no room for a key of ours."""
+    """Return a no-op write for the region [start, end), or None if no probe key fits in that range."""
     ours = keys.INNER_PREFIX + nonce
     if not is_version_2:
         key = _short(start) + ours
@@ -44,7 +45,7 @@ def empty_write(start: bytes, end: bytes, nonce: bytes, *, is_version_2: bool) -
 
 
 def _short(start: bytes) -> bytes:
-    """`start`, or for a long one the first short key behind it."""
+    """Return `start` if it is short enough, otherwise the first sufficiently short key after it."""
     if len(start) <= _LONGEST_STEM:
         return start
     head = start[:_LONGEST_STEM].rstrip(b"\xff")

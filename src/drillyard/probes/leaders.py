@@ -1,8 +1,8 @@
-"""One region of each store that leads any: whether it takes a write, and whether its replicas receive it.
+"""Probes one region per leader store, to check that it accepts a write and replicates it.
 
-The leader's status port says how far each replica has confirmed the log. PD knows that only minutes later. The region
-is the store's first in the order of keys, so a watcher keeps no more regions awake than there are stores. Leaders move
-and regions split in a healthy cluster, too: then PD is asked again.
+Replication progress comes from the leader's status port, because PD only learns about lag minutes later. The probe
+uses each store's first region in key order, so continuous monitoring keeps at most one region per store from
+hibernating. Leader transfers and splits are normal, so the probe retries with fresh routes from PD when they occur.
 """
 
 from __future__ import annotations
@@ -23,17 +23,18 @@ from drillyard.probes.empty_writes import Write, empty_write
 from drillyard.probes.readings import answering, check_running, in_turns, read, step_result
 from drillyard.wire import keys, metapb
 
-MOST_REGIONS = 1024  # of one question: PD answers from memory, in some 0.4 MB
-MOST_PAGES = 4  # in search of a region for each store
-MOVED = "moved"  # the kind of a failure: the region is not where PD said
-MOVED_PAUSES_S = (0.05, 0.2, 0.5)  # before PD is asked again
-FIRST_PAUSE_S = 0.005  # between two questions about progress; it doubles
+MOST_REGIONS = 1024  # regions per request; PD serves them from memory in a response of about 0.4 MB
+MOST_PAGES = 4  # maximum number of pages to scan when looking for a region on each store
+MOVED = "moved"  # failure kind for a stale route from PD
+MOVED_PAUSES_S = (0.05, 0.2, 0.5)  # back-off delays before fetching the routes again
+FIRST_PAUSE_S = 0.005  # initial interval for polling replication progress; doubles after each poll
 _MOVED_ERRORS = {"not_leader", "epoch_not_match", "region_not_found", "stale_command", "key_not_in_region"}
-_BUSY_ERRORS = {"region-error", "proposal_in_merging_mode", "max_timestamp_not_synced"}  # in a transfer or a merge
+# Transient errors during a leader transfer or a region merge.
+_BUSY_ERRORS = {"region-error", "proposal_in_merging_mode", "max_timestamp_not_synced"}
 
 
 async def region_page(pd: PdApi, start: bytes = b"") -> list[Any]:
-    """Regions as PD lists them; one more than `MOST_REGIONS` shows that there are more."""
+    """Fetch a page of regions from PD. It has one entry more than `MOST_REGIONS` if further regions follow."""
     return await pd.regions(MOST_REGIONS + 1, start)
 
 
@@ -41,7 +42,7 @@ class LeaderProbe:
     def __init__(
         self, statuses: Mapping[str, HttpClient], now: Callable[[], float], nonce: bytes, timeout_s: float, dial: Dial
     ) -> None:
-        """`timeout_s` is for one answer, and for the replicas to catch up."""
+        """`timeout_s` limits both a single request and the wait for replicas to catch up."""
         self._statuses = statuses
         self._read = partial(read, now)
         self._nonce = nonce
@@ -53,8 +54,10 @@ class LeaderProbe:
         self._stores.close()
 
     async def readings(self, seen: Observation, pd: PdApi, page: list[Any], write_s: float | None) -> list[Reading]:
-        """`page` has the first regions. A write may take `write_s`; with None nothing is written. Raises `CallFailed`
-        when PD does not answer."""
+        """Probe one region on each leader store. `page` is the first page of PD's region list.
+
+        `write_s` is the write timeout, or None to skip writes. Raises `CallFailed` if PD does not respond.
+        """
         pauses = iter(MOVED_PAUSES_S)
         while True:
             routes = await self._choose(seen, pd, page)
@@ -67,7 +70,7 @@ class LeaderProbe:
             page = await region_page(pd)
 
     async def _choose(self, seen: Observation, pd: PdApi, page: list[Any]) -> list[Route]:
-        """More pages are read only while a store that leads regions has none in those before."""
+        """Choose one region per leader store, fetching more pages only while some store is not yet covered."""
         stores = (seen.answer_once(Probe.STORES, StoresSeen) or StoresSeen(())).stores
         addresses = {store.store_id: store.address for store in stores}
         leading = {store.store_id for store in stores if store.leader_count}
@@ -104,7 +107,7 @@ class LeaderProbe:
             async with asyncio.timeout(write_s):
                 outcome, _ = await self._stores.attempt(*write, route, is_write=True)
         except TimeoutError:
-            text = f"write of a key at {name}: no answer within {write_s * 1000:.0f} ms"
+            text = f"write of a key at {name}: no response within {write_s * 1000:.0f} ms"
             raise CallFailed(calls.TIMED_OUT, text, name) from None
         self._is_version_2 |= outcome.kind == OTHER_API
         if outcome.kind in {OTHER_API, *_MOVED_ERRORS, *_BUSY_ERRORS}:
@@ -112,12 +115,16 @@ class LeaderProbe:
         return step_result(outcome, "write", name)
 
     async def _progress(self, seen: Observation, name: str, route: Route) -> ProgressSeen:
-        """Waits until the replicas have what is committed now. Those on stores that do not answer are left out."""
+        """Wait for the followers to reach the current commit index and report any that lag.
+
+        Skip unresponsive stores.
+        """
         there = answering(seen, Role.TIKV).keys() - {name}
         names = seen.store_names()
         followers = {peer.id: names[peer.store_id] for peer in route.region.peers if names.get(peer.store_id) in there}
         commit, matched = await self._raft_status(name, route.region.id)
-        waited_s, pause_s = 0.0, FIRST_PAUSE_S  # pauses are counted, not time: a stall of ours is no replica's lag
+        # Add up the sleeps instead of measuring elapsed time, so that a local stall is not mistaken for replica lag.
+        waited_s, pause_s = 0.0, FIRST_PAUSE_S
         while True:
             voters = {followers[peer]: index for peer, index in matched.items() if peer in followers}
             behind = {store for store, index in voters.items() if index < commit}
@@ -128,18 +135,18 @@ class LeaderProbe:
             _, matched = await self._raft_status(name, route.region.id)
 
     async def _raft_status(self, name: str, region_id: int) -> tuple[int, dict[int, int]]:
-        """The leader's commit index, and how far each voter has confirmed the log."""
+        """Return the leader's commit index and each voter's match index."""
         answer = await self._statuses[name].get(f"/region/{region_id}", timeout_s=self._timeout_s)
         if answer.status != 200:
             raise CallFailed(MOVED if answer.status == 404 else calls.STATUS, f"HTTP {answer.status}: {answer.text}")
         status = bodies.field(answer.json(), "raft_status")
         if bodies.field(status, "soft_state", "raft_state") != "Leader":
-            raise CallFailed(MOVED, f"it does not lead region {region_id}, as PD says")
+            raise CallFailed(MOVED, f"the store is not the leader of region {region_id}, although PD says it is")
         return bodies.number(bodies.field(status, "hard_state", "commit")), _matched(status)
 
 
 def _route(entry: Any, address: str) -> Route:
-    """To the leader of a region, which is at this address."""
+    """Build a route from an entry in PD's region list. `address` is the address of the region's leader."""
     seen = bodies.region(entry)
     conf_ver, version = (bodies.number(bodies.field(entry, "epoch", name)) for name in ("conf_ver", "version"))
     peers = [metapb.Peer(id=peer.peer_id, store_id=peer.store_id) for peer in seen.peers]
@@ -152,12 +159,12 @@ def _key(entry: Any, name: str) -> bytes:
     try:
         return keys.from_hex(str(bodies.field(entry, name)))
     except keys.BadKey as error:
-        raise CallFailed(calls.MALFORMED, f"in the answer, {error}") from error
+        raise CallFailed(calls.MALFORMED, f"invalid key in the response: {error}") from error
 
 
 def _matched(raft_status: Any) -> dict[int, int]:
-    """The last entry that each voter has confirmed, by peer id."""
+    """Return each voter's match index, keyed by peer ID."""
     voters = bodies.field(raft_status, "voters")
     if not isinstance(voters, dict) or not all(peer.isdecimal() for peer in voters):
-        raise CallFailed(calls.MALFORMED, "the answer holds no voters by their ids")
+        raise CallFailed(calls.MALFORMED, "the response does not list the voters by peer ID")
     return {int(peer): bodies.number(bodies.field(progress, "matched")) for peer, progress in voters.items()}

@@ -1,9 +1,12 @@
-"""Whether members reach each other, also those that exchange nothing now and will have to after a failure.
+"""Probes connectivity between members, including idle links that would only be needed after a failure.
 
-A store forwards a call to the address in its metadata: clients use that to get around a cut. Another store answers an
-empty batch, and a PD answers that it has no such method. A PD follower makes the health list itself when a header
-allows it, by calling every other PD. Only members that answer us are asked, and only about such members. Links
-grow with the square of the stores, so in a large cluster each store tries those to the next two stores and to one PD.
+Store links are tested with TiKV's request forwarding, which clients use to get around partitions: a store forwards a
+call to the address in the call's metadata. A target store responds to an empty batch, and a target PD responds with
+UNIMPLEMENTED. PD links are tested with a header that makes a follower build the health list itself, by calling every
+other PD member.
+
+Only links between responsive members are probed. The number of links grows quadratically, so in a large cluster each
+store only tests its links to the next two stores and to one PD member.
 """
 
 from __future__ import annotations
@@ -30,7 +33,7 @@ from drillyard.wire.rpc import Channel, RpcError, Status
 T = TypeVar("T")
 
 FORWARD_TO = "tikv-forwarded-host"
-MOST_STORES = 16  # of which all links are tried
+MOST_STORES = 16  # with more stores than this, only a sample of the links is probed
 
 
 class _LinkState(Enum):
@@ -42,7 +45,7 @@ class _LinkState(Enum):
 
 class LinkProbe:
     def __init__(self, pds: Mapping[str, PdApi], now: Callable[[], float], timeout_s: float, dial: Dial) -> None:
-        """`timeout_s` is for one answer. A call that passes two members has twice as long."""
+        """`timeout_s` is the timeout for a direct request. Forwarded requests get twice as long."""
         self._pds = pds
         self._read = partial(read, now)
         self._timeout_s = timeout_s
@@ -56,7 +59,7 @@ class LinkProbe:
     async def readings(self, seen: Observation, pd_leader: str) -> list[Reading]:
         pds, stores = answering(seen, Role.PD), answering(seen, Role.TIKV)
         asked = []
-        if len(pds) > quorum(len(self._pds)):  # else no PD may fail anyway
+        if len(pds) > quorum(len(self._pds)):  # otherwise PD tolerates no failure, whatever the state of its links
             followers = sorted(pds.keys() - {pd_leader})
             asked += [self._read(name, Probe.LINKS, partial(self._of_pd, name, pds)) for name in followers]
         is_all = len(stores) <= MOST_STORES
@@ -83,11 +86,11 @@ class LinkProbe:
             return tuple(target.name for target, state in zip(targets, states, strict=True) if state is wanted)
 
         if unknown := named(_LinkState.UNKNOWN):
-            raise CallFailed(calls.TIMED_OUT, f"a call through {store.name} to {unknown[0]} was not answered")
+            raise CallFailed(calls.TIMED_OUT, f"a request forwarded by {store.name} to {unknown[0]} got no response")
         return LinksSeen(named(_LinkState.CUT), named(_LinkState.SLOW), is_all)
 
     async def _state(self, store: DeployedMember, target: DeployedMember, slow_s: float) -> _LinkState:
-        """A link is cut when two calls over it fail while both of its ends answer us."""
+        """Probe one link. It counts as cut if two forwarded calls fail while both members respond to direct calls."""
         in_time_s = min(slow_s, self._timeout_s)
         async with asyncio.TaskGroup() as tasks:
             first = tasks.create_task(self._answers(target, 2 * self._timeout_s, store))
@@ -114,21 +117,23 @@ class LinkProbe:
 async def echo(
     channel: Channel, target: DeployedMember, timeout_s: float, *, is_forwarded: bool, is_whole: bool = True
 ) -> float | None:
-    """The seconds until the target answers a call that does nothing; None: it does not. With `is_forwarded` the channel
-    leads to a store that passes the call on. With `is_whole` the call must also end in time, which takes another round
-    trip."""
+    """Send a no-op call to `target`, and return the response time in seconds, or None if there is no response.
+
+    If `is_forwarded` is True, `channel` connects to a store that forwards the call. If `is_whole` is True, the stream
+    must also close within the timeout, which takes another round trip.
+    """
     metadata, now = [(FORWARD_TO, target.address)] if is_forwarded else [], asyncio.get_running_loop().time
     began, took_s = now(), None
     try:
         async with asyncio.timeout(timeout_s):
-            if target.role is Role.PD:  # a real store passes the status on only for a unary call
+            if target.role is Role.PD:  # a real store only forwards the gRPC status of unary calls
                 async with channel.open(services.TIKV.RawGet, metadata) as call:
                     await call.send(kvrpcpb.RawGetRequest(), end=True)
                     return None if await call.recv() is None else now() - began
             async with channel.open(services.TIKV.BatchCommands, metadata) as stream:
                 await stream.send(tikvpb.BatchCommandsRequest(requests=[{"empty": {}}], request_ids=[1]))
                 took_s = None if await stream.recv() is None else now() - began
-                await stream.end()  # a real store logs a stream that is cancelled
+                await stream.end()  # close cleanly, because a real store logs cancelled streams
                 await stream.recv()
                 return took_s
     except RpcError as error:
@@ -142,7 +147,10 @@ def _from(ring: list[T], at: int, count: int) -> list[T]:
 
 
 def _neighbours(seen: Observation) -> dict[str, set[str]]:
-    """For each store with replicas, those that share a region with it; all others unless all regions are known."""
+    """Map each store to the stores that share a region with it.
+
+    If the region list is incomplete, all stores that hold replicas are assumed to share one.
+    """
     names = seen.store_names()
     regions = seen.answer_once(Probe.REGIONS, RegionsSeen)
     if regions is not None and regions.is_complete:

@@ -1,18 +1,16 @@
-"""Outage clients: they ask for one service in a closed loop, whatever is done to the members, and keep their history;
-and a watch over what PD says meanwhile. No opinions.
+"""Clients that send requests continuously and record the results, so that `health.outage` can measure outages.
 
-Rules: an outage client has one write in flight and rests for its pace after each. When a write fails, or is late, the
-client knocks at every place where the service could be, all at once and each at the same pace; the first that answers
-gets the next write. So a member that hangs hides nothing, and the service is found again without PD, within one pace of
-its return. A write that is late is waited for beside that, and given up only when the service is found elsewhere or its
-time is over.
+An outage client keeps one request in flight and sleeps for `pace_s` after each. If a request fails or is slow, the
+client polls all candidate members concurrently and switches to the first that succeeds. A hung member therefore
+cannot hide a recovery, and the client finds the new leader within one interval, without PD. A slow request stays in
+flight during this search, until another member succeeds or the request times out.
 
-A `RegionWriter` writes increasing numbers to one key inside the region: under the reserved prefix if the region holds
-that, else just behind the region's start. A knock is a write to a second key: as good a write as any, but one that can
-be under way many times at once and leaves the first key as it was, so that this is read before it is written again,
-and shows what was lost. Whoever makes one deletes both keys.
+A `RegionWriter` writes increasing numbers to one key. The key is under the reserved prefix if the region contains
+that prefix, and just after the region's start key otherwise. While searching, the writer sends *knocks*, which are
+writes to a second key. Knocks can run concurrently and leave the first key unchanged, so it can be read back to
+detect lost writes. The code that creates a writer must delete both keys afterwards.
 
-Not here: when to begin and end, and what the histories mean.
+`PdWatch` records the changes that PD reports during a measurement.
 """
 
 from __future__ import annotations
@@ -34,21 +32,21 @@ from drillyard.model.observation import Attempt, AttemptKind, AttemptResult, PdC
 from drillyard.wire import kvrpcpb, metapb, services
 from drillyard.wire.keys import INNER_PREFIX, PROBE_PREFIX
 
-LATE_S = 0.1  # a write without an answer for so long may be at a member that hangs
-ATTEMPT_S = 1.0  # and after so long it is given up
-ROUND_S = 1.0  # of a search; the next one asks the places that there are by then
-NUMBERS, KNOCKS = b"/0", b"/1"  # how the two keys end
-REGION_S = 0.02  # between two questions to PD about one region
-LEADER_S = 0.05  # and to one PD member about the leader
+LATE_S = 0.1  # start polling other members if a request takes longer than this
+ATTEMPT_S = 1.0  # timeout for one attempt
+ROUND_S = 1.0  # length of one search round; the candidate list is refreshed between rounds
+NUMBERS, KNOCKS = b"/0", b"/1"  # suffixes of a writer's two keys
+REGION_S = 0.02  # interval for polling PD, per region
+LEADER_S = 0.05  # interval for polling each PD member for the current leader
 STORES_S = 0.1
-STALE_S = 1.0  # a PD member's word about its leader counts for so long
+STALE_S = 1.0  # a PD member's report of the leader expires after this long
 LOGICAL_BITS = 18
 
 Place = TypeVar("Place")
 
 
 def keys_in(start: bytes, end: bytes, nonce: bytes) -> tuple[bytes, bytes] | None:
-    """Two keys of ours inside a region, for numbers and for knocks; None when the region is too narrow for them."""
+    """Return a writer's counter key and knock key for the region [start, end), or None if they do not fit in it."""
     for stem in (PROBE_PREFIX + nonce, start + INNER_PREFIX + nonce):
         numbers, knocks = stem + NUMBERS, stem + KNOCKS
         if start <= numbers and (not end or knocks < end):
@@ -57,10 +55,10 @@ def keys_in(start: bytes, end: bytes, nonce: bytes) -> tuple[bytes, bytes] | Non
 
 
 class OutageClient(ABC, Generic[Place]):
-    """One service in a closed loop."""
+    """Base class for a client that requests one service in a closed loop. `Place` identifies a member to send to."""
 
-    asks: AttemptKind  # what it counts as service
-    searches: AttemptKind  # what it finds the service with
+    asks: AttemptKind  # the kind of request sent in normal operation
+    searches: AttemptKind  # the kind of request used to find a serving member
 
     def __init__(self, now: Callable[[], float], pace_s: float) -> None:
         self.history: list[Attempt] = []
@@ -73,11 +71,11 @@ class OutageClient(ABC, Generic[Place]):
 
     @property
     def is_served(self) -> bool:
-        """Whether it knows a place where the service is, and that place is not late."""
+        """True if the client has found a serving member and its current request is not overdue."""
         return self._place is not None and not self._is_late
 
     def end(self) -> None:
-        """Let `run` return once what it has in flight is answered, or its time is over."""
+        """Make `run` return after the request in flight completes or times out."""
         self._is_ended = True
 
     async def run(self) -> None:
@@ -90,7 +88,7 @@ class OutageClient(ABC, Generic[Place]):
                 await asyncio.sleep(self._pace_s)
 
     async def read_last(self, timeout_s: float) -> bool:
-        """Read back once more, for the last entry of the history; whether that could be done."""
+        """Do a final read-back to detect lost writes. Return False if it does not succeed within the timeout."""
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(timeout_s):
                 while True:
@@ -101,21 +99,24 @@ class OutageClient(ABC, Generic[Place]):
 
     @abstractmethod
     def _places(self) -> Sequence[Place]:
-        """Where the service could be now."""
+        """Return the members that could currently provide the service."""
 
     @abstractmethod
     def _name_of(self, place: Place) -> str: ...
 
     async def _read_back(self, place: Place) -> bool:
-        """See what is left of what was acknowledged, before anything is added to it. Nothing to see: true."""
+        """Read back the acknowledged data before writing more.
+
+        Return True on success, or if there is nothing to read.
+        """
         return True
 
     @abstractmethod
     async def _ask(self, act: AttemptKind, place: Place, number: int) -> tuple[AttemptResult, int]:
-        """One attempt: what it came to, and the number that it wrote, read or was granted."""
+        """Send one request. Return its result and the number that was written, read or issued."""
 
     async def _serve(self, place: Place) -> bool:
-        """One request for the service, and if it is late, a search beside it. False when the place is not good."""
+        """Send one request, and poll the other members if it is slow. Return True if `place` served the request."""
         asking = asyncio.ensure_future(self._request(place))
         found = None
         try:
@@ -136,7 +137,7 @@ class OutageClient(ABC, Generic[Place]):
         return False
 
     async def _find(self, places: Iterable[Place], beside: asyncio.Future[bool] | None = None) -> Place | None:
-        """The first place that serves; None when the round is over before, or what goes on beside it is done."""
+        """Return the first member that serves a request, or None if the round ends or `beside` completes first."""
         asking = {asyncio.ensure_future(self._until_good(place)): place for place in places}
         waited: list[asyncio.Future[bool]] = [*asking, *([beside] if beside is not None else [])]
         if not waited:
@@ -151,7 +152,10 @@ class OutageClient(ABC, Generic[Place]):
             await asyncio.gather(*asking, return_exceptions=True)
 
     async def _until_good(self, place: Place) -> bool:
-        """Ask this place until it serves. Only that is worth a record: until then nobody was served anyway."""
+        """Retry at one member until a request succeeds.
+
+        Failures are not recorded, since the service is already down.
+        """
         while True:
             began = self._now()
             result, number = await self._ask(self.searches, place, 0)
@@ -165,7 +169,7 @@ class OutageClient(ABC, Generic[Place]):
         return await self._recorded(self.asks, place, self._number)
 
     async def _recorded(self, act: AttemptKind, place: Place, number: int) -> bool:
-        """One attempt that is put down whatever becomes of it, also if it is given up."""
+        """Send one request and record it in the history, even if it is cancelled. Return True on success."""
         began, result = self._now(), AttemptResult.UNKNOWN
         try:
             result, number = await self._ask(act, place, number)
@@ -182,14 +186,14 @@ class Stage:
     """The state that all clients of one measurement share."""
 
     stores: Stores
-    addresses: Mapping[int, str]  # of the stores, by their id
-    names: Mapping[str, str]  # of the members, by the addresses of their stores
+    addresses: Mapping[int, str]  # store ID -> address
+    names: Mapping[str, str]  # store address -> member name
     now: Callable[[], float]
     pace_s: float
 
 
 class RegionWriter(OutageClient[int]):
-    """Writes to a region. A place is a store's id."""
+    """An outage client that writes to one region. It identifies members by store ID."""
 
     asks, searches = AttemptKind.WRITE, AttemptKind.KNOCK
 
@@ -203,11 +207,11 @@ class RegionWriter(OutageClient[int]):
         self._place = leader or None
 
     def learn(self, region: metapb.Region) -> None:
-        """PD's newest word about the region that holds the key."""
+        """Update the cached region with the latest metadata from PD."""
         self._region = region
 
     async def delete(self, key: bytes) -> bool:
-        """One attempt at the store that served last. It needs no PD."""
+        """Try once to delete the key on the store that last served a request, without contacting PD."""
         route = self._route(self._place) if self._place is not None else None
         if route is None:
             return False
@@ -245,7 +249,7 @@ class RegionWriter(OutageClient[int]):
 
 
 class TimestampReader(OutageClient[str]):
-    """Timestamps, one at a time. A place is a PD member's name."""
+    """An outage client that requests one timestamp at a time. It identifies PD members by name."""
 
     asks = searches = AttemptKind.TIMESTAMP
 
@@ -270,10 +274,10 @@ class TimestampReader(OutageClient[str]):
 
 
 class PdWatch:
-    """PD's answers, and when they changed: who leads PD and the clients' regions, and the states of the stores."""
+    """Polls PD and records changes to the PD leader, the region leaders and the store states."""
 
     def __init__(self, pds: Mapping[str, str], names: Mapping[str, str], now: Callable[[], float], dial: Dial) -> None:
-        """`pds`: the client addresses of the PD members; `names`: of the stores' members, by their address."""
+        """`pds` maps PD member names to client addresses, and `names` maps store addresses to member names."""
         self.clients = {name: PdClient(name, address, dial) for name, address in pds.items()}
         self._apis = {name: PdApi.of_member(address, dial, ATTEMPT_S) for name, address in pds.items()}
         self.cluster_id = 0
@@ -291,12 +295,12 @@ class PdWatch:
             self._apis[name].close()
 
     async def begin(self) -> None:
-        """The first picture: leader, cluster and stores. Raises CallFailed."""
+        """Fetch the initial PD leader, cluster ID and store list. Raises `CallFailed`."""
         await asyncio.gather(*(self._ask_leader(client) for client in self.clients.values()))
         await self._ask_stores()
 
     async def regions(self, limit: int) -> tuple[Sequence[tuple[metapb.Region, int]], int]:
-        """The first regions, each with the store of its leader, and how many there are in all. Raises CallFailed."""
+        """Return up to `limit` (region, leader store ID) pairs and the total region count. Raises `CallFailed`."""
         leader = self._leading()
         scanned = await leader.scan_regions(self.cluster_id, limit, timeout_s=ATTEMPT_S)
         if scanned.header.HasField("error"):
@@ -309,7 +313,7 @@ class PdWatch:
         return self._names.get(address, address)
 
     async def follow(self, clients: Sequence[RegionWriter]) -> None:
-        """Ask on and on, until cancelled. One that hangs holds up only itself."""
+        """Poll until cancelled. Each query has its own task, so a hung member does not delay the others."""
         async with asyncio.TaskGroup() as group:
             for client in self.clients.values():
                 group.create_task(_repeat(partial(self._ask_leader, client), LEADER_S))
@@ -325,7 +329,7 @@ class PdWatch:
                 self._elect()
 
     def _elect(self) -> None:
-        """The leader is whom most members name that spoke of late; in doubt it is who it was."""
+        """Set `leader` to the member that most recent responses report. On a tie, keep the current leader."""
         now = self._now()
         named = [leader for at, leader in self._views.values() if at > now - STALE_S]
         most = max(named, key=lambda leader: (named.count(leader), leader == self.leader))
@@ -336,7 +340,8 @@ class PdWatch:
     async def _ask_stores(self) -> None:
         stores = [(one.store_id, one.address, one.state) for one in await self._apis[self._leading().name].stores()]
         self.addresses.update((store_id, address) for store_id, address, _ in stores)
-        newest = {address: (store_id, state) for store_id, address, state in sorted(stores)}  # two after `replace`
+        # After `drillyard replace`, two stores share an address. Keep the newer one.
+        newest = {address: (store_id, state) for store_id, address, state in sorted(stores)}
         for store_id, state in newest.values():
             self._record(PdChangeKind.STORE_STATE, self.member_of(store_id), state)
 
@@ -351,7 +356,7 @@ class PdWatch:
 
     def _leading(self) -> PdClient:
         if not self.leader:
-            raise CallFailed(calls.NO_LEADER, "no PD member names a leader")
+            raise CallFailed(calls.NO_LEADER, "no PD member reports a leader")
         return self.clients[self.leader]
 
     def _record(self, word: PdChangeKind, subject: str, value: str) -> None:
@@ -362,7 +367,7 @@ class PdWatch:
 
 
 async def _repeat(ask: Callable[[], Awaitable[None]], pause_s: float) -> None:
-    """Ask for ever; a question without an answer is asked again."""
+    """Call `ask` repeatedly until cancelled, ignoring failed calls."""
     while True:
         with contextlib.suppress(CallFailed):
             await ask()

@@ -1,13 +1,12 @@
-"""The questions of one observation, gate by gate.
+"""Runs the probes for each health check.
 
-Rules: all members are asked at the same time, each for itself, each with a bounded time; a question that gets no answer
-becomes a reading with a failure and never an exception. A member that hangs is waited for once per observation.
-Questions that only the PD leader answers go to the member that the PD members themselves name as leader. The data-path
-question writes, reads back and deletes one key of a reserved prefix at the end of the key space, always the same key
-for one prober, so that even a prober that is killed leaves at most one small key behind. Where nothing may
-be written, it only reads that key.
+Members are probed concurrently, each with a timeout. A failed probe produces a reading with a failure instead of
+raising an exception. A hung member delays an observation only once. Requests for the PD leader go to the member that
+the PD members report as their leader.
 
-Not here: when to ask, and what the answers mean.
+The data path probe writes, reads back and deletes one key under a reserved prefix at the end of the key space. A
+prober always uses the same key, so it leaves at most one small key behind if it is killed. If writes are not allowed,
+it only reads that key.
 """
 
 from __future__ import annotations
@@ -52,18 +51,21 @@ from drillyard.probes.space import SpaceProbe
 from drillyard.system import environment
 from drillyard.wire.keys import PROBE_PREFIX
 
-MANY_MEMBERS = 16  # each takes several connections, so more than this can exceed a limit of 256 open files
+MANY_MEMBERS = 16  # with several connections per member, larger clusters can exceed a limit of 256 open files
 MOST_REGIONS_NAMED = 5
-WRITE_PATIENCES = 4  # a write and its reads may take as long as so many answers
-HANGING_WRITE_S = 1.0  # but no longer than this when somebody hangs
-FORLORN_S = 0.3  # for the deletion of a key whose store hangs
-NO_LEADER = "no PD member names a leader to ask"
-AskPd = Callable[[str], Awaitable[Answer]]  # asks the PD member of this name
+WRITE_PATIENCES = 4  # timeout for a write and its reads, as a multiple of the request timeout
+HANGING_WRITE_S = 1.0  # maximum write timeout when a member is known to hang
+FORLORN_S = 0.3  # timeout for deleting the probe key from a hung store
+NO_LEADER = "no PD member reports a leader"
+AskPd = Callable[[str], Awaitable[Answer]]  # queries the PD member with the given name
 
 
 class Prober:
-    """Asks one started cluster. `nonce` makes its probe key its own; `now` is the clock for the readings; `dial` says
-    where the members' addresses are reached."""
+    """Probes one cluster.
+
+    `nonce` makes the probe key unique, `now` timestamps the readings, and `dial` determines how to connect to the
+    members' addresses.
+    """
 
     def __init__(
         self,
@@ -88,7 +90,7 @@ class Prober:
         self._leaders = LeaderProbe(self._statuses, now, nonce, 2 * timeout_s, dial)
         self._links = LinkProbe(self._apis, now, timeout_s, dial)
         self._space = SpaceProbe(self._statuses, now, 2 * timeout_s)
-        self._page: list[Any] = []  # the first regions as PD listed them last; readings hold no keys
+        self._page: list[Any] = []  # latest first page of PD's region list, kept because readings omit key ranges
         self._key = PROBE_PREFIX + nonce
         self._versions: dict[str, tuple[str, str]] = {}
         self._writes = 0
@@ -96,7 +98,7 @@ class Prober:
         self._is_store_hanging = False
 
     async def close(self) -> None:
-        """End every connection; a probe key that a cut-short probe may have left is deleted first, if that can be."""
+        """Try to delete the probe key if an interrupted probe may have left it behind, then close all connections."""
         if self._is_key_left:
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(FORLORN_S if self._is_store_hanging else self._timeout_s):
@@ -110,7 +112,7 @@ class Prober:
         for status in self._statuses.values():
             status.close()
 
-    # --- the questions, by gate --------------------------------------------------------------------------------------
+    # ---- Probes for each health check ----
 
     async def pd_quorum(self, seen: Observation) -> tuple[Reading, ...]:
         asked = (
@@ -127,7 +129,7 @@ class Prober:
         )
 
     async def own_words(self, seen: Observation) -> tuple[Reading, ...]:
-        """The answers of PD's members, and of every store about itself, asked at the same time."""
+        """Probe all PD members and every store's status endpoint concurrently."""
         pds, stores = await asyncio.gather(self.pd_quorum(seen), _all(self._stores_themselves(seen)))
         return *pds, *stores
 
@@ -135,7 +137,7 @@ class Prober:
         return await _all(self._by_leader(seen, {Probe.TIMESTAMPS: partial(self._timestamps_of, _cluster_id(seen))}))
 
     async def stores_up(self, seen: Observation) -> tuple[Reading, ...]:
-        """PD's word about the stores, and their own, unless they were asked before."""
+        """Fetch PD's store list, and the status of each store that has not been probed yet."""
         return await _all([*self._by_leader(seen, {Probe.STORES: self._stores_by}), *self._stores_themselves(seen)])
 
     def _stores_themselves(self, seen: Observation) -> list[Coroutine[Any, Any, Reading]]:
@@ -154,18 +156,21 @@ class Prober:
         return await _all(self._by_leader(seen, asked))
 
     async def data_path(self, seen: Observation) -> tuple[Reading, ...]:
-        """The probe key's round trip, and `replicas` with a write at each leader."""
+        """Write, read and delete the probe key, and run the replica probes with one write per leader store."""
         key, replicas = await asyncio.gather(
             self._read("", Probe.DATA_PATH, partial(self._key_round_trip, seen)),
             self.replicas(seen, self._write_s(seen) if self._started.may_write else None),
         )
         return key, *replicas
 
-    # --- the questions of survivability ------------------------------------------------------------------------------
+    # ---- Probes for failure tolerance ----
 
     async def replicas(self, seen: Observation, write_s: float | None = None) -> tuple[Reading, ...]:
-        """The regions, and what PD does not know of them. PD's counts stand for the regions that are not read.
-        Without `write_s` nothing is written."""
+        """Fetch the regions, then probe replication progress, links and free space.
+
+        If the region list is truncated, PD's counters are fetched to cover the rest. Nothing is written if `write_s`
+        is None.
+        """
         (regions,) = await _all(self._by_leader(seen, {Probe.REGIONS: self._regions_by}))
         seen = seen.with_readings([regions])
         is_cut = isinstance(regions.answer, RegionsSeen) and not regions.answer.is_complete
@@ -174,7 +179,10 @@ class Prober:
         return *counts, *leaders, *others
 
     async def _at_leaders(self, seen: Observation, regions: Reading, write_s: float | None) -> list[Reading]:
-        """With the reading of the regions, which fails when PD does not answer a later question about them."""
+        """Return the `regions` reading and the leader probe readings.
+
+        If a follow-up request to PD fails, only the `regions` reading is returned, marked as failed.
+        """
         if regions.failure is not None:
             return [regions]
         try:
@@ -187,8 +195,7 @@ class Prober:
         return *links, *space
 
     async def pd_voices(self, seen: Observation) -> tuple[Reading, ...]:
-        """The members of PD, and which of them answer, each in its own words. One that is known not to run, or to be
-        paused, is not asked."""
+        """Query each PD member for its member list and its own health, skipping stopped and paused members."""
         asked = ((Probe.PD_MEMBERS, self._view_of), (Probe.PD_SELF, self._own_health_of))
         return await _all(
             [
@@ -203,7 +210,7 @@ class Prober:
         return await _all(self._by_leader(seen, {Probe.STORES: self._stores_by, Probe.REGIONS: self._regions_by}))
 
     def _by_leader(self, seen: Observation, questions: Mapping[Probe, AskPd]) -> list[Coroutine[Any, Any, Reading]]:
-        """Questions to PD's leader. One that hung in this observation is not asked."""
+        """Return coroutines that query the PD leader. They fail immediately if it already hung in this observation."""
         name = self._leader(seen)
         own = seen.reading(Probe.PD_MEMBERS, name)
 
@@ -217,7 +224,7 @@ class Prober:
         return [self._read(name, probe, partial(answer, ask)) for probe, ask in questions.items()]
 
     def _leader(self, seen: Observation) -> str:
-        """The PD member that most of those that answered name as leader; empty when none does."""
+        """Return the leader that most PD members report, or an empty string if none reports a leader."""
         named = [
             view.leader
             for name in self._pds
@@ -225,14 +232,15 @@ class Prober:
         ]
         return max(named, key=named.count) if named else ""
 
-    # --- one answer each ---------------------------------------------------------------------------------------------
+    # ---- Individual requests ----
 
     async def _members_of(self, pd: str) -> Answer:
         ends_at = asyncio.get_running_loop().time() + self._timeout_s
         view = await self._view_of(pd)
         if view.leader and any(member.name not in self._versions for member in view.members):
-            with contextlib.suppress(CallFailed, TimeoutError):  # a version is worth knowing, and proves nothing
-                async with asyncio.timeout_at(ends_at):  # a real PD has them over HTTP only
+            # versions are informational and do not affect health
+            with contextlib.suppress(CallFailed, TimeoutError):
+                async with asyncio.timeout_at(ends_at):  # a real PD only reports versions over HTTP
                     members = await self._apis[pd].members()
                     self._versions = {
                         safe_name(one.name): (one.version, one.git_hash) for one in members if one.version
@@ -284,7 +292,10 @@ class Prober:
         return await self._apis[pd].region_check(check.value, MOST_REGIONS_NAMED, ignored)
 
     async def _learners_by(self, seen: Observation, pd: str) -> Answer:
-        """Among the first regions. PD's own list has every region with a copy on TiFlash."""
+        """Count the regions on the first page that have a learner on a TiKV store.
+
+        PD's own learner check cannot be used, because it includes every region that has a TiFlash replica.
+        """
         names = seen.store_names()
         found = [
             region.region_id
@@ -298,16 +309,20 @@ class Prober:
         regions = tuple(bodies.region(entry) for entry in self._page[:MOST_REGIONS])
         return RegionsSeen(regions, is_complete=len(self._page) <= MOST_REGIONS)
 
-    # --- the data path -----------------------------------------------------------------------------------------------
+    # ---- Data path ----
 
     def _write_s(self, seen: Observation) -> float:
-        """Elections and full queues delay a write, so it has more time than a question; but not when a member hangs."""
+        """Return the write timeout.
+
+        It allows extra time for elections and queueing, unless a member is known to hang.
+        """
         is_hanging = any(one.failure is not None and one.failure.kind in HANGS for one in seen.readings)
         return min(self._timeout_s, HANGING_WRITE_S) if is_hanging else self._timeout_s * WRITE_PATIENCES
 
     async def _key_round_trip(self, seen: Observation) -> Answer:
-        """All steps share one deadline."""
-        if not self._raw.store_of(self._key) and not self._leader(seen):  # nobody else can say where the key belongs
+        """Write, read back and delete the probe key, with one deadline for all steps."""
+        # no cached route, and no PD leader to query
+        if not self._raw.store_of(self._key) and not self._leader(seen):
             raise CallFailed(calls.NO_LEADER, NO_LEADER)
         patience_s = self._write_s(seen)
         ends_at = asyncio.get_running_loop().time() + patience_s
@@ -320,14 +335,14 @@ class Prober:
                 async with asyncio.timeout_at(ends_at):
                     outcome = await step.take()
             except TimeoutError:
-                reason, leader = f"no answer within {patience_s * 1000:.0f} ms", self._raw.store_of(self._key)
+                reason, leader = f"no response within {patience_s * 1000:.0f} ms", self._raw.store_of(self._key)
                 outcome = CallResult(AttemptResult.UNKNOWN, store=leader, kind=calls.TIMED_OUT, reason=reason)
                 self._is_store_hanging = True
             store = self._started.name_at(outcome.store)
             if not outcome.is_ok:
                 return step_result(outcome, step.name, store)
             if step.is_read and outcome.value != step.expected:
-                wrong = f"wanted {step.expected!r}, got {outcome.value!r}"
+                wrong = f"expected {step.expected!r}, got {outcome.value!r}"
                 return DataPathSeen(outcome.region_id, store, step.name, wrong)
         self._is_key_left = False
         return DataPathSeen(outcome.region_id, self._started.name_at(outcome.store))
@@ -346,7 +361,7 @@ class Prober:
 
 @dataclass(frozen=True, slots=True)
 class _Step:
-    """One call of the data path; a read must find `expected`."""
+    """One request in the data path probe. A read must return `expected`."""
 
     name: str
     take: Callable[[], Awaitable[CallResult]]
@@ -369,6 +384,6 @@ def _may_answer(seen: Observation, member: str) -> bool:
 
 
 def _cluster_id(seen: Observation) -> int:
-    """The cluster id that a PD member gave; 0 when none did."""
+    """Return the cluster ID that a PD member reported, or 0 if none responded."""
     views = (seen.answer(Probe.PD_MEMBERS, member.name, PdMembersSeen) for member in seen.started.of_role(Role.PD))
     return next((view.cluster_id for view in views if view is not None), 0)

@@ -1,4 +1,4 @@
-"""What an observation takes from the runtime: the members that must be found, and the state of their processes."""
+"""Builds the parts of an observation that come from the runtime: the expected members and their process states."""
 
 from __future__ import annotations
 
@@ -10,12 +10,12 @@ from drillyard.model.deployment import Deployment
 from drillyard.model.observation import Probe, Reading, Started
 from drillyard.model.topology import Config, Role
 
-FRESH_HEARTBEATS = 5  # a heartbeat is fresh for so many of its intervals, at most as long as PD says Up
+FRESH_HEARTBEATS = 5  # a heartbeat becomes stale after this many intervals, or after MOST_FRESH_S if sooner
 MOST_FRESH_S = 20.0
 
 
 def started_of(deployment: Deployment, cluster_id: int | None, since: float | None = None) -> Started:
-    """The members and data that must be found, from the deployment."""
+    """Return the members, cluster ID and timing limits that the health checks should expect."""
     configs = [deployment.topology.config_of(member) for member in deployment.topology.of_role(Role.TIKV)]
     intervals = [_seconds(config.get("raftstore.pd-store-heartbeat-tick-interval", "10s")) for config in configs]
     fresh_s = min(MOST_FRESH_S, FRESH_HEARTBEATS * max(intervals, default=MOST_FRESH_S))
@@ -50,7 +50,7 @@ def process_readings(
 
 
 def _seconds(text: object) -> float:
-    """A duration as the servers' configuration writes it; what we cannot read counts as TiKV's own ten seconds."""
+    """Parse a duration such as "500ms" into seconds. Fall back to TiKV's default heartbeat interval of 10 s."""
     units = {"ms": 0.001, "s": 1.0, "m": 60.0, "h": 3600.0}
     for unit in ("ms", "s", "m", "h"):
         number = str(text).removesuffix(unit)

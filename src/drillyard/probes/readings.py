@@ -1,4 +1,4 @@
-"""What all probes share: a question becomes a reading, and members that cannot answer are not asked."""
+"""Helpers shared by all probes, for recording readings, limiting concurrency and skipping unavailable members."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from drillyard.model.topology import Role
 
 T = TypeVar("T")
 
-MOST_AT_ONCE = 32  # questions of one kind: more would wait for each other here, and time out
+MOST_AT_ONCE = 32  # concurrent requests per probe type; more would queue up locally and time out
 HANGS = {calls.TIMED_OUT, calls.PAUSED}
 _TRANSPORT = {calls.REFUSED, calls.TIMED_OUT, calls.BROKEN, calls.STATUS, calls.MALFORMED, calls.NO_LEADER}
 
@@ -33,7 +33,7 @@ async def read(
 
 
 async def in_turns(questions: Iterable[Coroutine[Any, Any, T]]) -> list[T]:
-    """Their answers, in order. A question begins when there is room for it."""
+    """Run the coroutines, at most `MOST_AT_ONCE` at a time, and return their results in order."""
     asked, room = list(questions), asyncio.Semaphore(MOST_AT_ONCE)
 
     async def in_turn(question: Coroutine[Any, Any, T]) -> T:
@@ -46,24 +46,26 @@ async def in_turns(questions: Iterable[Coroutine[Any, Any, T]]) -> list[T]:
 
 
 def check_running(seen: Observation, member: str) -> None:
-    """Raises when the process is known not to run, because whoever answers there then is somebody else, or to be
-    paused, because nobody answers then."""
+    """Raise `CallFailed` if the member's process is known to be stopped or paused.
+
+    A response from a stopped member's address would come from another program, and a paused member would time out.
+    """
     process = seen.answer(Probe.PROCESS, member, DeployedMember)
     if process is not None and not process.running:
-        raise CallFailed(calls.NOT_RUNNING, "its process does not run")
+        raise CallFailed(calls.NOT_RUNNING, "its process is not running")
     if process is not None and process.paused:
         raise CallFailed(calls.PAUSED, "its process is paused")
 
 
 def answering(seen: Observation, role: Role) -> dict[str, DeployedMember]:
-    """The members that have answered their health check in this observation, by name."""
+    """Return the members whose health endpoint responded in this observation, keyed by name."""
     probe = Probe.PD_SELF if role is Role.PD else Probe.STORE_SELF
     own = ((member, seen.reading(probe, member.name)) for member in seen.started.of_role(role))
     return {member.name: member for member, reading in own if reading is not None and reading.answer is not None}
 
 
 def step_result(outcome: CallResult, step: str, store: str) -> DataPathSeen:
-    """What a store answered to one step of the data path. Raises when it did not."""
+    """Convert the outcome of one data path step into a probe result. Raises `CallFailed` if there was no response."""
     if outcome.kind in _TRANSPORT or outcome.result is AttemptResult.UNKNOWN:
         where = f" at {store}" if store else ""
         raise CallFailed(outcome.kind, f"{step} of a key{where}: {outcome.reason}", store)

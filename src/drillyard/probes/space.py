@@ -1,8 +1,8 @@
-"""How much space each store has left, and how much of it the store reserves.
+"""Probes each store's free and reserved disk space.
 
-No probe write shows this for a store that leads nothing, or for one that still takes RawKV: within its reserve a store
-refuses transactions, and within half of it every write. A real store reserves at least 5 % of its capacity, unless the
-setting is 0.
+Probe writes cannot detect a full store that leads no regions or still accepts RawKV. A store rejects transactions
+once its free space falls below the reserve, and all writes below half of the reserve. A real store reserves at least
+5 % of its capacity, unless `storage.reserve-space` is 0.
 """
 
 from __future__ import annotations
@@ -36,7 +36,8 @@ class SpaceProbe:
         self._statuses = statuses
         self._read = partial(read, now)
         self._timeout_s = timeout_s
-        self._settings: dict[tuple[str, float], int] = {}  # by a member and its start: only a restart changes it
+        # Caches reserve-space by (member, start time), because the setting only changes on restart.
+        self._settings: dict[tuple[str, float], int] = {}
 
     async def readings(self, seen: Observation) -> list[Reading]:
         listed = seen.answer_once(Probe.STORES, StoresSeen) or StoresSeen(())
@@ -59,6 +60,6 @@ class SpaceProbe:
         space = SpaceSeen(store.available, reserved)
         if not space.is_full:
             return space
-        # PD's figure is a heartbeat old, and space may have been freed since.
+        # PD's figure dates from the last heartbeat. Query the store in case space has been freed since.
         own = _AVAILABLE.search((await status.get("/metrics", timeout_s=self._timeout_s)).body)
         return SpaceSeen(int(float(own[1])), reserved) if own else space

@@ -88,7 +88,7 @@ def test_a_verdict_says_what_cannot_follow() -> None:
     judged = check(TABLE[3][2], initial=BOTH_0)
     assert judged.placed == 1
     assert judged.explain().splitlines() == [
-        "not strictly serializable: 1 transactions fit an order, and none of these can follow",
+        "not strictly serializable: the longest valid order has length 1, and none of these transactions can follow it",
         "  [2.000000 → 3.000000] read b'a' = b'0', wrote nothing",
     ]
 

@@ -163,8 +163,8 @@ CASES = [
     # what PD does not know
     Case("link-cut", ("tikv1",), (BEHIND, also("tikv1", Probe.LINKS, LinksSeen(("tikv0", "tikv2"))))),
     Case("replica-behind", ("tikv1",), (BEHIND,), "tikv1 is behind its leader tikv0 in region 2"),
-    Case("disk-full", ("tikv1",), (BEHIND, also("tikv1", Probe.SPACE, SpaceSeen(1 << 20, 64 << 20))), "1 MiB are free"),
-    Case("replica-behind", ("tikv1",), (PENDING,), "PD lists replicas on tikv1 that do not keep up"),
+    Case("disk-full", ("tikv1",), (BEHIND, also("tikv1", Probe.SPACE, SpaceSeen(1 << 20, 64 << 20))), "1 MiB free"),
+    Case("replica-behind", ("tikv1",), (PENDING,), "PD reports lagging replicas on tikv1"),
     Case("disk-full", ("tikv1",), (PENDING, also("tikv1", Probe.SPACE, SpaceSeen(1 << 20, 64 << 20)))),
     Case(
         "link-cut",
@@ -181,7 +181,7 @@ CASES = [
     # ends
     Case("out-of-memory", ("tikv1",), (gone("tikv1"),), ends=(end("tikv1", signal=9, oom=True),)),
     Case("disk-full", ("tikv1",), (gone("tikv1"),), ends=(end("tikv1", "No space left on device", code=1),)),
-    Case("killed", ("tikv1",), (gone("tikv1"),), "outside signal", ends=(end("tikv1", signal=9),)),
+    Case("killed", ("tikv1",), (gone("tikv1"),), "external signal", ends=(end("tikv1", signal=9),)),
     Case("crashed", ("pd1",), (gone("pd1"),), "SIGSEGV", ends=(end("pd1", signal=11),)),
     Case(
         "stopped",
@@ -206,7 +206,12 @@ CASES = [
     Case("clock-jump", ("pd0",), (store("tikv1", last_heartbeat=NOW + 60),), "60 s ahead of"),
     # PD as a whole
     Case("foreign-cluster", ("pd1",), (saying(Probe.PD_MEMBERS, FOREIGN, "pd1"),)),
-    Case("unknown", ("pd2", "pd0", "pd1"), (saying(Probe.PD_MEMBERS, STRANGER, "pd2"),), "pd9, which we did not start"),
+    Case(
+        "unknown",
+        ("pd2", "pd0", "pd1"),
+        (saying(Probe.PD_MEMBERS, STRANGER, "pd2"),),
+        "pd9, which Drillyard did not start",
+    ),
     Case(
         "pd-quorum-lost",
         ("pd0", "pd2"),
@@ -218,14 +223,14 @@ CASES = [
         "pd-quorum-lost",
         ("pd1", "pd2"),
         (gone("pd1", signal=9), gone("pd2", signal=9)),
-        "pd1 was ended by an outside signal",
+        "pd1 was terminated by an external signal",
         ends=(end("pd1", signal=9), end("pd2", signal=9)),
     ),
     Case(
         "pd-quorum-lost",
         ("pd1", "pd2"),
         (silent("pd1"), silent("pd2"), saying(Probe.PD_SELF, SelfSeen(False, "HTTP 503"), "pd0")),
-        "pd1 does not answer, pd2 does not answer",
+        "pd1 is not responding, pd2 is not responding",
     ),
     Case(
         "region-quorum-lost",
@@ -271,7 +276,7 @@ CASES = [
         "cpu-starved",
         ("tikv0", "tikv2"),
         (ran_since(NOW - 9), *(silent(name, Probe.STORE_SELF) for name in TIKVS)),
-        "tikv0 and tikv2 waited for one 90% of the time",
+        "tikv0 and tikv2 waited for a CPU 90% of the time",
         pace=WaitTiming(9, 2, cpu_waits={"pd0": 0.8, "tikv0": 0.6, "tikv1": 0.1, "tikv2": 0.9}),
     ),
     Case("pd-removed", ("pd1",), (saying(Probe.PD_MEMBERS, WITHOUT_PD1),)),
@@ -301,7 +306,12 @@ CASES = [
         logs={"tikv2": (line("the disk is almost full, no snapshot is taken"),)},
     ),
     Case("low-space", ("tikv2",), (SHORT, store("tikv2", capacity=100, available=10, region_count=200)), "10% left"),
-    Case("too-few-stores", (), (SHORT, saying(Probe.MAX_REPLICAS, CountSeen(5))), "5 replicas of each region on 3"),
+    Case(
+        "too-few-stores",
+        (),
+        (SHORT, saying(Probe.MAX_REPLICAS, CountSeen(5))),
+        "5 replicas per region, but the cluster has only 3",
+    ),
     # what only time tells
     Case("not-serving", ("tikv1",), (silent("tikv1", Probe.STORE_SELF),), "no answer within 1 s"),
     Case("not-serving", ("pd2",), (silent("pd2"),)),
@@ -309,14 +319,14 @@ CASES = [
         "hang",
         ("tikv1",),
         (ran_since(NOW - 9, "tikv1"), silent("tikv1", Probe.STORE_SELF)),
-        "nothing new for 9 s",
+        "no progress for 9 s",
         pace=WaitTiming(9, 8.9),
     ),
     Case(
         "hang",
         ("tikv1",),
         (ran_since(NOW - 9, "tikv1"), silent("tikv1", Probe.STORE_SELF)),
-        "nothing new for 8 s",
+        "no progress for 8 s",
         logs={"tikv1": tuple(line(f"trying again, attempt {n}", 8 - n) for n in range(8))},
     ),
     Case(
@@ -332,7 +342,7 @@ CASES = [
         (ran_since(NOW - 9, "tikv1"), silent("tikv1", Probe.STORE_SELF)),
         logs={"tikv1": (line("opening", 8), line("replaying", 3))},
     ),
-    Case("unknown", ("tikv0",), (UNSERVED,), "gate data-path lacks this first: write of a key in region 2 at tikv0"),
+    Case("unknown", ("tikv0",), (UNSERVED,), "the data-path check reports: write of a key in region 2 at tikv0"),
 ]
 
 

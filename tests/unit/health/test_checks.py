@@ -70,9 +70,9 @@ def test_everything_right_is_ready() -> None:
     assert readiness.is_ready
     assert readiness.first_closed is None
     assert [v.found for v in readiness.verdicts] == [
-        "6 of 6 members run",
-        "3 of 3 PD healthy, leader pd0",
-        "PD grants increasing timestamps",
+        "6 of 6 members running",
+        "3 of 3 PD members healthy, leader pd0",
+        "PD issues increasing timestamps",
         "3 of 3 stores Up",
         "every region has 3 voters and a leader",
         "a key was written, read back and deleted",
@@ -108,7 +108,7 @@ def test_a_reading_less_is_unknown_never_healthy_never_broken(at: int, how: str)
     assert not readiness.is_ready
     assert readiness.first_closed is not None
     words = readiness.first_closed.text
-    assert ("not asked yet" if how == "not asked" else "no answer within 500 ms") in words or "not known" in words
+    assert ("probed yet" if how == "not asked" else "no answer within 500 ms") in words or "no result" in words
     if gone.probe in (Probe.PROCESS, Probe.PD_MEMBERS, Probe.PD_SELF, Probe.PD_HEALTH, Probe.STORE_SELF):
         assert readiness.first_closed.members == (gone.member,)
 
@@ -133,7 +133,7 @@ def test_a_broken_member_stays_violated_whatever_else_is_unknown() -> None:
     verdict = judge(unknown).of(HealthCheck.PROCESSES)
     assert verdict.status is CheckStatus.VIOLATED
     assert verdict.members == ("tikv1", "pd0"), "the broken before the unknown"
-    assert verdict.text.startswith("tikv1 is not running: it exited with code 1; pd0 gave no answer")
+    assert verdict.text.startswith("tikv1 is not running: it exited with code 1; pd0 did not respond")
 
 
 def health(**marks: bool) -> PdHealthSeen:
@@ -156,7 +156,7 @@ VIOLATIONS: list[tuple[str, HealthCheck, tuple[Change, ...], str, tuple[str, ...
         "signal",
         HealthCheck.PROCESSES,
         (saying(Probe.PROCESS, process(False, signal=9), "pd1"),),
-        "pd1 is not running: it was ended by an outside signal (SIGKILL)",
+        "pd1 is not running: it was terminated by an external signal (SIGKILL)",
         ("pd1",),
     ),
     (
@@ -177,14 +177,14 @@ VIOLATIONS: list[tuple[str, HealthCheck, tuple[Change, ...], str, tuple[str, ...
         "no cluster id",
         HealthCheck.PD_QUORUM,
         (saying(Probe.PD_MEMBERS, replace(THREE, cluster_id=0), "pd2"),),
-        "pd2 has no cluster id yet",
+        "pd2 has no cluster ID yet",
         ("pd2",),
     ),
     (
         "foreign cluster",
         HealthCheck.PD_QUORUM,
         (saying(Probe.PD_MEMBERS, replace(THREE, cluster_id=42)),),
-        f"pd0 answers for cluster 42, ours is {CLUSTER}: this is a foreign cluster",
+        f"pd0 reports cluster ID 42 instead of {CLUSTER}: this is a foreign cluster",
         PDS,
     ),
     (
@@ -194,14 +194,14 @@ VIOLATIONS: list[tuple[str, HealthCheck, tuple[Change, ...], str, tuple[str, ...
             lambda o: replace(o, started=replace(o.started, cluster_id=None)),
             saying(Probe.PD_MEMBERS, replace(THREE, cluster_id=42), "pd1"),
         ),
-        f"the PD members answer for different clusters: pd0 for {CLUSTER}, pd1 for 42, pd2 for {CLUSTER}",
+        f"the PD members disagree about the cluster ID: pd0 reports {CLUSTER}, pd1 reports 42, pd2 reports {CLUSTER}",
         PDS,
     ),
     (
         "foreign member name",
         HealthCheck.PD_QUORUM,
         (saying(Probe.PD_MEMBERS, FOREIGN_NAME, "pd1"),),
-        "pd1 lists stranger, which we did not start",
+        "pd1 lists stranger, which Drillyard did not start",
         ("pd1",),
     ),
     (
@@ -215,42 +215,42 @@ VIOLATIONS: list[tuple[str, HealthCheck, tuple[Change, ...], str, tuple[str, ...
         "same name elsewhere",
         HealthCheck.PD_QUORUM,
         (saying(Probe.PD_MEMBERS, MOVED, "pd1"),),
-        f"pd1 knows pd0 at http://10.0.0.9:2379, we started it at {pd_address('pd0')}",
+        f"pd1 lists pd0 at http://10.0.0.9:2379, but it was started at {pd_address('pd0')}",
         ("pd0",),
     ),
     (
         "no leader",
         HealthCheck.PD_QUORUM,
         (saying(Probe.PD_MEMBERS, replace(THREE, leader=""), "pd2"),),
-        "pd2 knows no PD leader",
+        "pd2 reports no PD leader",
         ("pd2",),
     ),
     (
         "two leaders",
         HealthCheck.PD_QUORUM,
         (saying(Probe.PD_MEMBERS, replace(THREE, leader="pd1"), "pd2"),),
-        "the PD members name different leaders: pd0 says pd0, pd1 says pd0, pd2 says pd1",
+        "the PD members disagree about the leader: pd0 reports pd0, pd1 reports pd0, pd2 reports pd1",
         PDS,
     ),
     (
         "foreign leader",
         HealthCheck.PD_QUORUM,
         (saying(Probe.PD_MEMBERS, replace(THREE, leader="stranger")),),
-        "pd0 names stranger as PD leader, which we did not start",
+        "pd0 reports that the PD leader is stranger, which Drillyard did not start",
         PDS,
     ),
     (
         "own word",
         HealthCheck.PD_QUORUM,
         (saying(Probe.PD_SELF, SelfSeen(False, "no quorum"), "pd1"),),
-        "pd1 says that it is not healthy: no quorum",
+        "pd1 reports itself unhealthy: no quorum",
         ("pd1",),
     ),
     (
         "200 with a false in the body",
         HealthCheck.PD_QUORUM,
         (saying(Probe.PD_HEALTH, health(pd2=False), "pd0"),),
-        "pd2 counts as not healthy in the health list from pd0",
+        "pd2 is marked unhealthy in the health list from pd0",
         ("pd2",),
     ),
     (
@@ -323,10 +323,10 @@ VIOLATIONS: list[tuple[str, HealthCheck, tuple[Change, ...], str, tuple[str, ...
         "store says no",
         HealthCheck.STORES_UP,
         (saying(Probe.STORE_SELF, SelfSeen(False, "HTTP 503"), "tikv0"),),
-        "tikv0 says that it is not healthy: HTTP 503",
+        "tikv0 reports itself unhealthy: HTTP 503",
         ("tikv0",),
     ),
-    ("no region", HealthCheck.REPLICATED, (saying(Probe.REGION_COUNT, CountSeen(0)),), "PD knows no region yet", ()),
+    ("no region", HealthCheck.REPLICATED, (saying(Probe.REGION_COUNT, CountSeen(0)),), "PD has no regions yet", ()),
     (
         "no leader of a region",
         HealthCheck.REPLICATED,
@@ -353,7 +353,7 @@ VIOLATIONS: list[tuple[str, HealthCheck, tuple[Change, ...], str, tuple[str, ...
         "pending",
         HealthCheck.REPLICATED,
         (saying(Probe.PENDING_PEER, CountSeen(1)),),
-        "1 region with a replica that still catches up",
+        "1 region with a replica that is still catching up",
         (),
     ),
     (
@@ -434,9 +434,9 @@ def test_two_readings_less_never_hold_either(pair: tuple[int, int]) -> None:
 
 def test_a_reading_has_an_answer_of_its_kind_or_a_failure() -> None:
     failure = Failure("timed-out", "no answer")
-    with pytest.raises(TypeError, match="CountSeen is no answer to process"):
+    with pytest.raises(TypeError, match="CountSeen is not a valid answer type for the process probe"):
         Reading("pd0", Probe.PROCESS, NOW, NOW, CountSeen(1))
     with pytest.raises(ValueError, match="an answer or a failure"):
         Reading("pd0", Probe.PROCESS, NOW, NOW)
-    with pytest.raises(ValueError, match="and not both"):
+    with pytest.raises(ValueError, match="but not both"):
         Reading("pd0", Probe.MISS_PEER, NOW, NOW, CountSeen(1), failure)

@@ -36,7 +36,9 @@ def test_members_that_are_held_back_are_not_known_and_not_broken() -> None:
     verdict = waited_for(*((name, HELD) for name in TIKVS)).of(HealthCheck.PROCESSES)
     assert verdict.status is CheckStatus.UNKNOWN
     assert verdict.members == TIKVS
-    assert [lack.text for lack in verdict.lacks] == [f"{name} starts as soon as PD grants timestamps" for name in TIKVS]
+    assert [lack.text for lack in verdict.lacks] == [
+        f"{name} will start as soon as PD issues timestamps" for name in TIKVS
+    ]
     assert not any(lack.is_broken for lack in verdict.lacks)
     assert all(lack.reading is not None for lack in verdict.lacks)
 
@@ -52,7 +54,7 @@ def test_an_end_beside_members_that_are_held_back_is_told_first() -> None:
     verdict = waited_for(("tikv0", HELD), ("pd2", process(False, code=1, ended_at=NOW))).of(HealthCheck.PROCESSES)
     assert verdict.status is CheckStatus.VIOLATED
     assert verdict.members == ("pd2", "tikv0")
-    assert verdict.text == "pd2 is not running: it exited with code 1; tikv0 starts as soon as PD grants timestamps"
+    assert verdict.text == "pd2 is not running: it exited with code 1; tikv0 will start as soon as PD issues timestamps"
 
 
 # --- ends that were made good ----------------------------------------------------------------------------------------
@@ -65,10 +67,10 @@ def test_an_end_beside_members_that_are_held_back_is_told_first() -> None:
         (running(code=1, ended_at=NOW - 1, restarts=1), "tikv1 exited with code 1, and is running again"),
         (
             running(signal=9, ended_at=NOW),
-            "tikv1 was ended by an outside signal (SIGKILL), and is running again",
+            "tikv1 was terminated by an external signal (SIGKILL), and is running again",
         ),
     ],
-    ids=["at once", "by its policy", "a signal"],
+    ids=["at once", "by its restart policy", "a signal"],
 )
 def test_an_unasked_end_during_the_wait_counts_though_it_runs_again(seen: DeployedMember, words: str) -> None:
     verdict = waited_for(("tikv1", seen)).of(HealthCheck.PROCESSES)
@@ -100,12 +102,13 @@ def test_a_pause_is_told_as_such_whatever_ended_before() -> None:
 @pytest.mark.parametrize(
     ("restarts", "words"),
     [
-        ({}, "6 of 6 members run"),
-        ({"pd1": 1}, "6 of 6 members run; pd1 was restarted once by its policy"),
-        ({"pd1": 11}, "6 of 6 members run; pd1 was restarted 11 times by its policy"),
+        ({}, "6 of 6 members running"),
+        ({"pd1": 1}, "6 of 6 members running; pd1 was restarted once by its restart policy"),
+        ({"pd1": 11}, "6 of 6 members running; pd1 was restarted 11 times by its restart policy"),
         (
             {"pd1": 1, "tikv2": 2},
-            "6 of 6 members run; pd1 was restarted once by its policy; tikv2 was restarted 2 times by its policy",
+            "6 of 6 members running; pd1 was restarted once by its restart policy; "
+            "tikv2 was restarted 2 times by its restart policy",
         ),
     ],
     ids=["none", "once", "often", "two members"],
@@ -133,7 +136,7 @@ def test_low_space_is_told_where_replicas_are_missing() -> None:
     assert verdict.status is CheckStatus.VIOLATED
     assert [lack.text for lack in verdict.lacks] == [
         "1 region with 2 of 3 replicas",
-        "tikv2 is low on space (10% left): PD places no replica there below 20%",
+        "tikv2 is low on space (10% left): PD needs 20% free to place replicas on it",
     ]
     assert verdict.members == ("tikv2",)
     assert all(lack.reading is not None and lack.reading.probe is Probe.STORES for lack in verdict.lacks)

@@ -18,19 +18,19 @@ def test_times_that_overlap_count_once() -> None:
 
 def test_what_goes_on_lasts_until_now() -> None:
     cost = cost_of(10, 20, [gap(12, None, 8.0)], ())
-    assert cost.text == "Clients cannot write to some keys, for 8.0 s now."
+    assert cost.text == "Clients have been unable to write to some keys for 8.0 s."
 
 
 def test_nothing_lost_is_said_too() -> None:
     seconds = [LoadSecond(at, 100, 0, 1.0, 2.0) for at in (9.0, 11.0)]
-    assert cost_of(10, 20, (), seconds).text == "Clients could write all the time. No operation of the load failed."
+    assert cost_of(10, 20, (), seconds).text == "Probe writes were not interrupted. No workload operations failed."
 
 
 def test_operations_outside_of_the_span_do_not_count() -> None:
     seconds = [LoadSecond(5.0, 1, 7, 1.0, 900.0), LoadSecond(11.0, 0, 1), LoadSecond(30.0, 1, 7, 1.0, 900.0)]
     cost = cost_of(10, 20, (), seconds)
     assert (cost.failed, cost.slowest_ms) == (1, None)
-    assert cost.text.endswith("1 operation of the load failed.")
+    assert cost.text.endswith("1 operation in the workload failed.")
 
 
 def test_failures_before_the_incident_was_detected_are_counted() -> None:

@@ -33,7 +33,7 @@ def test_only_a_new_store_at_a_known_address_is_replaced():
     assert cause_for("tikv1", words).fix == "`drillyard replace tikv1`"
     moved = cause_for("tikv1", words.replace("id:40", "id:3"))
     assert moved.name == "duplicate-store-address"
-    assert moved.text == "tikv1 has the data of store 3, which PD knows as tikv2"
+    assert moved.text == "tikv1 was started with the data of store 3, which belongs to tikv2"
     assert "replace" not in moved.fix
 
 
@@ -52,4 +52,4 @@ def test_the_only_copy_is_not_said_to_be_on_other_replicas(name, changes, alone)
 @pytest.mark.parametrize(("kind", "is_told"), [("real", True), ("emulated", False)])
 def test_a_real_store_may_have_lost_its_last_line(kind, is_told):
     cause = cause_for("tikv1", "", kind=kind)
-    assert (cause.name, "another start may show it" in cause.text) == ("unknown", is_told)
+    assert (cause.name, "starting it again may reveal the error" in cause.text) == ("unknown", is_told)

@@ -29,18 +29,22 @@ def pd(*lines: str, code: int = 1, **more: Any) -> EndedMember:
 STAMP = "[2026/09/20 08:15:30.123 +00:00]"
 # (what ended, the cause's name, what its text holds)
 WORDS: list[tuple[EndedMember, str, str]] = [
-    (pd(by=EndedBy.NO_IMAGE, error="ErrImagePull"), "missing-image", "pd1 has no image: ErrImagePull"),
+    (pd(by=EndedBy.NO_IMAGE, error="ErrImagePull"), "missing-image", "the image for pd1 is unavailable: ErrImagePull"),
     (pd(by=EndedBy.UNBOUND, error="no such class"), "unbound-claim", "pd1 has no volume: no such class"),
-    (pd(by=EndedBy.UNSCHEDULABLE, error="Insufficient memory"), "unschedulable", "fits no node: Insufficient memory"),
+    (
+        pd(by=EndedBy.UNSCHEDULABLE, error="Insufficient memory"),
+        "unschedulable",
+        "cannot be scheduled on any node: Insufficient memory",
+    ),
     (
         tikv(by=EndedBy.KEEPER_LOST, code=None),
         "keeper-lost",
-        "tikv1 ended because the keeper of the deployment's processes was lost",
+        "tikv1 exited because the cluster's supervisor process died",
     ),
     (
         tikv("exec /tikv-server: exec format error", code=255),
         "wrong-architecture",
-        "tikv1 cannot run: its program is made for another architecture",
+        "tikv1 cannot run: its executable was built for a different CPU architecture",
     ),
     (
         pd(by=EndedBy.NOT_STARTED, error="exec /pd-server: exec format error"),
@@ -50,7 +54,7 @@ WORDS: list[tuple[EndedMember, str, str]] = [
     (
         tikv(by=EndedBy.REMOVED, code=None),
         "removed",
-        "tikv1 has no container any more: it was removed",
+        "tikv1's container was removed",
     ),
     (
         pd(
@@ -89,14 +93,14 @@ WORDS: list[tuple[EndedMember, str, str]] = [
     (
         tikv("error: Found argument '--no-such' which wasn't expected, or isn't valid in this context"),
         "bad-flag",
-        "tikv1 refuses a flag: Found argument '--no-such' which wasn't expected",
+        "tikv1 rejected a flag: Found argument '--no-such' which wasn't expected",
     ),
     (
         pd(f'{STAMP} [FATAL] [main.go:97] ["parse cmd flags error"] [error="unknown flag: --no-such"]', code=1),
         "bad-flag",
         "--no-such",
     ),
-    (pd("unknown flag: --no-such"), "bad-flag", "pd1 refuses a flag: unknown flag: --no-such"),
+    (pd("unknown flag: --no-such"), "bad-flag", "pd1 rejected a flag: unknown flag: --no-such"),
     (pd("unknown shorthand flag: 'x' in -x"), "bad-flag", "unknown shorthand flag: 'x' in -x"),
     (pd("flag provided but not defined: -no-such", code=2), "bad-flag", "flag provided but not defined: -no-such"),
     (
@@ -105,7 +109,7 @@ WORDS: list[tuple[EndedMember, str, str]] = [
             "raftstore.raft-election-timeout-ticks can't less than raft-heartbeat-ticks"
         ),
         "bad-config",
-        "tikv1 refuses its configuration: invalid configuration: raftstore.raft-election-timeout-ticks can't less",
+        "tikv1 rejected its configuration: invalid configuration: raftstore.raft-election-timeout-ticks can't less",
     ),
     (
         tikv("invalid auto generated configuration file /data/last_tikv.toml, err expected an equals"),
@@ -120,7 +124,7 @@ WORDS: list[tuple[EndedMember, str, str]] = [
             'to the correct PD\\""]'
         ),
         "cluster-id-mismatch",
-        "tikv1 holds the data of another cluster: cluster ID mismatch, local 7 != remote 9, you are trying",
+        "tikv1 has data from a different cluster: cluster ID mismatch, local 7 != remote 9, you are trying",
     ),
     (
         tikv(
@@ -136,7 +140,7 @@ WORDS: list[tuple[EndedMember, str, str]] = [
             'bootstrapped"]'
         ),
         "pd-data-lost",
-        "pd1 does not fit the PD cluster that is there: has already been bootstrapped",
+        "pd1 cannot rejoin the existing PD cluster: has already been bootstrapped",
     ),
     (
         pd(
@@ -158,12 +162,12 @@ WORDS: list[tuple[EndedMember, str, str]] = [
             'id:1 address:"tikv1:20160" "'
         ),
         "duplicate-store-address",
-        'tikv1 has the address of another store: duplicated store address: id:5 address:"tikv1:20160"',
+        'tikv1 has the same address as another store: duplicated store address: id:5 address:"tikv1:20160"',
     ),
     (
         tikv('[FATAL] ["failed to start node: store is tombstone id:1 address:\\"tikv1:20160\\" state:Tombstone"]'),
         "store-tombstone",
-        "tikv1 was removed from the cluster for good: store is tombstone id:1",
+        "tikv1 was permanently removed from the cluster: store is tombstone id:1",
     ),
     (
         tikv(
@@ -179,17 +183,17 @@ WORDS: list[tuple[EndedMember, str, str]] = [
             'directory."]'
         ),
         "data-in-use",
-        "tikv1 finds its data directory in use by another process",
+        "tikv1's data directory is in use by another process",
     ),
     (
         tikv("/data/tikv1 is in use by pid 4711; stop that process, or name another directory"),
         "data-in-use",
-        "tikv1 finds its data directory in use by another process",
+        "tikv1's data directory is in use by another process",
     ),
     (
         tikv("IO error: While open directory: /data/tikv1/db: Too many open files; look at the disk's health"),
         "open-files",
-        "tikv1 may open too few files: Too many open files",
+        "the open file limit is too low for tikv1: Too many open files",
     ),
     (
         pd("member pd1 (7) has already been part of this cluster with another data directory than /data/pd1; give"),
@@ -199,38 +203,38 @@ WORDS: list[tuple[EndedMember, str, str]] = [
     (
         pd("pd-server: /etc/pd1.toml: lease: 'often' is not usable; a whole number is wanted", code=2),
         "bad-config",
-        "pd1 refuses its configuration: lease: 'often' is not usable; a whole number is wanted",
+        "pd1 rejected its configuration: lease: 'often' is not usable; a whole number is wanted",
     ),
-    (pd("panic: file already locked (timeout)"), "data-in-use", "pd1 finds its data directory in use"),
+    (pd("panic: file already locked (timeout)"), "data-in-use", "pd1's data directory is in use"),
     (
         tikv(f'{STAMP} [FATAL] ["/data is no data directory of an emulated member (its format is unknown)"]'),
         "not-its-data",
-        "tikv1 does not take what is in its data directory for its own: is no data directory of an emulated member",
+        "tikv1 does not recognise the files in its data directory: is no data directory of an emulated member",
     ),
     (
         tikv(f'{STAMP} [FATAL] ["/data/tikv1 has on-disk format 3; this version reads up to 2"]'),
         "newer-format",
-        "tikv1 does not know the format of its data: has on-disk format 3; this version reads up to 2",
+        "tikv1 cannot read the format of its data: has on-disk format 3; this version reads up to 2",
     ),
     (
         tikv("another release of drillyard started this cluster; restart all of it with `down`, then `up`"),
         "other-release",
-        "tikv1 does not start: another release of drillyard started this cluster",
+        "tikv1 cannot start: another release of drillyard started this cluster",
     ),
     (
         tikv(f'{STAMP} [FATAL] ["/data/tikv1 cannot be opened (corrupted): MANIFEST-000005 is damaged"]'),
         "data-corrupted",
-        "tikv1 finds its data damaged, and serves none of it: cannot be opened (corrupted): MANIFEST-000005 is damaged",
+        "tikv1 cannot serve because its data is corrupted: cannot be opened (corrupted): MANIFEST-000005 is damaged",
     ),
     (
         pd(f'{STAMP} [FATAL] ["the storage in /data/pd1 failed (corrupted): Corruption: block checksum mismatch"]'),
         "data-corrupted",
-        "pd1 finds its data damaged",
+        "pd1 cannot serve because its data is corrupted",
     ),
     (
         tikv("critical config check failed: can't enable ttl on a non-ttl instance"),
         "bad-config",
-        "tikv1 refuses its configuration: critical config check failed: can't enable ttl on a non-ttl instance",
+        "tikv1 rejected its configuration: critical config check failed: can't enable ttl on a non-ttl instance",
     ),
     (
         pd('[FATAL] ["run server failed"] [error="listen tcp 0.0.0.0:2379: bind: address already in use"]'),
@@ -257,7 +261,7 @@ WORDS: list[tuple[EndedMember, str, str]] = [
             'Other(\\"[components/pd_client/src/tso.rs:100]: Timestamp channel is dropped\\")"]'
         ),
         "timestamp-race",
-        "tikv1 asked for a timestamp before PD could grant one, and gave up",
+        "tikv1 exited because it requested a timestamp before PD was ready",
     ),
 ]
 
@@ -282,7 +286,7 @@ def test_what_is_quoted_has_no_end_of_another_quote(ended: EndedMember, name: st
     assert cause.text[-1] not in '\\"][ ', "the servers' log lines end in their own quotes and brackets"
 
 
-OUTSIDE = "tikv1 was ended by an outside signal"
+OUTSIDE = "tikv1 was terminated by an external signal"
 SIGNALS: list[tuple[str, EndedMember, str, str]] = [
     (
         "kill -9 by somebody",
@@ -295,19 +299,19 @@ SIGNALS: list[tuple[str, EndedMember, str, str]] = [
         "docker kill",
         tikv(signal=9, by=EndedBy.DOCKER),
         "killed",
-        "tikv1 was ended with `docker kill` or `docker stop`",
+        "tikv1 was stopped with `docker kill` or `docker stop`",
     ),
     (
         "docker stop of a server that ends well",
         tikv(code=0, by=EndedBy.DOCKER),
         "killed",
-        "tikv1 was ended with `docker kill` or `docker stop`",
+        "tikv1 was stopped with `docker kill` or `docker stop`",
     ),
     (
         "docker stop of a server that dies of it",
         tikv(signal=15, by=EndedBy.DOCKER),
         "killed",
-        "tikv1 was ended with `docker kill` or `docker stop`",
+        "tikv1 was stopped with `docker kill` or `docker stop`",
     ),
     (
         "kill by somebody, of a server that ends well",
@@ -443,4 +447,4 @@ def test_the_runtimes_own_word_is_quoted_before_the_log() -> None:
 def test_a_brace_in_a_servers_words_stays_a_brace() -> None:
     cause = cause_of(pd("unknown flag: --x={member}"))
     assert cause is not None
-    assert cause.text == "pd1 refuses a flag: unknown flag: --x={member}"
+    assert cause.text == "pd1 rejected a flag: unknown flag: --x={member}"

@@ -38,15 +38,15 @@ def name_of(member: EndedMember) -> str | None:
 
 
 ENDS = [
-    ("SIGTERM of the leader", 0, "killed", "was ended by an outside signal"),
+    ("SIGTERM of the leader", 0, "killed", "was terminated by an external signal"),
     ("a panic (exit code 1)", 1, "crashed", "m crashed: get ttl on non-ttl store"),
     ("too few open files (exit code 1)", 1, "open-files", "got 20000, expect greater or equal to 123880"),
     ("started again without its data", 1, "duplicate-store-address", ""),
     ("damaged Raft log (exit code 1; cut later)", 1, "data-corrupted", "doesn't exist, may lose data"),
-    ("PD loses its quorum, then SIGTERM", 0, "killed", "was ended by an outside signal"),
-    ("PD restarted, then SIGTERM", 0, "killed", "was ended by an outside signal"),
+    ("PD loses its quorum, then SIGTERM", 0, "killed", "was terminated by an external signal"),
+    ("PD restarted, then SIGTERM", 0, "killed", "was terminated by an external signal"),
     ("PD after SIGABRT (the first of 5,122 lines)", 2, "crashed", "m crashed: SIGABRT: abort"),
-    ("PD after SIGABRT (some of the last lines)", 2, "crashed", "it printed the stacks of its goroutines"),
+    ("PD after SIGABRT (some of the last lines)", 2, "crashed", "it printed a goroutine dump"),
     ("PD port taken", 1, "port-taken", "cannot listen: address already in use"),
     ("PD bad flag", 1, "bad-flag", "unknown flag: --no-such"),
     ("PD bad setting", 0, "bad-config", "of type string into a Go integer"),

@@ -54,7 +54,7 @@ VOTER, LEARNER = PeerRole.VOTER, PeerRole.LEARNER
 INCOMING, DEMOTING = PeerRole.INCOMING_VOTER, PeerRole.DEMOTING_VOTER
 FIRST_ONLY = "only the first 1 regions were checked"
 NO_ANSWER = Failure("timed-out", "no answer within 500 ms")
-NO_LEADER = Failure("no-leader", "no PD member names a leader to ask")
+NO_LEADER = Failure("no-leader", "no PD member reports a leader")
 
 
 # --- scenes ----------------------------------------------------------------------------------------------------------
@@ -122,14 +122,14 @@ CASES: dict[str, tuple[tuple[Change, ...], list[str]]] = {
     "healthy": ((ONE,), [ANY_ONE]),
     "a PD down": ((ONE, down("pd1")), ["tolerates no PD failure: pd1 is down", "tolerates 1 TiKV failure"]),
     "a PD paused": ((ONE, paused("pd1")), ["tolerates no PD failure: pd1 is paused", "tolerates 1 TiKV failure"]),
-    "a PD that alone does not reach the others": (
+    "a PD that alone cannot reach the others": (
         (ONE, unwell("pd2")),
         ["tolerates no PD failure: pd2 is not healthy", "tolerates 1 TiKV failure"],
     ),
     "an election, or a lost quorum": (
         (ONE, unwell(*PDS)),
         [
-            "unknown for PD: pd0 is not healthy; pd1 is not healthy; pd2 is not healthy",
+            "PD failure tolerance unknown: pd0 is not healthy; pd1 is not healthy; pd2 is not healthy",
             "tolerates 1 TiKV failure",
         ],
     ),
@@ -137,27 +137,30 @@ CASES: dict[str, tuple[tuple[Change, ...], list[str]]] = {
         (down("pd0"), down("pd1"), unwell("pd2"), ONE, silent(Probe.STORES), silent(Probe.REGIONS)),
         [
             "PD has lost its quorum (pd0 and pd1 are down)",
-            "unknown for TiKV: pd0: no PD member names a leader to ask",
+            "TiKV failure tolerance unknown: pd0: no PD member reports a leader",
         ],
     ),
     "a PD that does not answer": (
         (ONE, silent(Probe.PD_SELF, "pd2")),
-        ["unknown for PD: pd2: no answer within 500 ms", "tolerates 1 TiKV failure"],
+        ["PD failure tolerance unknown: pd2: no answer within 500 ms", "tolerates 1 TiKV failure"],
     ),
     "a PD that does not answer beside one that is down": (
         (ONE, down("pd1"), silent(Probe.PD_SELF, "pd2")),
         [
             "tolerates no PD failure: pd1 is down",
-            "unknown for the other PD: pd2: no answer within 500 ms",
+            "other PD members may also be critical: pd2: no answer within 500 ms",
             "tolerates 1 TiKV failure",
         ],
     ),
-    "nobody answers": ((ONE, *NOBODY), ["unknown: no PD answers (pd0: no answer within 500 ms)"]),
+    "nobody answers": (
+        (ONE, *NOBODY),
+        ["failure tolerance unknown: no PD member is responding (pd0: no answer within 500 ms)"],
+    ),
     "nobody answers, and most of PD is down": (
         (ONE, *NOBODY, down("pd0"), down("pd2")),
         [
             "PD has lost its quorum (pd0 and pd2 are down)",
-            "unknown for TiKV: no PD answers",
+            "TiKV failure tolerance unknown: no PD member is responding",
         ],
     ),
     "PD of one": (
@@ -168,7 +171,7 @@ CASES: dict[str, tuple[tuple[Change, ...], list[str]]] = {
         (ONE, saying(Probe.PD_MEMBERS, replace(members_seen(), members=(*ONLY_PD0.members, PdMemberSeen("x", ()))))),
         [
             "tolerates no PD failure: all 2 voters are needed",
-            "unknown for the other PD: x was not asked",
+            "other PD members may also be critical: x was not probed",
             "tolerates 1 TiKV failure",
         ],
     ),
@@ -195,19 +198,21 @@ CASES: dict[str, tuple[tuple[Change, ...], list[str]]] = {
         (ONE, store("tikv2", last_heartbeat=NOW - 6)),
         [
             "tolerates 1 PD failure",
-            "tolerates no TiKV failure: tikv2 is silent; without tikv0 or tikv1, region 2 would lose its quorum",
+            "tolerates no TiKV failure: tikv2 has no recent heartbeat; "
+            "without tikv0 or tikv1, region 2 would lose its quorum",
         ],
     ),
     "a heartbeat of the run before": (
         (ONE, saying(Probe.PROCESS, process(True, 7, NOW - 0.2), "tikv2")),
         [
             "tolerates 1 PD failure",
-            "tolerates no TiKV failure: tikv2 is silent; without tikv0 or tikv1, region 2 would lose its quorum",
+            "tolerates no TiKV failure: tikv2 has no recent heartbeat; "
+            "without tikv0 or tikv1, region 2 would lose its quorum",
         ],
     ),
     "a process that nobody knows of": (
         (ONE, silent(Probe.PROCESS, "tikv2")),
-        ["tolerates 1 PD failure", "unknown for TiKV: it is not known whether tikv2 runs"],
+        ["tolerates 1 PD failure", "TiKV failure tolerance unknown: cannot tell whether tikv2 is running"],
     ),
     "a store that PD does not list any more": (
         (ONE, store("tikv2", gone=True)),
@@ -221,7 +226,7 @@ CASES: dict[str, tuple[tuple[Change, ...], list[str]]] = {
         (with_regions(region(2, 1, 2, 3, pending=(203,))),),
         [
             "tolerates 1 PD failure",
-            "without tikv0 or tikv1, region 2 would lose its quorum (tikv2 still catches up)",
+            "without tikv0 or tikv1, region 2 would lose its quorum (tikv2 is still catching up)",
             "tolerates the failure of 1 other TiKV",
         ],
     ),
@@ -237,7 +242,7 @@ CASES: dict[str, tuple[tuple[Change, ...], list[str]]] = {
         (with_regions(region(2, 1, 2, 3), region(3, 1, 2, 3, pending=(303,), down=(302,))), down("tikv0")),
         [
             "tolerates 1 PD failure",
-            "region 3 has lost its quorum (tikv0 is down, tikv2 still catches up, tikv1 has a down replica)",
+            "region 3 has lost its quorum (tikv0 is down, tikv2 is still catching up, tikv1 has a down replica)",
             "without tikv1 or tikv2, region 2 would lose its quorum (tikv0 is down)",
         ],
     ),
@@ -245,7 +250,7 @@ CASES: dict[str, tuple[tuple[Change, ...], list[str]]] = {
         (with_regions(region(2, 1, 2, 3, pending=(203,))), down("tikv0")),
         [
             "tolerates 1 PD failure",
-            "region 2 has too few up-to-date replicas (tikv0 is down, tikv2 still catches up)",
+            "region 2 has too few up-to-date replicas (tikv0 is down, tikv2 is still catching up)",
         ],
     ),
     "one replica": (
@@ -268,12 +273,12 @@ CASES: dict[str, tuple[tuple[Change, ...], list[str]]] = {
         (with_regions(region(2, 1, 2, 3), region(3, 1, 2, 3, leader_store=0)),),
         [
             "tolerates 1 PD failure",
-            "unknown for TiKV: PD has had no report of region 3 since its leader leads",
+            "TiKV failure tolerance unknown: the current PD leader has received no heartbeat from region 3",
         ],
     ),
     "no region": (
         (with_regions(),),
-        ["tolerates 1 PD failure", "unknown for TiKV: PD knows no region yet"],
+        ["tolerates 1 PD failure", "TiKV failure tolerance unknown: PD has no regions yet"],
     ),
     "more regions than were read": (
         (with_regions(region(2, 1, 2, 3), is_complete=False),),
@@ -281,19 +286,19 @@ CASES: dict[str, tuple[tuple[Change, ...], list[str]]] = {
     ),
     "a store is down that has only regions that were not read": (
         (with_regions(region(2, 1, 2, 3), is_complete=False), with_a_fourth_store("Down")),
-        ["tolerates 1 PD failure", f"unknown for the other TiKV: {UNREAD}", FIRST_ONLY],
+        ["tolerates 1 PD failure", f"other TiKV members may also be critical: {UNREAD}", FIRST_ONLY],
     ),
     "a region that was not read lacks a replica": (
         (with_regions(region(2, 1, 2, 3), is_complete=False), saying(Probe.MISS_PEER, CountSeen(1, (9,)))),
-        ["tolerates 1 PD failure", f"unknown for TiKV: {UNREAD}", FIRST_ONLY],
+        ["tolerates 1 PD failure", f"TiKV failure tolerance unknown: {UNREAD}", FIRST_ONLY],
     ),
     "PD's counts of the regions that were not read are not known": (
         (with_regions(region(2, 1, 2, 3), is_complete=False), silent(Probe.DOWN_PEER)),
-        ["tolerates 1 PD failure", f"unknown for TiKV: {UNREAD}", FIRST_ONLY],
+        ["tolerates 1 PD failure", f"TiKV failure tolerance unknown: {UNREAD}", FIRST_ONLY],
     ),
     "regions not asked for": (
         (),
-        ["tolerates 1 PD failure", "unknown for TiKV: PD was not asked"],
+        ["tolerates 1 PD failure", "TiKV failure tolerance unknown: PD was not queried"],
     ),
 }
 
@@ -305,7 +310,7 @@ def test_case(changes: tuple[Change, ...], text: list[str]) -> None:
 
 def test_nothing_read_at_all_is_not_known() -> None:
     seen = survivability_of(replace(healthy(), readings=()))
-    assert seen.text == ("unknown: no PD answers (pd0 was not asked)",)
+    assert seen.text == ("failure tolerance unknown: no PD member is responding (pd0 was not probed)",)
 
 
 def test_nothing_started_is_not_known() -> None:

@@ -1,1 +1,1 @@
-"""Why a cluster is not healthy. `catalogue` lists every cause, and `search` names one."""
+"""Diagnoses why a cluster is unhealthy. `catalogue` lists all known causes, and `search` picks the root cause."""

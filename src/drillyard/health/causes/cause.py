@@ -1,4 +1,4 @@
-"""A cause as it is reported, and what a sign finds."""
+"""Data types for diagnosis results."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ UNKNOWN = "unknown"
 
 @dataclass(frozen=True, slots=True)
 class Cause:
-    """A known reason: its stable name, one plain sentence, what it means for the data, and what to do."""
+    """A diagnosed cause: its stable name, a one-sentence explanation, the effect on the data, and the fix."""
 
     name: str
     text: str
@@ -20,14 +20,17 @@ class Cause:
 
     @property
     def mend(self) -> str:
-        """`fix`, by its name in 0.1.0."""
+        """Alias of `fix`, kept for compatibility with release 0.1.0."""
         return self.fix
 
 
 @dataclass(frozen=True, slots=True)
 class Found:
-    """The finding of a signature: the members it is about, what fills {found} and {number} in the entry's texts, and
-    how many of the members must come back (0: all)."""
+    """The result of a detector that matched.
+
+    `members` are the affected members. `found` and `number` fill the placeholders of the same names in the rule's
+    messages. `missing` is the number of members that must be brought back, where 0 means all of them.
+    """
 
     members: tuple[str, ...] = ()
     found: str = ""
@@ -36,7 +39,7 @@ class Found:
 
 
 def join(names: Iterable[str]) -> str:
-    """ "a", "a and b", "a, b and c"."""
+    """Join names as an English list, such as "a, b and c"."""
     *others, last = [*names] or [""]
     return f"{', '.join(others)} and {last}" if others else last
 

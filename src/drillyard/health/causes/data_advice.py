@@ -1,7 +1,7 @@
-"""Corrects what a cause says about data, by what the cluster has.
+"""Adjusts a cause's advice when the default fix would destroy data.
 
-The catalogue assumes that other members have a copy, and that a store with another store's address is a new, empty
-one. Where that is not so, `replace` is the wrong fix.
+The rules assume that other members hold a copy of the data, and that a store with a duplicate address is new and
+empty. If either assumption is false, `drillyard replace` is the wrong fix.
 """
 
 from __future__ import annotations
@@ -22,7 +22,10 @@ def corrected(cause: Cause, facts: Facts) -> Cause:
 
 
 def _for_moved_data(cause: Cause, facts: Facts) -> Cause | None:
-    """PD knows the refused store at another address: its data is intact, and in the wrong member's directory."""
+    """Return adjusted advice if a store was started with another store's data directory.
+
+    In that case PD already lists the rejected store ID under a different address, and the data is intact.
+    """
     ended = next((one for one in facts.ends if one.name in cause.members), None)
     if cause.name != DUPLICATE_ADDRESS or ended is None:
         return None
@@ -33,9 +36,9 @@ def _for_moved_data(cause: Cause, facts: Facts) -> Cause | None:
     owner = facts.observation.started.name_at(own.address)
     return replace(
         cause,
-        text=f"{ended.name} has the data of store {own.store_id}, which PD knows as {owner}",
+        text=f"{ended.name} was started with the data of store {own.store_id}, which belongs to {owner}",
         data="nothing was written, and the data is not damaged",
-        fix=f"give each store its own data directory back, then `drillyard start {ended.name}{facts.option}`",
+        fix=f"move each data directory back to its own store, then run `drillyard start {ended.name}{facts.option}`",
     )
 
 
@@ -43,7 +46,7 @@ def _for_only_copy(cause: Cause, facts: Facts) -> Cause | None:
     if cause.name not in _REPLACED or not all(_has_only_copy(name, facts) for name in cause.members):
         return None
     empty = f"`drillyard down --delete-data{facts.option}`, then `drillyard up{facts.option}`"
-    fix = f"put its data back from a backup, or start all members empty: {empty}"
+    fix = f"restore its data from a backup, or start over with an empty cluster: {empty}"
     return replace(cause, data="no other member has a copy of its data", fix=fix)
 
 

@@ -1,6 +1,7 @@
-"""Finds the cause of one member's exit: by the kernel's facts, then by its last log lines, then by its signal.
+"""Diagnoses why a member exited, by checking for an OOM kill, then the log tail, then the exit signal.
 
-Healthy servers log alarming warnings. So a fix that destroys data is given only for a fatal line of the run that ended.
+Healthy servers also log alarming warnings. A fix that destroys data is therefore only suggested if the run that
+exited logged a matching fatal error.
 """
 
 from __future__ import annotations
@@ -14,11 +15,11 @@ from drillyard.health.log_lines import FATAL, find, level_of, logged_at, of_last
 from drillyard.model.member import Ability, EndedBy
 
 OUT_OF_MEMORY = "out-of-memory"
-MORE_MEMORY = "give it more memory, or a store a smaller `storage.block-cache.capacity`"
-LAST_LINES_S = 60.0  # what was said longer before an end is about something else
-START_NOTED_S = 2.0  # a start is noted a moment after the process has begun
-LINES = 500  # how much of a log is worth reading: a real PD writes about 200 lines while it stops
-# PD's line, TiKV's and the emulated members'.
+MORE_MEMORY = "give it more memory; for a store, you can also lower `storage.block-cache.capacity`"
+LAST_LINES_S = 60.0  # lines logged more than this long before an exit are considered unrelated
+START_NOTED_S = 2.0  # allowance for the delay between a process starting and its start time being recorded
+LINES = 500  # length of the log tail to read; a real PD logs about 200 lines during shutdown
+# The messages that PD, TiKV and emulated members log when they receive a shutdown signal.
 _SIGNALLED = re.compile(
     r"got signal to exit|receive signal \S+, (?:stopping server|starting graceful shutdown)|received signal to exit",
     re.IGNORECASE,
@@ -26,24 +27,24 @@ _SIGNALLED = re.compile(
 
 
 def cause_of(ended: EndedMember) -> Cause | None:
-    """The cause of an end that nobody asked for; None when there is none to name."""
+    """Return the cause of an unexpected exit, or None if the exit was requested or cannot be explained."""
     return None if ended.end.asked else cause_by_kernel(ended) or cause_by_log_lines(ended) or cause_by_signal(ended)
 
 
 def cause_by_kernel(ended: EndedMember) -> Cause | None:
     if not ended.end.is_oom:
         return None
-    fix = "give it more (PD_MEMORY, TIKV_MEMORY)" if ended.member.container is not None else MORE_MEMORY
+    fix = "raise its memory limit (PD_MEMORY or TIKV_MEMORY)" if ended.member.container is not None else MORE_MEMORY
     return Cause(OUT_OF_MEMORY, f"{ended.name} {how_ended(ended.end)}", KEPT, fix, (ended.name,))
 
 
 def cause_by_log_lines(ended: EndedMember) -> Cause | None:
-    """The reason for the end, from the runtime, or from the system and the server."""
+    """Return the cause from the first exit rule that matches the runtime's report or the member's log tail."""
     end = ended.end
     is_from_outside = end.signal is not None and end.signal not in CRASHES
     lines = () if is_from_outside else _last_lines(ended)
     if end.code == 0 and _was_signalled(ended, lines):
-        lines = ()  # whatever it had said before, it ran until it was stopped
+        lines = ()  # it shut down cleanly on a signal, so earlier errors did not cause the exit
     fatal = [line for line in lines if level_of(line) in FATAL]
     plain = [line for line in lines if not level_of(line)]
     is_explained = end.code == 0 or panic_in(lines) is not None or _was_signalled(ended, lines)
@@ -60,7 +61,7 @@ def cause_by_log_lines(ended: EndedMember) -> Cause | None:
 
 
 def is_known(line: str) -> bool:
-    """Whether the line can be the evidence for a row of the table."""
+    """True if the log line matches an exit rule."""
     is_fatal = level_of(line) in ("", *FATAL)
     return any(
         find(rule.pattern, [line]) for rule in END_RULES if rule.pattern and (is_fatal or not rule.destroys_data)
@@ -68,7 +69,7 @@ def is_known(line: str) -> bool:
 
 
 def refused_store_id(ended: EndedMember) -> int | None:
-    """The id with which a store asked PD for the address of another one."""
+    """Return the store ID that PD rejected with a "duplicated store address" error, if the log shows one."""
     found = find(r"duplicated store address: id:(?P<found>\d{1,20})", _last_lines(ended))
     return int(found) if found else None
 
@@ -80,15 +81,20 @@ def _fix(rule: EndRule, ended: EndedMember) -> str:
 
 
 def cause_by_signal(ended: EndedMember) -> Cause | None:
-    """A crash, or an end that somebody else brought about: servers end well when a signal asks them to."""
+    """Return the cause `crashed` or `killed`, or None if neither applies.
+
+    Servers exit cleanly on a shutdown signal, so the log is checked as well as the exit status.
+    """
     end, name, lines = ended.end, ended.name, _last_lines(ended)
     panic = panic_in(reversed(lines)) if end.code or end.signal in CRASHES else None
     if panic is not None or end.signal in CRASHES:
-        fix = f"see its last lines (`drillyard logs {name}{ended.option}`)"
+        fix = f"check its log (`drillyard logs {name}{ended.option}`)"
         return Cause("crashed", f"{name} crashed: {panic}" if panic else f"{name} {how_ended(end)}", KEPT, fix, (name,))
     if end.signal is None and not _was_signalled(ended, lines):
         return None
-    how = how_ended(end) if end.signal is not None or end.by is EndedBy.DOCKER else "was ended by an outside signal"
+    how = (
+        how_ended(end) if end.signal is not None or end.by is EndedBy.DOCKER else "was terminated by an external signal"
+    )
     return Cause("killed", f"{name} {how}", KEPT, f"`drillyard start {name}{ended.option}`", (name,))
 
 
@@ -97,8 +103,11 @@ def _was_signalled(ended: EndedMember, lines: tuple[str, ...]) -> bool:
 
 
 def _last_lines(ended: EndedMember) -> tuple[str, ...]:
-    """The lines of the run that ended, the last first, without those from long before the end. A real TiKV
-    can exit before its first line is written; then only the time separates its lines from those of the run before."""
+    """Return the lines that the member logged shortly before it exited, newest first.
+
+    A real TiKV can exit before it logs its welcome line. Timestamps are then the only way to exclude lines from the
+    previous run.
+    """
     at, started_at = ended.end.at, ended.member.started_at
     since = at - LAST_LINES_S
     if started_at is not None and started_at <= at:

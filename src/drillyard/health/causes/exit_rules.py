@@ -1,6 +1,6 @@
-"""The causes of an unexpected exit, by the log lines that show them.
+"""Rules that map log messages to the causes of unexpected exits.
 
-The patterns are the servers' own messages: TiKV and PD 6.0 to 8.5, the etcd inside PD, and the emulated members.
+The patterns match messages from TiKV and PD 6.0 to 8.5, PD's embedded etcd, and the emulated members.
 """
 
 from __future__ import annotations
@@ -16,27 +16,29 @@ DUPLICATE_ADDRESS = "duplicate-store-address"
 
 @dataclass(frozen=True, slots=True)
 class EndRule:
-    """An exit that is recognised by who caused it, or by a last log line that matches `pattern`. {member}, {found} (the
-    match) and {option} are filled in."""
+    """A rule that recognises an exit by the runtime's report (`by`) or by a log line (`pattern`).
+
+    `text` can use the placeholders {member} and {found} (the matched text), and `fix` can use {option}.
+    """
 
     name: str
     meaning: str
-    pattern: str  # empty: no log line shows it
+    pattern: str  # empty if the cause does not appear in the log
     text: str
     data: str
     fix: str
     by: EndedBy | None = None
-    is_replaced: bool = False  # by an empty one, with `drillyard replace`; `fix` is for members that cannot be replaced
-    is_emptied: bool = False  # `fix` offers to start without the data
+    is_replaced: bool = False  # suggest `drillyard replace` where it is supported, and `fix` otherwise
+    is_emptied: bool = False  # `fix` suggests discarding the data
 
     @property
     def destroys_data(self) -> bool:
         return self.is_replaced or self.is_emptied
 
 
-UNTOUCHED = "its data was not touched: it ended before it served"
+UNTOUCHED = "its data is unchanged, because it never started serving"
 
-# Members log these while they run, too.
+# Running members also log these errors, so the state rules share the patterns.
 DISK_FULL = r"no space left on device.*|storage failed \(disk.full\).*|mvcc: database space exceeded"
 OPEN_FILES = r"too many open files.*"
 TOMBSTONE = r"store (?:\d+ )?is (?:a )?tombstone.*"
@@ -44,16 +46,16 @@ MORE_FILES = (
     "raise the limit (TIKV_OPEN_FILES for containers, `ulimit -n` elsewhere), or lower rocksdb.max-open-files and "
     "raftdb.max-open-files"
 )
-# `pd-ctl store delete` cannot force, and PD refuses without it while too few other stores are left.
+# PD rejects an unforced delete if too few stores would remain, and `pd-ctl store delete` has no force option.
 FORCED_DELETE = "`DELETE /pd/api/v1/store/ID?force=true`"
 
-# A root cause stands before its symptoms: the first rule that fits is the cause.
+# The first matching rule wins, so root causes come before their symptoms.
 END_RULES: tuple[EndRule, ...] = (
     EndRule(
         "keeper-lost",
-        "A member ended because the process that manages the members was lost.",
+        "A member exited because the cluster's supervisor process (the keeper) died.",
         "",
-        "{member} ended because the keeper of the deployment's processes was lost",
+        "{member} exited because the cluster's supervisor process died",
         KEPT,
         "`drillyard up{option}`",
         EndedBy.KEEPER_LOST,
@@ -62,178 +64,180 @@ END_RULES: tuple[EndRule, ...] = (
         "removed",
         "A member's container was removed.",
         "",
-        "{member} has no container any more: it was removed",
-        "its data is in a named volume, which a removed container leaves alone",
-        "`drillyard down{option}`, then `drillyard up{option}`: its data is in a volume and stays",
+        "{member}'s container was removed",
+        "its data is safe in a named volume, which outlives the container",
+        "`drillyard down{option}`, then `drillyard up{option}`; the data is kept",
         EndedBy.REMOVED,
     ),
     EndRule(
         "missing-image",
-        "A member's pod does not start, because its image cannot be had.",
+        "A member's pod cannot start because its image cannot be pulled.",
         "",
-        "{member} has no image: {found}",
+        "the image for {member} is unavailable: {found}",
         UNTOUCHED,
-        "name an image that the nodes have or can pull: `drillyard down{option}`, then `up` with `--pd-image` or "
-        "`--tikv-image`",
+        "use an image that the nodes have or can pull: `drillyard down{option}`, then `up` with "
+        "`--pd-image` or `--tikv-image`",
         EndedBy.NO_IMAGE,
     ),
     EndRule(
         "unbound-claim",
-        "A member's pod does not start, because its claim gets no volume.",
+        "A member's pod cannot start because its PersistentVolumeClaim is unbound.",
         "",
         "{member} has no volume: {found}",
         UNTOUCHED,
-        "set a default StorageClass; or `drillyard down --delete-data{option}`, then `up` with STORAGE_CLASS",
+        "set a default StorageClass, or run `drillyard down --delete-data{option}` and then `up` with "
+        "STORAGE_CLASS set",
         EndedBy.UNBOUND,
         is_emptied=True,
     ),
     EndRule(
         "unschedulable",
-        "A member's pod does not start, because it fits no node.",
+        "A member's pod cannot be scheduled on any node.",
         "",
-        "{member} fits no node: {found}",
+        "{member} cannot be scheduled on any node: {found}",
         UNTOUCHED,
-        "add a node or free one; or `drillyard down{option}`, then `up` with less in PD_MEMORY and TIKV_MEMORY",
+        "add a node or free up resources, or run `drillyard down{option}` and then `up` with lower "
+        "PD_MEMORY and TIKV_MEMORY",
         EndedBy.UNSCHEDULABLE,
     ),
     EndRule(
         "wrong-architecture",
-        "A member's program is made for another CPU architecture.",
+        "A member's executable was built for a different CPU architecture.",
         r"exec format error",
-        "{member} cannot run: its program is made for another architecture than this machine's",
+        "{member} cannot run: its executable was built for a different CPU architecture",
         UNTOUCHED,
-        "name a multi-architecture image, such as pingcap/pd and pingcap/tikv",
+        "use multi-architecture images, such as pingcap/pd and pingcap/tikv",
     ),
     EndRule(
         "port-taken",
-        "A member cannot listen, because another program has its port.",
+        "Another program is using a member's port.",
         r"port is already allocated.*|address already in use|maybe another instance is binding with this address.*",
         "{member} cannot listen: {found}",
         UNTOUCHED,
-        "stop what listens there, or choose another port",
+        "stop the program that is using the port, or choose another port",
     ),
     EndRule(
         "cannot-run",
-        "A member's program is missing or cannot be started.",
+        "A member's executable is missing or cannot be run.",
         r"cannot run \S+: .*|executable file not found.*|exec: .*(?:no such file|not found).*",
         "{member} could not be started: {found}",
         UNTOUCHED,
-        "see that the image or the executable holds the server",
+        "check that the server executable exists at that path or in the image",
         EndedBy.NOT_STARTED,
     ),
     EndRule(
         "other-release",
-        "A member does not start, because another release of Drillyard started the cluster.",
+        "A member cannot start because a different Drillyard release started the cluster.",
         r"another release of drillyard started this cluster",
-        "{member} does not start: {found}",
+        "{member} cannot start: {found}",
         UNTOUCHED,
         "`drillyard down{option}`, then `drillyard up{option}`; the data is kept",
     ),
     EndRule(
         "bad-flag",
-        "A member refuses a command-line flag.",
+        "A member rejects a command-line flag.",
         r"unknown (?:shorthand )?flag:? .*|Found argument .* which wasn't expected.*|flag provided but not defined: .*"
         r"|parse cmd flags error.*|unknown argument .*|invalid (?:capacity|label): .*",
-        "{member} refuses a flag: {found}",
+        "{member} rejected a flag: {found}",
         UNTOUCHED,
-        "take the flag out, or write it as the server knows it",
+        "remove or correct the flag",
     ),
     EndRule(
         "bad-config",
-        "A member refuses its configuration.",
+        "A member rejects its configuration.",
         r"invalid configuration: .*|invalid auto generated configuration file.*|^toml: .*|^Near line \d+ .*"
         r"|failed to validate (?:raftstore )?config(?!: invalid configuration).*"
         r"|unable to switch `storage.api_version`.*"
         r"|unknown configuration options: .*|critical config check failed: .*|-server: \S+\.toml: (?P<found>.*)",
-        "{member} refuses its configuration: {found}",
+        "{member} rejected its configuration: {found}",
         UNTOUCHED,
-        "fix the setting that it names",
+        "correct the setting shown in the error",
     ),
     EndRule(
         "cluster-id-mismatch",
-        "A member has the data of another cluster.",
+        "A member's data belongs to a different cluster.",
         r"cluster ID mismatch.*|no longer belongs to cluster .*",
-        "{member} holds the data of another cluster: {found}",
-        "nothing was written: a member never serves the data of one cluster to another",
-        "give it the PD that its data belongs to, or start all members empty (`drillyard down --delete-data{option}`)",
+        "{member} has data from a different cluster: {found}",
+        "nothing was written; a member never serves one cluster's data to another",
+        "point it at its original PD, or start over with an empty cluster (`drillyard down --delete-data{option}`)",
         is_emptied=True,
     ),
     EndRule(
         "pd-data-lost",
-        "A PD's data is lost or does not fit the PD cluster.",
+        "A PD member's data is lost or does not match the rest of the PD cluster.",
         r"has already been bootstrapped|member count is unequal|error validating peerURLs.*"
         r"|has been permanently removed from the cluster|has already been part of this cluster with another data.*"
         r"|tocommit\(\d+\) is out of range",
-        "{member} does not fit the PD cluster that is there: {found}",
-        "what PD knows is safe while a quorum of the other PD has it; this member takes no part",
-        "start all PD with the data of one cluster, or all of them empty",
+        "{member} cannot rejoin the existing PD cluster: {found}",
+        "PD's metadata is safe as long as the other PD members form a quorum without this member",
+        "start all PD members with data from the same cluster, or all with empty data directories",
         is_replaced=True,
     ),
     EndRule(
         DUPLICATE_ADDRESS,
-        "PD refuses a store, because another store has its address. If the store lacks its own data, the cause behind "
-        "that is data-lost or wrong-data-dir.",
+        "PD rejects a store because another store is registered at its address. If the store started "
+        "without its data, the root cause is data-lost or wrong-data-dir.",
         r"duplicated store address.*",
-        "{member} has the address of another store: {found}",
-        "nothing was written; the old store's replicas count as lost until it is back or removed",
-        f"if the old store's data is gone, delete that store in PD ({FORCED_DELETE}) and start this one again",
+        "{member} has the same address as another store: {found}",
+        "nothing was written; the old store's replicas count as lost until that store returns or is removed",
+        f"if the old store's data is gone, delete that store in PD ({FORCED_DELETE}) and start the member again",
         is_replaced=True,
     ),
     EndRule(
         "store-tombstone",
-        "A store was removed from the cluster for good.",
+        "A store was permanently removed from the cluster.",
         TOMBSTONE,
-        "{member} was removed from the cluster for good: {found}",
-        "its replicas were moved to other stores before it was removed; what is on its disk is out of date",
-        "start it with an empty data directory: it comes back as a new store",
+        "{member} was permanently removed from the cluster: {found}",
+        "its replicas were moved to other stores before the removal; the data on its disk is stale",
+        "start it with an empty data directory, so that it joins as a new store",
         is_replaced=True,
     ),
     EndRule(
         "open-files",
-        "A member may open too few files.",
+        "A member's open file limit is too low.",
         r"maximum number of open file descriptors is too small.*|" + OPEN_FILES,
-        "{member} may open too few files: {found}",
+        "the open file limit is too low for {member}: {found}",
         KEPT,
         MORE_FILES,
     ),
     EndRule(
         "data-in-use",
-        "Another process uses a member's data directory.",
+        "Another process is using a member's data directory.",
         r"maybe another instance is using this directory.*|file already locked.*|is in use by pid \d+",
-        "{member} finds its data directory in use by another process",
-        "nothing was written: the lock on the directory keeps two processes from mixing",
-        "end the other process; one directory serves one member",
+        "{member}'s data directory is in use by another process",
+        "nothing was written; the directory lock prevents concurrent access",
+        "stop the other process; each member needs its own data directory",
     ),
     EndRule(
         "not-its-data",
-        "A member's data directory has files that are not its own.",
+        "A member's data directory contains unrelated files.",
         r"is no data directory of an emulated member.*",
-        "{member} does not take what is in its data directory for its own: {found}",
+        "{member} does not recognise the files in its data directory: {found}",
         "nothing was written",
-        "give it an empty directory",
+        "start it with an empty data directory",
         is_emptied=True,
     ),
     EndRule(
         "newer-format",
-        "A newer version wrote a member's data.",
+        "A member's data was written by a newer version.",
         r"has on-disk format \d+; this version reads up to \d+",
-        "{member} does not know the format of its data: {found}",
+        "{member} cannot read the format of its data: {found}",
         UNTOUCHED,
-        "start it with the version that wrote the data, or give it an empty directory",
+        "start it with the version that wrote the data, or with an empty data directory",
         is_emptied=True,
     ),
     EndRule(
         "data-corrupted",
-        "A member's data is damaged.",
+        "A member's data is corrupted.",
         r"storage failed \(corrupted\).*|cannot be opened \(corrupted\).*|has lost acknowledged writes.*"
         r"|the identity record \S+ cannot be read|\bCorruption(?:: |\().*|panic_mark_file \S+ exists"
         r"|wal(?:pb)?: crc mismatch|failed to open database.*(?:invalid database|checksum error)"
         r"|log at recorded commit index .*? may lose data"
         r"|Page expected to be: \d+, but self identifies as \d+",
-        "{member} finds its data damaged, and serves none of it: {found}",
-        "the other replicas have all acknowledged writes; its own copy is not to be trusted",
-        f"move its data away and let it come back empty: a store is deleted in PD first ({FORCED_DELETE}), a PD "
-        "member removed and joined again",
+        "{member} cannot serve because its data is corrupted: {found}",
+        "the other replicas have all acknowledged writes; this member's copy cannot be trusted",
+        "move its data aside and restart it with an empty directory; delete a store in PD first "
+        f"({FORCED_DELETE}), or remove a PD member and let it rejoin",
         is_replaced=True,
     ),
     EndRule(
@@ -242,14 +246,14 @@ END_RULES: tuple[EndRule, ...] = (
         DISK_FULL,
         "{member} has no disk space left",
         KEPT,
-        "free some, then start it again",
+        "free up disk space, then start the member again",
     ),
     EndRule(
         TIMESTAMP_RACE,
-        "A store asked for a timestamp before PD could grant one, and exited.",
+        "A store exited because it requested a timestamp before PD was ready.",
         r"failed to get timestamp from PD.*",
-        "{member} asked for a timestamp before PD could grant one, and gave up",
+        "{member} exited because it requested a timestamp before PD was ready",
         UNTOUCHED,
-        "start it again: PD grants timestamps by now",
+        "start it again; PD should be ready by now",
     ),
 )

@@ -1,4 +1,4 @@
-"""Signs of trouble with the whole machine: a sleep, a clock that jumped, another cluster at our addresses."""
+"""Detectors for machine-wide problems: system sleep, clock jumps, and another cluster using this one's addresses."""
 
 from __future__ import annotations
 
@@ -11,9 +11,9 @@ from drillyard.model.observation import (
     TimestampsSeen,
 )
 
-SLEPT_S = 3.0  # no observation is so late by chance: our own longest answer takes less
-CLOCK_SET_S = 2.0  # NTP slews, and never steps so far
-AWAKE_S = 30.0  # what a sleep disturbed is over by then
+SLEPT_S = 3.0  # a stall this long counts as system sleep; even the slowest probe takes less
+CLOCK_SET_S = 2.0  # minimum clock step to report; NTP adjusts the clock gradually and never steps this far
+AWAKE_S = 30.0  # time that a cluster needs to recover after the machine wakes up
 
 
 def slept(facts: Facts) -> Found | None:
@@ -24,13 +24,16 @@ def slept(facts: Facts) -> Found | None:
 
 
 def _someone_is_away(facts: Facts) -> bool:
-    """Neither a sleep nor a clock ends or pauses a member."""
+    """True if a member has exited or is paused, which neither system sleep nor a clock jump can explain."""
     return bool(facts.ends) or any(facts.is_gone(one.name) for one in facts.observation.started.members)
 
 
 def clock_jumped(facts: Facts) -> Found | None:
-    """A clock was set here, PD's timestamps are not of this time, or PD calls Up a store whose heartbeat is, by our
-    clock, older than what PD calls Disconnected, or still to come."""
+    """Detect a clock jump or clock skew.
+
+    Any of these counts: the local clock was changed, PD's timestamps disagree with the local clock, or PD lists a
+    store as Up although its last heartbeat is in the future or old enough for it to be Disconnected.
+    """
     if _someone_is_away(facts):
         return None
     set_s = facts.pace.clock_set_s
@@ -50,20 +53,24 @@ def clock_jumped(facts: Facts) -> Found | None:
             continue
         ahead_s = store.last_heartbeat - listed.answered_at
         if ahead_s > CLOCK_SKEW_S or ahead_s < -(DISCONNECTED_S + CLOCK_SKEW_S):
-            text = f"PD calls {member.name} Up by a heartbeat that is {_away(ahead_s, 'ahead of', 'behind')}"
+            text = f"PD lists {member.name} as Up, but its last heartbeat is {_away(ahead_s, 'ahead of', 'behind')}"
             return Found((listed.member,), f"{text} this machine's clock")
     return None
 
 
 def foreign_cluster(facts: Facts) -> Found | None:
-    """A PD answers for another cluster id; or, where ours is not known yet, lists none of the PD that we started."""
+    """Detect a PD that belongs to a different cluster.
+
+    Cluster IDs are compared if the expected ID is known. Otherwise a PD is foreign if it lists none of this cluster's
+    PD members.
+    """
     ours, names = facts.observation.started.cluster_id, {pd.name for pd in facts.pds}
     for name in (pd.name for pd in facts.pds):
         view = facts.observation.answer(Probe.PD_MEMBERS, name, PdMembersSeen)
         if view is None or not view.cluster_id:
             continue
         if ours is not None and view.cluster_id != ours:
-            return Found((name,), f"{name} answers for cluster {view.cluster_id}, ours is {ours}")
+            return Found((name,), f"{name} reports cluster ID {view.cluster_id} instead of {ours}")
         if ours is None and view.members and not names & {member.name for member in view.members}:
             return Found((name,), f"{name} lists {join(member.name for member in view.members)}")
     return None

@@ -1,4 +1,4 @@
-"""Signs of trouble with members that run: certificates, disks, files, and their state in PD."""
+"""Detectors for problems with running members: certificates, disks, file limits and store states in PD."""
 
 from __future__ import annotations
 
@@ -32,8 +32,9 @@ _DISK_FULL = (
     DISK_FULL + r'|disk ?(?:is )?(?:almost )?full\b(?! peer)[^"]*|\bnospace\b'
     r"|disk usage \w+->(?:Almost|Already)Full|(?P<over>disk usage \w+->Normal)"
 )
-_OWN_TOMBSTONE = rf"store heartbeat failed.*?(?P<found>{TOMBSTONE})"  # other lines are about other stores
-# etcd's line about a sync that took over a second, and the emulated members'.
+# Match only heartbeat errors, because other tombstone messages refer to other stores.
+_OWN_TOMBSTONE = rf"store heartbeat failed.*?(?P<found>{TOMBSTONE})"
+# The warnings that etcd and emulated members log when an fsync takes more than a second.
 _SLOW_DISK = r"slow fdatasync.*|sync duration of .*"
 SILENT_STATES = ("Disconnected", "Down")
 QUOTA = r"database space exceeded"
@@ -41,7 +42,7 @@ PATTERNS = (QUOTA, _DISK_FULL, OPEN_FILES, _SLOW_DISK, _OWN_TOMBSTONE)
 
 
 def bad_certificate(facts: Facts) -> Found | None:
-    """By the members' files, or by what a member shows though its files are good."""
+    """Detect invalid TLS files or, if the files are valid, a member that presents a bad certificate."""
     failures = ((one.member, one.failure) for one in facts.observation.each(*PD_PROBES, Probe.STORE_SELF))
     shown = {name: failure.text for name, failure in failures if failure and failure.kind == BAD_CERTIFICATE}
     problems = facts.certificates or shown
@@ -49,8 +50,11 @@ def bad_certificate(facts: Facts) -> Found | None:
 
 
 def by_log_line(pattern: str, *, everywhere: bool = False) -> Callable[[Facts], Found | None]:
-    """A signature: a member that runs and keeps a gate closed said this in the last minute (`everywhere`: any that
-    runs, because one member's trouble closes the gates of others)."""
+    """Return a detector that matches if a running member logged `pattern` in the last minute.
+
+    By default, only members that a health check reported are searched. `everywhere` searches all running members, for
+    problems on one member that make checks fail on others.
+    """
 
     def sign(facts: Facts) -> Found | None:
         named = facts.named()
@@ -64,11 +68,13 @@ def by_log_line(pattern: str, *, everywhere: bool = False) -> Callable[[Facts], 
 
 
 def disk_full(facts: Facts) -> Found | None:
-    """A store refuses a write for lack of space, or a member that runs says so. Where only replicas are lacking, no
-    verdict names the store that has no room for them, so the logs of all count."""
+    """Detect a full disk from rejected writes, free space or the logs of running members.
+
+    If missing replicas are the only symptom, no health check identifies the full store, so all logs are searched.
+    """
     seen = facts.observation
     is_refused = any(isinstance(one.answer, DataPathSeen) and one.answer.is_disk_full for one in failed_writes(seen))
-    # A real leader sends no entries to a full follower.
+    # A real TiKV leader stops sending entries to a follower whose disk is full.
     behind = {name for _, name in lagging(seen)} | late_by_pd(seen).keys()
     in_effect = behind | full_in_effect(seen).keys()
     if full := {name: why for name, why in full_stores(seen).items() if is_refused or name in in_effect}:
@@ -78,12 +84,12 @@ def disk_full(facts: Facts) -> Found | None:
 
 
 def slow_disk(facts: Facts) -> Found | None:
-    """A slow sync explains no cut link."""
+    """Detect slow fsync warnings in the logs, unless a link is cut, which a slow disk cannot explain."""
     return None if cut_links(facts.observation) else by_log_line(_SLOW_DISK, everywhere=True)(facts)
 
 
 def store_is(state: str) -> Callable[[Facts], Found | None]:
-    """A signature: PD says so of a store whose process runs."""
+    """Return a detector for running stores that PD lists in the given state."""
 
     def sign(facts: Facts) -> Found | None:
         stores = [(member, facts.store(member)) for member in facts.tikvs if facts.runs(member.name)]
@@ -98,7 +104,10 @@ def store_is(state: str) -> Callable[[Facts], Found | None]:
 
 
 def _is_starting(facts: Facts, name: str, store: StoreSeen) -> bool:
-    """Until the first heartbeat of a run, PD lists a new store as Down, and a restarted one as it was before."""
+    """True if PD lists the store as Down or Disconnected only because it has just started.
+
+    Until the first heartbeat arrives, PD lists a new store as Down and a restarted store in its previous state.
+    """
     is_new = store.last_heartbeat < facts.process(name).began_at and facts.age_s(name) < STALL_S
     return is_new and store.state in SILENT_STATES
 
@@ -111,7 +120,10 @@ def tiflash_down(facts: Facts) -> Found | None:
 
 
 def tombstone(facts: Facts) -> Found | None:
-    """PD lists no tombstones unless it is asked for them; the store itself gets an error for each heartbeat."""
+    """Detect a running store that has been tombstoned.
+
+    PD omits tombstones from its store list by default, so the store's log is also searched for heartbeat errors.
+    """
     return store_is("Tombstone")(facts) or by_log_line(_OWN_TOMBSTONE)(facts)
 
 
@@ -125,12 +137,16 @@ def low_space(facts: Facts) -> Found | None:
 
 
 def too_few_stores(facts: Facts) -> Found | None:
-    """More replicas are wanted than there are stores, which no wait ends."""
+    """Detect that max-replicas exceeds the number of stores, so replication can never complete."""
     wanted, stores = facts.observation.answer_once(Probe.MAX_REPLICAS, CountSeen), len(facts.tikvs)
     if wanted is None or wanted.count <= stores or not has_too_few_replicas(facts.observation):
         return None
+    noun = "store" if stores == 1 else "stores"
     usual = FULL_REPLICAS if stores >= FULL_REPLICAS else 1
-    return Found(found=f"{wanted.count} replicas of each region on {stores} TiKV", number=usual)
+    return Found(
+        found=f"{wanted.count} replicas per region, but the cluster has only {stores} {noun}",
+        number=usual,
+    )
 
 
 def _last_heartbeat_text(facts: Facts, store: StoreSeen) -> str:

@@ -1,4 +1,4 @@
-"""Signs of members that have ended or are paused."""
+"""Detectors for members that have exited or are paused."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ def unexplained(facts: Facts) -> Found | None:
     unasked = [one for one in facts.ends if not one.end.asked and exit_diagnosis.cause_of(one) is None]
     how = [f"{one.name} {how_ended(one.end)}" for one in unasked]
     if any(one.member.role is Role.TIKV and one.member.kind == "real" and one.end.code == 1 for one in unasked):
-        how[-1] += " (a real TiKV often exits before it has logged why; another start may show it)"
+        how[-1] += " (a real TiKV often exits before it logs the error; starting it again may reveal the error)"
     return Found(tuple(one.name for one in unasked), "; ".join(how)) if unasked else None
 
 
@@ -49,12 +49,12 @@ def stopped(facts: Facts) -> Found | None:
 
 
 def unreached(role: Role) -> Callable[[Facts], Found | None]:
-    """A signature: attached members that are down."""
+    """Return a detector for unreachable members of an attached cluster that have the given role."""
 
     def sign(facts: Facts) -> Found | None:
         down = [one for one in facts.ends if one.member.role is role and one.end.by is EndedBy.UNREACHED]
         how = [f"{one.name} {how_ended(one.end)}" for one in down[:MOST_NAMED]]
-        more = [f"{len(down) - MOST_NAMED} more are down"] if len(down) > MOST_NAMED else []
+        more = [f"{len(down) - MOST_NAMED} more down"] if len(down) > MOST_NAMED else []
         return Found(tuple(one.name for one in down), "; ".join([*how, *more])) if down else None
 
     return sign

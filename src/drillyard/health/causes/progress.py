@@ -1,4 +1,4 @@
-"""Signs that only missing or late answers give: cut links, late replicas, a busy machine, a slow start."""
+"""Detectors that rely on missing or slow responses: cut links, lagging replicas, CPU starvation and slow starts."""
 
 from __future__ import annotations
 
@@ -22,16 +22,16 @@ from drillyard.model.observation import (
 )
 from drillyard.model.topology import Role
 
-STARVED = 0.5  # a member that waits for a CPU for more of the time gets less than half of what it needs
-QUIET_S = 5.0  # a member that was started, does not answer, and shows nothing new for so long is stuck
-STALL_S = 30.0  # and so long a cluster whose members all answer: a store reports every 10 s
-STARTING_S = 120.0  # a member that has run for longer is not starting any more
-LOADS_REGION = '"create peer"'  # each such line is progress
-MOST_LINKS = 5  # in a sentence
+STARVED = 0.5  # a member is starved if it spends more than this fraction of its time waiting for a CPU
+QUIET_S = 5.0  # a starting member is stuck if it is unresponsive and makes no progress for this long
+STALL_S = 30.0  # the same limit for members that do respond; longer, because stores report only every 10 s
+STARTING_S = 120.0  # a member counts as starting for at most this long
+LOADS_REGION = '"create peer"'  # logged for each region that a store loads, so every occurrence is progress
+MOST_LINKS = 5  # maximum number of links listed in a message
 
 
 def link_cut(facts: Facts) -> Found | None:
-    """About the member that all cut links end at, if there is one."""
+    """Detect cut links. If all of them involve the same member, that member is reported as the affected one."""
     links = cut_links(facts.observation)
     ends_at = tuple(dict.fromkeys(name for link in links for name in link))
     shared = tuple(name for name in ends_at if all(name in link for link in links))
@@ -48,14 +48,14 @@ def replica_behind(facts: Facts) -> Found | None:
 
 
 def starved(facts: Facts) -> Found | None:
-    """Members that are waited for want to run, and have no CPU for most of the time."""
+    """Detect that the members holding up the health checks spend most of their time waiting for a CPU."""
     waits = facts.pace.cpu_waits
     shares = {name: waits[name] for name in _awaited(facts) if facts.runs(name) and waits.get(name, 0.0) > STARVED}
     return Found(tuple(shares), f"{max(shares.values()):.0%} of the time") if shares else None
 
 
 def not_serving(facts: Facts) -> Found | None:
-    """Alive, and by its own word well, or long past its start; but it does not do its work."""
+    """Detect a running member that fails requests even though it reports itself healthy or started long ago."""
     for write in failed_writes(facts.observation):
         if write.failure is None:
             continue
@@ -71,7 +71,7 @@ def not_serving(facts: Facts) -> Found | None:
 
 
 def _works_for_others(facts: Facts, name: str) -> bool:
-    """Whether a member that did not answer us has answered PD's leader, or sent it a heartbeat, meanwhile."""
+    """True if a member that failed a probe has since responded to the PD leader or sent it a heartbeat."""
     if facts.age_s(name) < ELECTION_S:
         return False
     store = next((facts.store(member) for member in facts.tikvs if member.name == name), None)
@@ -83,7 +83,7 @@ def _works_for_others(facts: Facts, name: str) -> bool:
 
 
 def slow_start(facts: Facts) -> Found | None:
-    """Members that were started lately, and nothing says that they will not get there."""
+    """Detect recently started members that are not ready yet but are still making progress."""
     starting = _starting(facts)
     if not starting or min(_quiet_s(facts, name) for name in starting) >= STALL_S:
         return None
@@ -91,19 +91,19 @@ def slow_start(facts: Facts) -> Found | None:
 
 
 def hang(facts: Facts) -> Found | None:
-    """Members that were started lately, answer nothing, and show nothing new."""
+    """Detect recently started members that are unresponsive and make no progress."""
     stuck = [n for n in _starting(facts) if _own_failures(facts, n) and _quiet_s(facts, n) >= QUIET_S]
     return Found(tuple(stuck), f"{min(_quiet_s(facts, name) for name in stuck):.0f} s") if stuck else None
 
 
 def _awaited(facts: Facts) -> tuple[str, ...]:
-    """The members that keep a gate closed: those that do not answer, if there are any."""
+    """Return the members that keep a health check from passing, narrowed to the unresponsive ones if there are any."""
     named = facts.named() or tuple(one.name for one in facts.observation.started.members)
     return tuple(name for name in named if _own_failures(facts, name)) or named
 
 
 def _starting(facts: Facts) -> list[str]:
-    """Those of them that run and were started lately."""
+    """Return the recently started, running members that keep a health check from passing."""
     return [
         name
         for name in _awaited(facts)
@@ -112,8 +112,11 @@ def _starting(facts: Facts) -> list[str]:
 
 
 def _quiet_s(facts: Facts, name: str) -> float:
-    """For how long the member has shown nothing new: no change in the picture while it was waited for, no log line of a
-    kind that it had not written before in this run (a loop that tries again says the same again)."""
+    """Return the seconds since the member last made progress.
+
+    Progress is a change in the cluster status during the wait, or a kind of log line that is new in this run.
+    Repeated lines do not count, because a retry loop logs the same message over and over.
+    """
     now = facts.observation.at
     newest, kinds = facts.process(name).began_at, set[str]()
     for line in of_last_run(facts.words.get(name, ())):

@@ -1,4 +1,4 @@
-"""Signs of a lost quorum, and of trouble among the PD members."""
+"""Detectors for lost quorums and for PD leadership and membership problems."""
 
 from __future__ import annotations
 
@@ -18,17 +18,20 @@ from drillyard.model.observation import (
 )
 from drillyard.model.topology import quorum
 
-ELECTION_S = 10.0  # PD members that have run for less may still be electing
+ELECTION_S = 10.0  # PD members may still be electing a leader for this long after they start
 
 
 def pd_quorum_lost(facts: Facts) -> Found | None:
-    """Too few PD run; or too few answer at all while one that does says that it cannot serve."""
+    """Detect that PD has lost its quorum.
+
+    Either too few members are running, or too few respond and one of the responding members reports itself unhealthy.
+    """
     names = [pd.name for pd in facts.pds]
     if not names:
         return None
     away = [name for name in names if facts.is_gone(name)]
     if not _missing_count(names, away) and min(facts.age_s(name) for name in names) >= ELECTION_S:
-        # Who was started just now may be silent, and whoever is alone then says so.
+        # This only applies after start-up, when unresponsive and unhealthy members are no longer expected.
         silent = [name for name in names if not facts.runs(name) or not facts.answers(name, PD_PROBES)]
         if any(_own_health(facts, name) is False for name in names if name not in silent):
             away = silent
@@ -37,17 +40,20 @@ def pd_quorum_lost(facts: Facts) -> Found | None:
 
 
 def _missing_count(names: list[str], away: list[str]) -> int:
-    """How many of those that are away must come back for a quorum."""
+    """Return how many of the members in `away` must come back to restore a quorum."""
     return max(0, quorum(len(names)) - (len(names) - len(away)))
 
 
 def region_quorum_lost(facts: Facts) -> Found | None:
-    """Regions without a quorum, because members with their replicas are gone: by the regions' own peers where PD was
-    asked for them, otherwise by counting, where that is certain."""
+    """Detect regions that have lost their quorum because stores have exited or are paused.
+
+    This uses each region's peers if the region list was requested. Otherwise it compares the number of unavailable
+    stores with the replica count.
+    """
     away = [one.name for one in facts.tikvs if facts.is_gone(one.name)]
     own = processes.crashed(facts) or (processes.killed(facts) if len(facts.tikvs) == 1 else None)
     if own is not None and set(away) <= set(own.members):
-        return None  # their panics say more, and so does the end of the only store
+        return None  # `crashed` is the more informative cause, as is `killed` in a single-store cluster
     if facts.observation.once(Probe.REGIONS) is not None:
         lost = survivability_of(facts.observation).tikv.lost
         return Found(tuple(away), _states(facts, away), 1) if away and lost.count else None
@@ -62,8 +68,11 @@ def region_quorum_lost(facts: Facts) -> Found | None:
 
 
 def no_leader(facts: Facts) -> Found | None:
-    """A quorum of PD answers, long enough after its start; and none is leader by its own word too, or all say that
-    they are not healthy, as etcd does without a leader."""
+    """Detect that PD has no leader, although a majority responds and has had time to elect one.
+
+    There is no leader if no member confirms that it leads, or if all members report themselves unhealthy, as etcd
+    does when it has no leader.
+    """
     answering = [pd.name for pd in facts.pds if facts.runs(pd.name) and facts.answers(pd.name, PD_PROBES)]
     if not answering or len(answering) < quorum(len(facts.pds)):
         return None
@@ -74,11 +83,14 @@ def no_leader(facts: Facts) -> Found | None:
 
 
 def leader_unreachable(facts: Facts) -> Found | None:
-    """The leader answers us; others run and answer for themselves, but not what they must ask the leader for. The
-    leader's own health list may fail too: it asks every member, and they ask back."""
+    """Detect PD followers that cannot reach a leader that the probes can reach.
+
+    Such followers respond to local requests but fail those that they must forward to the leader. The leader's own
+    health list is ignored, because it depends on every follower and may fail too.
+    """
     leader = _leader(facts)
     if any(facts.runs(pd.name) and facts.failures(pd.name, (Probe.PD_SELF,)) for pd in facts.pds):
-        return None  # a health list waits for each member: one that hangs fails the lists of all
+        return None  # the health list queries every member, so one hung member makes it fail everywhere
     if not leader or not facts.answers(leader, (Probe.PD_MEMBERS,)):
         return None
     cut = [
@@ -93,7 +105,10 @@ def leader_unreachable(facts: Facts) -> Found | None:
 
 
 def _leader(facts: Facts) -> str:
-    """The PD leader that is named and does not itself say otherwise: followers remember one that has stepped down."""
+    """Return the reported PD leader, or an empty string if there is none.
+
+    Followers may still report a leader that has stepped down, so a member that denies being the leader is skipped.
+    """
     views = {pd.name: facts.observation.answer(Probe.PD_MEMBERS, pd.name, PdMembersSeen) for pd in facts.pds}
     named = dict.fromkeys(view.leader for view in views.values() if view is not None and view.leader)
     agreed = (name for name in named if (own := views.get(name)) is None or own.leader == name)
@@ -122,5 +137,5 @@ def _states(facts: Facts, names: Iterable[str]) -> str:
 def _state(facts: Facts, name: str) -> str:
     seen = facts.process(name)
     if seen.running:
-        return "is paused" if seen.paused else "does not answer"
+        return "is paused" if seen.paused else "is not responding"
     return how_ended(seen.exit) if seen.exit is not None else "is not running"

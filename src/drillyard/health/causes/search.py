@@ -1,8 +1,8 @@
-"""Names the one cause of a cluster that is not ready.
+"""Finds the root cause of an unhealthy cluster.
 
-The reason that a member gives for its own exit comes first, unless other members lost the quorum. Then the first rule
-about the cluster's state that fits is the cause. Log lines support a cause and never open a gate. If nothing fits, the
-cause is `unknown`.
+A member's own exit error takes precedence, unless a quorum was lost because of other members. After that, the first
+matching state rule wins. If no rule matches, the cause is `unknown`. Logs are used only for diagnosis and never make
+a health check pass.
 """
 
 from __future__ import annotations
@@ -20,14 +20,15 @@ from drillyard.model.member import Ability
 
 
 def cause_of(facts: Facts) -> Cause | None:
-    """The cause of what is wrong; None when every gate holds, or nothing runs because somebody asked for that."""
+    """Return the root cause, or None if all health checks pass or the cluster was stopped on purpose."""
     cause = None if facts.readiness.is_ready else _first_fit(facts)
     return data_advice.corrected(cause, facts) if cause else None
 
 
 def _first_fit(facts: Facts) -> Cause | None:
     if (facts.unasked or not facts.is_down) and (found := members.bad_certificate(facts)):
-        return _filled(CERTIFICATE, found, facts)  # members end over it in many different words
+        # checked first, because TLS problems cause many different exit errors
+        return _filled(CERTIFICATE, found, facts)
     causes = _cause_of_an_end(facts)
     if causes is not None:
         return causes
@@ -41,13 +42,17 @@ def _first_fit(facts: Facts) -> Cause | None:
     closed = facts.readiness.first_closed
     assert closed is not None
     lack = closed.lacks[0].text
-    text = f"no known cause fits; gate {closed.gate} lacks this first: {lack}"
-    fix = f"check the evidence, and wait if something moves: `drillyard verify --wait{facts.option}`"
-    return Cause(UNKNOWN, text, "not known", fix, closed.members)
+    text = f"no known cause matches; the {closed.gate} check reports: {lack}"
+    fix = f"check the evidence bundle, or wait if the cluster is recovering: `drillyard verify --wait{facts.option}`"
+    return Cause(UNKNOWN, text, "unknown", fix, closed.members)
 
 
 def _with_starvation(cause: Cause, facts: Facts) -> Cause:
-    """A busy machine can resemble these causes, but it must not hide them: they last when it is quiet again."""
+    """Append a note about CPU starvation, if there is any, to a cause that was inferred from timeouts.
+
+    An overloaded machine can produce the same symptoms. The original cause is kept because it may be real and outlast
+    the load.
+    """
     starved = progress.starved(facts)
     if starved is None:
         return cause
@@ -55,7 +60,7 @@ def _with_starvation(cause: Cause, facts: Facts) -> Cause:
 
 
 def is_known(line: str) -> bool:
-    """Whether the catalogue knows a log line."""
+    """True if any rule recognises the log line."""
     return exit_diagnosis.is_known(line) or any(find(pattern, [line]) for pattern in members.PATTERNS)
 
 
@@ -74,24 +79,24 @@ def _filled(rule: StateRule, found: Found, facts: Facts) -> Cause:
     return Cause(rule.name, text, data, fix, found.members)
 
 
-ONE = {"is": "is", "was": "was", "does": "does", "runs": "runs", "its": "its", "answers": "answers"}
-SEVERAL = {"is": "are", "was": "were", "does": "do", "runs": "run", "its": "their", "answers": "answer"}
+ONE = {"is": "is", "was": "was", "its": "its"}
+SEVERAL = {"is": "are", "was": "were", "its": "their"}
 
 
 def commands(first: str, option: str) -> dict[str, str]:
-    """The words about the first member of a cause."""
+    """Return the values of the {first}, {logs} and {restart} placeholders for the member `first`."""
     return {"first": first} | {verb: f"`drillyard {verb} {first}{option}`" for verb in ("logs", "restart")}
 
 
 def on_hosts(first: str, missing: str) -> dict[str, str]:
-    """The same for attached members, which no command of ours starts."""
-    tools = "(tiup, systemd, Kubernetes)"
-    logs, restart = f"the log of {first} on its host", f"restart {first} {tools}"
+    """Return the placeholder values for an attached cluster, whose members Drillyard cannot start itself."""
+    tools = "(with tiup, systemd or Kubernetes)"
+    logs, restart = f"{first}'s log on its host", f"restart {first} {tools}"
     return {"first": first, "logs": logs, "restart": restart, "revive": f"start {missing} {tools}"}
 
 
 def _revival(facts: Facts, found: Found) -> str:
-    """The commands that bring so many of the members back, each by what is the matter with it."""
+    """Return the start, resume or restart commands that bring back the required number of members."""
     if facts.is_down:
         return f"`drillyard up{facts.option}`"
 
@@ -104,8 +109,11 @@ def _revival(facts: Facts, found: Found) -> str:
 
 
 def _cause_of_an_end(facts: Facts) -> Cause | None:
-    """The reason for an unexpected end, from the member or the kernel: the first row of the table that fits any, and of
-    the members that it fits the one that ended first. Where a quorum is lost, only the members that it lacks count."""
+    """Return the cause of an unexpected exit, based on OOM kills and the exit rules.
+
+    If several members exited, the earliest rule wins, and then the earliest exit. If a quorum is lost, only the
+    members missing from that quorum are considered.
+    """
     order = {name: at for at, name in enumerate((exit_diagnosis.OUT_OF_MEMORY, *(rule.name for rule in END_RULES)))}
     lost = quorums.pd_quorum_lost(facts) or quorums.region_quorum_lost(facts)
     ended = [one for one in facts.unasked if lost is None or one.name in lost.members]

@@ -1,7 +1,8 @@
-"""The causes that the state of a cluster shows, each with its sign and its report.
+"""Rules that diagnose a cause from the current state of the cluster.
 
-A root cause stands before its symptoms: the machine, lost quorums, members that ended or are paused, facts about
-members that run, slow disks and cut links, and last what only time shows.
+The first matching rule wins, so root causes come before their symptoms. The order is: machine-wide problems, lost
+quorums, exited or paused members, problems with running members, slow disks and cut links, and finally causes that
+are inferred from timing alone.
 """
 
 from __future__ import annotations
@@ -18,9 +19,11 @@ from drillyard.model.topology import Role
 
 @dataclass(frozen=True, slots=True)
 class StateRule:
-    """A cause, the sign that finds it, and the report when it fits.
-    {who}, {found}, {number}, {first} (a member), {option}, the commands {revive}, {restart} and {logs}, and the
-    words that go with one member or several are filled in."""
+    """A cause, the function that detects it (`sign`), and the message templates that report it.
+
+    The templates can use {who} (the affected members), {first} (the first of them), {found}, {number}, {option}, the
+    commands {revive}, {restart} and {logs}, and words such as {is} that agree in number with {who}.
+    """
 
     name: str
     meaning: str
@@ -28,102 +31,103 @@ class StateRule:
     text: str
     data: str
     fix: str
-    is_replaced: bool = (
-        False  # by an empty member, with `drillyard replace`; `fix` is for members that cannot be replaced
-    )
+    is_replaced: bool = False  # suggest `drillyard replace` where it is supported, and `fix` otherwise
 
 
 WAIT = "`drillyard verify --wait{option}`"
 CERTIFICATE = StateRule(
     "bad-certificate",
-    "A member's TLS files cannot be read or do not belong together, or its certificate is refused: it has expired, is "
-    "not valid yet, is from another authority, or is for another purpose or (real servers only) address.",
+    "A member's TLS files are unreadable or do not match, or its certificate is rejected. The certificate "
+    "may be expired, not yet valid, signed by a different CA, or issued for a different purpose or (on real "
+    "servers) a different address.",
     members.bad_certificate,
     "TLS fails for {who}: {found}",
-    f"{KEPT}; open connections go on, and new ones fail",
-    f"put valid files at these paths and start the members that have ended; then {WAIT}",
+    f"{KEPT}; existing connections keep working, but new ones fail",
+    f"put valid files at these paths, start any members that exited, then run {WAIT}",
 )
 STATE_RULES: tuple[StateRule, ...] = (
     CERTIFICATE,
     StateRule(
         "machine-slept",
-        "This machine stood still for seconds in the middle of a wait.",
+        "This machine was suspended for several seconds while Drillyard was waiting for the cluster.",
         machine.slept,
-        "this machine, or drillyard on it, stood still for {found} (asleep, suspended or frozen)",
-        f"{KEPT}; members that slept hold elections when they wake, and leases and timeouts have run out",
-        f"{WAIT}: a cluster that only slept comes back by itself",
+        "this machine or the Drillyard process was suspended for {found}",
+        f"{KEPT}; leases and timeouts have expired, so the members will hold new elections",
+        f"wait for the cluster to recover by itself: {WAIT}",
     ),
     StateRule(
         "clock-jump",
-        "A clock was set during the wait, PD's timestamps are not of this machine's time, or PD calls a store Up by a "
-        "heartbeat that cannot be of now.",
+        "The system clock was changed while Drillyard was waiting, or PD's timestamps or heartbeat times "
+        "disagree with this machine's clock.",
         machine.clock_jumped,
         "a clock has jumped: {found}",
-        "timestamps never go back, so no order is broken; time to live and GC act too early or too late, and PD judges "
-        "stores by a wrong clock",
-        "set the clocks right (NTP), on this machine and where PD runs; then restart PD, its leader last",
+        "ordering is safe because timestamps never decrease; TTL expiry and GC may run early or late, and "
+        "PD may misjudge which stores are alive",
+        "synchronise the clocks (NTP) on this machine and the PD hosts, then restart the PD members, leader last",
     ),
     StateRule(
         "foreign-cluster",
-        "The PD at our addresses has another cluster id, or lists none of the members that we started.",
+        "The PD at this cluster's address has a different cluster ID or lists none of this cluster's members.",
         machine.foreign_cluster,
-        "another cluster answers in this one's place: {found}",
-        "nothing of this cluster is read or written there; do not write through these addresses",
-        "see who listens there (`drillyard status{option}`), and that each data directory is this cluster's own",
+        "a different cluster is responding at this cluster's addresses: {found}",
+        "requests to these addresses do not reach this cluster's data; do not write to them",
+        "check what is listening on these addresses (`drillyard status{option}`) and that each data "
+        "directory belongs to this cluster",
     ),
     StateRule(
         "crash-loop",
-        "A member's pod ends after each start, and no other cause fits its last lines.",
+        "A member's pod exits after every start, and its log matches no other cause.",
         processes.crash_loop,
         "{who} {is} in a crash loop: {found}",
         KEPT,
-        "see its last lines ({logs}), and remove the reason; {revive} does not wait for the back-off",
+        "check its log ({logs}) and fix the error; then run {revive} to skip the back-off",
     ),
     StateRule(
         "pd-quorum-lost",
-        "So many PD do not run or do not answer that the rest is no majority.",
+        "So many PD members are down or unresponsive that the rest cannot form a majority.",
         quorums.pd_quorum_lost,
         "PD has lost its quorum: {found}",
-        f"{KEPT}; reads and writes go on for a while with what clients know, but no timestamp is granted, "
-        "nothing is moved and no new client gets in",
+        f"{KEPT}; existing clients can read and write for a while using cached routes, but timestamps and "
+        "scheduling stop, and new clients cannot connect",
         "bring back a majority: {revive}",
     ),
     StateRule(
         "region-quorum-lost",
-        "More stores are gone than a region can lose replicas.",
+        "So many stores are down that some regions no longer have a majority of their replicas.",
         quorums.region_quorum_lost,
         "regions have lost their quorum: {found}",
-        "acknowledged writes are on the disks of the stores that are gone; regions with most replicas there neither "
-        "read nor write until one is back",
-        "bring back enough of them: {revive}",
+        "acknowledged writes are still on the disks of the unavailable stores; the affected regions cannot "
+        "serve reads or writes until enough stores are back",
+        "bring back enough stores: {revive}",
     ),
     StateRule(
         "pd-down",
-        "A PD of an attached cluster refuses connections, or answers neither us nor the other PD.",
+        "A PD member of an attached cluster refuses connections, or responds to neither Drillyard nor the "
+        "other PD members.",
         processes.unreached(Role.PD),
         "{found}",
         KEPT,
-        "see {logs}, then {revive}",
+        "check {logs}, then {revive}",
     ),
     StateRule(
         "store-down",
-        "A store of an attached cluster refuses connections, or answers neither us nor PD.",
+        "A store in an attached cluster refuses connections, or is unreachable for both Drillyard and PD.",
         processes.unreached(Role.TIKV),
         "{found}",
-        f"{KEPT}; after max-store-down-time PD makes new replicas elsewhere, if there is a store to hold them",
-        "see {logs}, then {revive}",
+        f"{KEPT}; after max-store-down-time, PD rebuilds the replicas on other stores if any are available",
+        "check {logs}, then {revive}",
     ),
     StateRule(
         "crashed",
-        "A member panicked, or was ended by a signal for a program error (SIGSEGV, SIGABRT, …).",
+        "A member panicked or crashed with a signal such as SIGSEGV or SIGABRT.",
         processes.crashed,
         "{found}",
         KEPT,
-        "see its last lines ({logs}), then {revive}",
+        "check its log ({logs}), then {revive}",
     ),
     StateRule(
         "killed",
-        "A member was ended by a signal, and not through drillyard.",
+        "A member was terminated by a signal that Drillyard did not send.",
         processes.killed,
         "{found}",
         KEPT,
@@ -131,15 +135,15 @@ STATE_RULES: tuple[StateRule, ...] = (
     ),
     StateRule(
         "paused",
-        "A member's process is stopped (SIGSTOP) or its container paused.",
+        "A member's process is suspended (SIGSTOP), or its container is paused.",
         processes.paused,
-        "{who} {is} paused: {its} process is there and does nothing",
-        f"{KEPT}; other members take over where they have a quorum",
+        "{who} {is} paused and cannot respond to requests",
+        f"{KEPT}; the other members take over if they have a quorum",
         "{revive}",
     ),
     StateRule(
         "stopped",
-        "A member was stopped or killed through drillyard.",
+        "A member was stopped or killed with a Drillyard command.",
         processes.stopped,
         "{found}",
         KEPT,
@@ -147,173 +151,177 @@ STATE_RULES: tuple[StateRule, ...] = (
     ),
     StateRule(
         "pd-quota-full",
-        "PD's etcd has reached its quota, and takes no writes.",
+        "PD's embedded etcd has reached its storage quota and rejects writes.",
         members.by_log_line(members.QUOTA, everywhere=True),
         "PD's etcd is full: {found}",
-        f"{KEPT}; no timestamp is granted and nothing is moved until the alarm is cleared",
-        "stop what writes to it (`drillyard act etcd-status member={first}{option}`); then the actions etcd-compact, "
-        "etcd-defragment for each PD, and etcd-disarm",
+        f"{KEPT}; timestamps and scheduling stop until the etcd alarm is cleared",
+        "stop the client that is filling etcd (see `drillyard act etcd-status member={first}{option}`), "
+        "then run the actions etcd-compact, etcd-defragment (on each PD member) and etcd-disarm",
     ),
     StateRule(
         "disk-full",
-        "A store refuses writes, or a member says that its disk is full.",
+        "A store rejects writes for lack of space, or a member logs that its disk is full.",
         members.disk_full,
         "there is no disk space left for {who}: {found}",
-        f"{KEPT}; nothing is acknowledged that is not written",
-        "free some space on its disk; a TiKV that ended is started again after that",
+        f"{KEPT}; writes are only acknowledged once they are on disk",
+        "free up disk space, then start any store that has exited",
     ),
     StateRule(
         "open-files",
-        "A member that runs fails for want of file descriptors.",
+        "A running member has run out of file descriptors.",
         members.by_log_line(OPEN_FILES, everywhere=True),
-        "{who} may open too few files: {found}",
+        "the open file limit is too low for {who}: {found}",
         KEPT,
         f"{MORE_FILES}; then restart it",
     ),
     StateRule(
         "store-tombstone",
-        "PD lists a store as a tombstone (removed for good), and its process still runs.",
+        "PD lists a store as Tombstone (permanently removed), but its process is still running.",
         members.tombstone,
-        "{who} {was} removed from the cluster for good, and still {runs}",
-        "its replicas were moved to other stores before; what is on its disk is out of date",
-        "stop it; with an empty data directory it comes back as a new store",
+        "{who} {was} permanently removed from the cluster but {is} still running",
+        "its replicas were moved to other stores before the removal; the data on its disk is stale",
+        "stop it; to add it back as a new store, start it with an empty data directory",
         is_replaced=True,
     ),
     StateRule(
         "pd-removed",
-        "A PD runs and answers, and PD's leader does not list it: it was removed from the group.",
+        "A PD member is still running but was removed from the PD cluster, so the leader no longer lists it.",
         quorums.removed_pd,
-        "{who} {was} removed from the PD cluster, and still {runs}",
-        "what PD knows is safe with the other PD; this member takes no part",
-        "stop it; with an empty data directory and `--join` it comes back as a new member",
+        "{who} {was} removed from the PD cluster but {is} still running",
+        "PD's metadata is safe on the other PD members",
+        "stop it; to add it back as a new member, start it with an empty data directory and `--join`",
         is_replaced=True,
     ),
     StateRule(
         "store-offline",
         "A store is being removed: PD lists it as Offline and moves its replicas away.",
         members.store_is("Offline"),
-        "{who} {is} being removed: PD moves {its} replicas to other stores",
-        f"{KEPT}: a replica goes when another has taken its place; with too few other stores that never ends",
-        "let PD finish and stop it then, or take the removal back in PD (`store cancel-delete`)",
+        "{who} {is} being removed: PD is moving {its} replicas to other stores",
+        f"{KEPT}; each replica is replaced before it is deleted, so the removal cannot finish if too few stores remain",
+        "wait for PD to finish and then stop the store, or cancel the removal (`pd-ctl store cancel-delete`)",
     ),
     StateRule(
         "low-space",
-        "Replicas are missing, and a store has so little space left that PD places nothing there.",
+        "Replicas are missing, and a store is so low on space that PD places no replicas on it.",
         members.low_space,
-        "PD places no replicas where there is little space left: {found}",
-        f"{KEPT}, but regions have fewer replicas than they should: fewer failures are survived",
-        "free some space there, or add a store",
+        "PD cannot place replicas on stores that are low on space: {found}",
+        f"{KEPT}, but regions are under-replicated, so the cluster tolerates fewer failures",
+        "free up disk space, or add a store",
     ),
     StateRule(
         "too-few-stores",
-        "Replicas are missing, and PD is to keep more of them than there are stores.",
+        "Replicas are missing because max-replicas is greater than the number of stores.",
         members.too_few_stores,
-        "PD is to keep {found}",
-        f"{KEPT}, but regions have fewer replicas than they should: fewer failures are survived",
-        "keep fewer: `drillyard act set setting=replication.max-replicas value={number} --yes{option}`; or add TiKV",
+        "PD is configured for {found}",
+        f"{KEPT}, but regions are under-replicated, so the cluster tolerates fewer failures",
+        "add stores, or lower the replica count: `drillyard act set setting=replication.max-replicas "
+        "value={number} --yes{option}`",
     ),
     StateRule(
         UNKNOWN,
-        "A member ended unexpectedly, and no known cause fits. A real TiKV that cannot start often loses its fatal "
-        "line. If every start ends so, check its settings, and that its data directory is whole and its own.",
+        "A member exited unexpectedly, and no known cause matches. A real TiKV that fails to start often "
+        "exits before it logs the error. If that happens on every start, check its configuration, and check "
+        "that its data directory is intact and belongs to it.",
         processes.unexplained,
-        "{found}, and nothing known fits",
+        "{found}; the cause is unknown",
         KEPT,
-        "see its last lines ({logs}), then {revive}",
+        "check its log ({logs}), then {revive}",
     ),
     StateRule(
         "store-down",
-        "PD has had no heartbeat of a store for longer than max-store-down-time, though its process runs.",
+        "A store is running, but PD has received no heartbeat from it for longer than max-store-down-time.",
         members.store_is("Down"),
-        "PD lists {who} as Down, though {its} process runs: {found}",
-        f"{KEPT}; PD makes new replicas elsewhere, if there is a store to hold them",
-        "check its connection to PD ({logs}): it comes back with its first heartbeat",
+        "{who} {is} running but listed as Down in PD ({found})",
+        f"{KEPT}; PD rebuilds the replicas on other stores if any are available",
+        "check its connection to PD ({logs}); PD marks it Up as soon as a heartbeat arrives",
     ),
     StateRule(
         "store-disconnected",
-        "PD has had no heartbeat of a store for 20 s, though its process runs.",
+        "A store is running, but PD has received no heartbeat from it for 20 s.",
         members.store_is("Disconnected"),
-        "PD gets no heartbeats from {who}, though {its} process runs: {found}",
-        f"{KEPT}; nothing is moved yet",
-        "check its connection to PD ({logs}): it comes back with its first heartbeat",
+        "PD receives no heartbeats from {who}, which {is} still running ({found})",
+        f"{KEPT}; PD is not moving any replicas yet",
+        "check its connection to PD ({logs}); PD marks it Up as soon as a heartbeat arrives",
     ),
     StateRule(
         "tiflash-down",
-        "PD has had no heartbeat of a TiFlash store for 20 s.",
+        "PD has received no heartbeat from a TiFlash store for 20 s.",
         members.tiflash_down,
-        "PD gets no heartbeats from {who}: {found}",
-        f"{KEPT}, and no quorum: TiFlash has only copies. Queries that need them fail or use TiKV",
-        "see its log on its host, then start it there",
+        "PD receives no heartbeats from {who} ({found})",
+        f"{KEPT}, and no quorum is affected because TiFlash only holds copies; queries that use TiFlash fail "
+        "or fall back to TiKV",
+        "check the TiFlash log on its host, then start it there",
     ),
     StateRule(
         "slow-disk",
-        "A member reports syncs that take far too long, while a gate is closed.",
+        "A health check is not passing, and a member logs very slow fsync calls.",
         members.slow_disk,
-        "the disk of {who} is slow: {found}",
-        f"{KEPT}: a write is acknowledged when it is synced, however long that takes",
-        "see what else writes to that disk (`iostat -x 1`), or put the data directory on a faster one",
+        "{who} has a slow disk: {found}",
+        f"{KEPT}; writes are only acknowledged after fsync, however long it takes",
+        "check what else is writing to the disk (`iostat -x 1`), or move the data directory to a faster disk",
     ),
     StateRule(
         "pd-no-leader",
-        "A quorum of PD answers, long enough after its start, and none names a leader.",
+        "A majority of PD members respond and have had time to hold an election, but there is no leader.",
         quorums.no_leader,
-        "PD has no leader now, though {who} {answers}",
-        f"{KEPT}; no timestamp is granted and nothing is moved until one leads",
-        "see that the PD members reach each other's peer addresses ({logs})",
+        "PD has no leader, although {who} {is} responding",
+        f"{KEPT}; timestamps and scheduling stop until a leader is elected",
+        "check that the PD members can reach each other's peer addresses ({logs})",
     ),
     StateRule(
         "pd-leader-unreachable",
-        "PD's leader answers us, and other PD run, but fail in what they must ask the leader for.",
+        "Drillyard can reach the PD leader, but other PD members cannot forward requests to it.",
         quorums.leader_unreachable,
-        "{who} cannot reach the PD leader {found}, which answers from here",
-        f"{KEPT}; clients that ask {{who}} get errors or old answers",
+        "{who} cannot reach the PD leader {found}, although it is reachable from this machine",
+        f"{KEPT}; clients that query {{who}} get errors or stale responses",
         "check the connection to the leader's client address (network, firewall, name resolution)",
     ),
     StateRule(
         "link-cut",
-        "Messages between members, or to clients, do not arrive. `verify` names it for members that answer clients but "
-        "not each other.",
+        "Network traffic is blocked between members, or between members and clients. `verify` reports this "
+        "cause when members respond to clients but cannot reach each other.",
         progress.link_cut,
-        "the network is cut: {found}",
-        f"{KEPT}; fewer failures are tolerated, and a leader that reaches no majority takes no writes",
-        "repair the network between them (firewall, routes, names); `drillyard fault list{option}` shows cuts that "
-        "were made on purpose",
+        "the network is partitioned: {found}",
+        f"{KEPT}; the cluster tolerates fewer failures, and a leader that cannot reach a majority cannot commit writes",
+        "repair the network between these members (firewall, routes, DNS); `drillyard fault list{option}` "
+        "shows injected partitions",
     ),
     StateRule(
         "not-serving",
-        "A member runs, and reports that it is healthy or is long past its start, but does not answer its clients.",
+        "A running member does not respond to clients, although it reports itself healthy or started long ago.",
         progress.not_serving,
-        "{who} {is} alive but {does} not serve: {found}",
+        "{who} {is} running but not serving requests: {found}",
         KEPT,
-        "see its last lines ({logs}), then {restart}",
+        "check its log ({logs}), then {restart}",
     ),
     StateRule(
         "replica-behind",
-        "A store answers and is reached by the others, but does not confirm the log of a region's leader.",
+        "A store is reachable, but does not acknowledge Raft log entries from a region's leader.",
         progress.replica_behind,
-        "replication is late or stuck: {found}",
-        f"{KEPT}, but new writes are on fewer stores than they should be",
-        f"wait: {WAIT}; if it lasts, see {{logs}}, then {{revive}}",
+        "replication is lagging or stuck: {found}",
+        f"{KEPT}, but recent writes are under-replicated",
+        f"wait with {WAIT}; if the lag persists, check {{logs}}, then {{revive}}",
     ),
     StateRule(
         "cpu-starved",
-        "A member waits for a CPU for most of the time, by the kernel's count (Linux, members that are processes).",
+        "A member spends most of its time waiting for a CPU, according to the kernel. This is only detected "
+        "for local processes on Linux.",
         progress.starved,
-        "this machine has no CPU to spare: {who} waited for one {found}",
-        f"{KEPT}; answers, elections and heartbeats are late",
-        f"stop what else keeps the CPUs busy, or start fewer members; then wait: {WAIT}",
+        "this machine is overloaded: {who} waited for a CPU {found}",
+        f"{KEPT}; responses, elections and heartbeats are delayed",
+        f"stop other CPU-heavy programs or start fewer members, then run {WAIT}",
     ),
     StateRule(
         "hang",
-        "A member was started, does not serve yet, and nothing new is seen of it: no change, no new kind of log line.",
+        "A member is stuck during start-up: it is not serving, its status does not change, and it logs nothing new.",
         progress.hang,
-        "{who} {was} started and {is} stuck: nothing new for {found}",
-        "its data was not touched while it does not serve",
-        "see its last lines ({logs}), then {restart}",
+        "{who} {is} stuck during start-up: no progress for {found}",
+        "its data is unchanged, because it has not started serving",
+        "check its log ({logs}), then {restart}",
     ),
     StateRule(
         "slow-start",
-        "Members were started lately, and make progress. PD lists a new store as Down until its first heartbeat.",
+        "Members are still starting and are making progress. PD lists a new store as Down until its first heartbeat.",
         progress.slow_start,
         "{who} {was} started {found} ago and {is} still starting",
         KEPT,

@@ -1,7 +1,8 @@
-"""Causes that need not close a gate: what PD's state and the stores' metrics, locks and directories decide.
+"""Rules that warn about problems that the health checks can miss.
 
-Rules: a limit or a weight alone is no concern, because it may be wanted; its effect has to be there, too. A part of
-the survey that did not answer decides nothing.
+The rules read a survey of PD's state and the stores' metrics, locks and directories. An unusual limit or weight may
+be intentional, so it only triggers a warning if its effect is visible too. Missing survey data never triggers a
+warning.
 """
 
 from __future__ import annotations
@@ -14,13 +15,14 @@ from typing import Any
 from drillyard.health.causes.cause import KEPT, Cause, join
 
 SLOW_SCORE = 80
-MANY_SMALL = 32  # regions
-STALL_FILES = 20  # at level 0
-HOT_BYTES, HOT_TIMES = 16 << 10, 4  # in one report; times all other regions together
-LITTLE_FREE, MUCH_DATA = 0.3, 0.1  # of a store's capacity
+MANY_SMALL = 32  # minimum number of small regions for a merge-off warning
+STALL_FILES = 20  # number of level-0 files that indicates a write stall
+# A hot region has at least HOT_BYTES of writes per report, and HOT_TIMES as many as all other regions combined.
+HOT_BYTES, HOT_TIMES = 16 << 10, 4
+LITTLE_FREE, MUCH_DATA = 0.3, 0.1  # fractions of a store's capacity
 LONG_HOLD_S = 3600
-OLD_S, RENEWED_FOR_S = 15, 30  # of transactions: clients renew one every 10 s, for 20 s
-FEWER_SURVIVED = f"{KEPT}, but fewer failures are survived"
+OLD_S, RENEWED_FOR_S = 15, 30  # transaction age and TTL thresholds; every 10 s, clients extend a TTL to 20 s ahead
+FEWER_SURVIVED = f"{KEPT}, but the cluster tolerates fewer failures"
 
 
 @dataclass(frozen=True, slots=True)
@@ -31,31 +33,32 @@ class SurveyedStore:
     leaders: int = 0
     leader_weight: float = 1.0
     slow_score: int = 1
-    used: float = 0.0  # this and the next: shares of its capacity
+    used: float = 0.0  # `used` and `free` are fractions of the store's capacity
     free: float = 1.0
-    is_evicted: bool = False  # by somebody, not by PD
+    is_evicted: bool = False  # its leaders were evicted on request, not automatically by PD
     level0_files: int = 0
-    was_throttled: bool = False  # by its quota
+    was_throttled: bool = False  # its quota has throttled requests
 
 
 @dataclass(frozen=True, slots=True)
 class SurveyedTransaction:
     age_s: float
-    ttls_s: tuple[float, ...]  # of its locks, from its start. A renewal changes only the primary's
+    ttls_s: tuple[float, ...]  # lock TTLs, measured from the transaction's start; only the primary's is renewed
 
 
 @dataclass(frozen=True, slots=True)
 class Survey:
     stores: tuple[SurveyedStore, ...] = ()
-    settings: Mapping[str, Any] = field(default_factory=dict)  # of PD, by their dotted names
-    short_regions: int = 0  # with a replica that is missing or down
+    settings: Mapping[str, Any] = field(default_factory=dict)  # PD settings, keyed by dotted name
+    short_regions: int = 0  # number of regions with a missing or down replica
     small_regions: int = 0
-    written: tuple[tuple[int, int], ...] = ()  # the busiest regions first: id and bytes
+    written: tuple[tuple[int, int], ...] = ()  # (region ID, bytes written), busiest region first
     has_safe_point: bool | None = None
-    holders: Mapping[str, float] = field(default_factory=dict)  # services with a safe point, and its age in seconds
+    holders: Mapping[str, float] = field(default_factory=dict)  # service -> age of its GC safe point in seconds
     option: str = ""
-    transactions: tuple[SurveyedTransaction, ...] = ()  # that lock keys, and are at least OLD_S old
-    refused: Mapping[str, str] = field(default_factory=dict)  # stores with a new id, and another directory with files
+    transactions: tuple[SurveyedTransaction, ...] = ()  # transactions at least OLD_S old that hold locks
+    # Maps each store that PD rejected because of its new ID to another non-empty directory of that store, or to "".
+    refused: Mapping[str, str] = field(default_factory=dict)
     is_tidb: bool = False
 
     def set_command(self, setting: str, value: object) -> str:
@@ -65,19 +68,24 @@ class Survey:
 def _slow_disk(survey: Survey) -> Iterator[Cause]:
     for one in survey.stores:
         if one.is_up and one.slow_score >= SLOW_SCORE:
-            fix = f"have its disk checked; meanwhile `drillyard act evict-leaders member={one.name}{survey.option}`"
+            fix = (
+                f"have its disk checked; until then, run `drillyard act evict-leaders member={one.name}{survey.option}`"
+            )
             yield Cause("slow-disk", f"{one.name} has a slow score of {one.slow_score}", KEPT, fix, (one.name,))
 
 
 def _write_stall(survey: Survey) -> Iterator[Cause]:
     if names := tuple(one.name for one in survey.stores if one.level0_files >= STALL_FILES):
-        fix = "write less, add stores, or give compaction more (`rocksdb.rate-bytes-per-sec`, `max-background-jobs`)"
-        yield Cause("write-stall", f"compaction is behind on {join(names)}, so writes are held back", KEPT, fix, names)
+        fix = "reduce writes, add stores, or speed up compaction (`rocksdb.rate-bytes-per-sec`, `max-background-jobs`)"
+        yield Cause("write-stall", f"compaction is behind on {join(names)}, so writes are stalled", KEPT, fix, names)
 
 
 def _repair_off(survey: Survey) -> Iterator[Cause]:
     if survey.short_regions and survey.settings.get(setting := "schedule.replica-schedule-limit") == 0:
-        text = f"{survey.short_regions} regions lack a replica, and {setting} is 0"
+        text = (
+            f"{survey.short_regions} {'region is' if survey.short_regions == 1 else 'regions are'} missing a "
+            f"replica, and {setting} is 0"
+        )
         yield Cause("repair-off", text, FEWER_SURVIVED, survey.set_command(setting, 64))
 
 
@@ -85,8 +93,8 @@ def _no_store_fits(survey: Survey) -> Iterator[Cause]:
     label, wanted = survey.settings.get("replication.isolation-level"), survey.settings.get("replication.max-replicas")
     places = {one.labels.get(str(label)) for one in survey.stores if one.is_up}
     if label and wanted and survey.short_regions and len(places) < wanted:
-        text = f"{wanted} replicas must differ in their {label}, and the stores that are up have {len(places)}"
-        yield Cause("no-store-fits", text, FEWER_SURVIVED, f"add a store with another {label}")
+        text = f"each of the {wanted} replicas needs a different {label}, but the live stores cover only {len(places)}"
+        yield Cause("no-store-fits", text, FEWER_SURVIVED, f"add a store with a different {label}")
 
 
 def _labels_ignored(survey: Survey) -> Iterator[Cause]:
@@ -94,7 +102,7 @@ def _labels_ignored(survey: Survey) -> Iterator[Cause]:
         for label in sorted({label for one in survey.stores for label in one.labels}):
             counts = Counter(one.labels.get(label) for one in survey.stores)
             if None not in counts and survey.settings["replication.max-replicas"] <= len(counts) < len(survey.stores):
-                text = f"some stores have the same {label}, and PD may put most replicas of a region on them"
+                text = f"some stores share a {label}, and PD may place a majority of a region's replicas on them"
                 yield Cause("labels-ignored", text, FEWER_SURVIVED, survey.set_command(setting, label))
                 return
 
@@ -102,8 +110,11 @@ def _labels_ignored(survey: Survey) -> Iterator[Cause]:
 def _evicted(survey: Survey) -> Iterator[Cause]:
     for one in survey.stores:
         if one.is_evicted and one.is_up and one.slow_score < SLOW_SCORE:
-            fix = f"when it may end: `drillyard act remove-scheduler scheduler=evict-leader-scheduler{survey.option}`"
-            yield Cause("leaders-evicted", f"a scheduler keeps leaders off {one.name}", KEPT, fix, (one.name,))
+            fix = (
+                "if it is no longer needed: `drillyard act remove-scheduler "
+                f"scheduler=evict-leader-scheduler{survey.option}`"
+            )
+            yield Cause("leaders-evicted", f"a scheduler is evicting leaders from {one.name}", KEPT, fix, (one.name,))
 
 
 def _leader_weight(survey: Survey) -> Iterator[Cause]:
@@ -111,14 +122,19 @@ def _leader_weight(survey: Survey) -> Iterator[Cause]:
     for one in survey.stores:
         if one.leader_weight > least and one.leaders * len(survey.stores) > 2 * total > 2 * len(survey.stores):
             text = f"{one.name} leads {one.leaders} of {total} regions, with a weight of {one.leader_weight:g}"
-            yield Cause("leader-weight", text, KEPT, "if that is not wanted: `pd-ctl store weight`", (one.name,))
+            yield Cause(
+                "leader-weight", text, KEPT, "if this is unintended, reset it with `pd-ctl store weight`", (one.name,)
+            )
 
 
 def _hot_region(survey: Survey) -> Iterator[Cause]:
     if len(survey.written) > len(survey.stores) and any(one.was_throttled for one in survey.stores):
         (region, most), *others = survey.written
         if most >= max(HOT_BYTES, HOT_TIMES * sum(size for _, size in others)):
-            fix = f"`drillyard act split-region region={region}{survey.option}`, then spread the leaders of its parts"
+            fix = (
+                f"`drillyard act split-region region={region}{survey.option}`, then spread the new regions' "
+                "leaders across stores"
+            )
             yield Cause("hot-region", f"region {region} gets nearly all writes", KEPT, fix)
 
 
@@ -135,26 +151,34 @@ def _garbage(survey: Survey) -> Iterator[Cause]:
         return
     oldest = max(survey.holders, key=survey.holders.__getitem__, default="")
     if oldest and survey.holders[oldest] > LONG_HOLD_S:
-        text = f"space is short, and {oldest} has held GC back for {survey.holders[oldest] / 3600:.0f} h"
-        fix = "if its `expired_at` stands still, it is gone: `pd-ctl service-gc-safepoint delete`; else ask its owner"
+        text = f"disk space is low, and {oldest} has blocked GC for {survey.holders[oldest] / 3600:.0f} h"
+        fix = (
+            "if the safe point's `expired_at` no longer advances, the service is gone, so run `pd-ctl "
+            "service-gc-safepoint delete`; otherwise contact the service's owner"
+        )
         yield Cause("safe-point-held", text, KEPT, fix)
     elif survey.has_safe_point is False:
         fix = f"if clients use transactions: `drillyard act run-gc --yes{survey.option}`, then `compact` each store"
         if survey.is_tidb:
-            fix = "TiDB collects garbage on this cluster: check that it runs and that `tidb_gc_enable` is ON"
-        yield Cause("gc-off", "space is short, and nobody has moved the GC safe point", KEPT, fix)
+            fix = "TiDB runs GC on this cluster; check that TiDB is running and that `tidb_gc_enable` is ON"
+        yield Cause("gc-off", "disk space is low, and the GC safe point has never advanced", KEPT, fix)
 
 
 def _locks(survey: Survey) -> Iterator[Cause]:
-    """A lock whose time is over stops nobody."""
+    """Warn about long-running and abandoned transactions. Expired locks are ignored because they block no client."""
     blocking = [one for one in survey.transactions if max(one.ttls_s) > one.age_s]
     renewed = [one for one in blocking if len(set(one.ttls_s)) > 1]
     left = [one for one in blocking if len(one.ttls_s) > 1 or one.ttls_s[0] > one.age_s + RENEWED_FOR_S]
     if renewed:
-        text = f"a transaction has locked keys for {max(one.age_s for one in renewed):.0f} s, and was renewed"
-        yield Cause("long-transaction", text, KEPT, f"let it commit; `drillyard act locks{survey.option}` shows it")
+        text = f"a transaction has held locks for {max(one.age_s for one in renewed):.0f} s and has extended its TTL"
+        yield Cause(
+            "long-transaction",
+            text,
+            KEPT,
+            f"wait for it to commit; `drillyard act locks{survey.option}` shows its locks",
+        )
     if ages := [one.age_s for one in left if one not in renewed]:
-        text = f"a transaction has locked keys for {max(ages):.0f} s, and was never renewed"
+        text = f"a transaction has held locks for {max(ages):.0f} s without extending its TTL"
         fix = f"if its client is gone: `drillyard act end-transactions primary=KEY --yes{survey.option}`"
         yield Cause("locks-left", text, KEPT, f"{fix}; `drillyard act locks{survey.option}` shows the key")
 
@@ -163,9 +187,15 @@ def _without_its_data(survey: Survey) -> Iterator[Cause]:
     for name, other in survey.refused.items():
         if other:
             fix = f"`drillyard act set-data-dir member={name} path={other}{survey.option}`, then start it"
-            yield Cause("wrong-data-dir", f"{name} began as a new store, and {other} has files", KEPT, fix, (name,))
+            yield Cause(
+                "wrong-data-dir",
+                f"{name} started as a new store, but its old data may be in {other}",
+                KEPT,
+                fix,
+                (name,),
+            )
         else:
-            text = f"{name} began as a new store, and none of its directories has other files"
+            text = f"{name} started as a new store, and none of its directories contains its old data"
             yield Cause("data-lost", text, FEWER_SURVIVED, f"`drillyard replace {name}{survey.option}`", (name,))
 
 
