@@ -11,7 +11,6 @@ from dataclasses import dataclass
 
 from drillyard.health.outage import ServiceGap
 
-DETECTION_DELAY_S = 1.0  # allowance for the time between a fault and the observation that shows it
 SLOW_MS = 500.0  # the summary mentions latencies above this threshold
 
 
@@ -69,10 +68,8 @@ def cost_of(begins: float, ends: float, gaps: Iterable[ServiceGap], load: Sequen
     for start, end in spans:
         away_s += max(0.0, end - max(start, reached))
         reached = max(reached, end)
-    # An incident is detected some time after clients are first affected.
-    since = min([begins - DETECTION_DELAY_S, *(gap.begins for gap in inside)])
     # each sample covers the second before its timestamp
-    seconds = [second for second in load if since <= second.at <= ends + 1]
+    seconds = [second for second in load if begins <= second.at <= ends + 1]
     slowest = [second.p99_ms for second in seconds if second.p99_ms is not None]
     return MeasuredCost(
         away_s,

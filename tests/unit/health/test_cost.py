@@ -31,8 +31,3 @@ def test_operations_outside_of_the_span_do_not_count() -> None:
     cost = cost_of(10, 20, (), seconds)
     assert (cost.failed, cost.slowest_ms) == (1, None)
     assert cost.text.endswith("1 operation in the workload failed.")
-
-
-def test_failures_before_the_incident_was_detected_are_counted() -> None:
-    assert cost_of(10, 20, (), [LoadSecond(9.5, 80, 12), LoadSecond(10.5, 100, 0)]).failed == 12
-    assert cost_of(10, 20, [gap(7, 11)], [LoadSecond(7.5, 80, 12), LoadSecond(11.5, 100, 0)]).failed == 12
