@@ -2,32 +2,40 @@
 
 Only the operator's calls, their timing, the limits and the grading mode come from the tape. The cluster, faults, load
 and responses are all recreated from the drill and the seed.
+
+Human-readable text is not compared, so a tape stays valid when messages, alerts or a drill's explanations are reworded.
 """
 
 from __future__ import annotations
 
 import asyncio
 import math
+import re
 import sys
 from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from itertools import zip_longest
 from pathlib import Path
+from typing import Any
 
 from drillyard.access import Scope
 from drillyard.drills import catalogue
+from drillyard.drills.grading import grade
 from drillyard.drills.run import GradedTrial, TrialOrder, grade_tape, run_drill
 from drillyard.drills.spec.drill import Drill
 from drillyard.drills.trial.options import TrialOptions
 from drillyard.drills.trial.tape_file import LiveTape
 from drillyard.errors import Misuse
 from drillyard.model.tape import (
+    ActionEvent,
+    AlertEvent,
     CallEvent,
     ConsentEvent,
     CrashEvent,
     DiagnosisEvent,
     EndEvent,
+    FaultEvent,
     ResolutionEvent,
     TapeEvent,
     TrialEvent,
@@ -41,6 +49,16 @@ from drillyard.runtimes.contract import UpRequest
 from drillyard.runtimes.registry import RUNTIMES
 
 ROUNDED_S = 0.00049  # largest offset that still rounds to the same millisecond on a tape
+_TEXT_FIELDS: dict[type[TapeEvent], str] = {  # the field of each event type that holds a human-readable message
+    ActionEvent: "why",
+    AlertEvent: "text",
+    ConsentEvent: "answer",
+    EndEvent: "broken",
+    FaultEvent: "effect",
+}
+_TRUNCATED = "…"  # ends a response that was too long for the tape
+_JSON_STRING = re.compile(r'"(?:[^"\\]|\\.?)*(")?')  # truncation may have removed the closing quote
+_PROSE = re.compile(r" [A-Za-z]")
 
 
 @dataclass(frozen=True, slots=True)
@@ -53,7 +71,8 @@ class Replay:
     @property
     def is_confirmed(self) -> bool:
         """True if both trials have the same grade, including scores, reasons and times."""
-        return self.recorded.grade == self.replayed.grade
+        recorded, replayed = ([_mask_message(one) for one in trial.events] for trial in (self.recorded, self.replayed))
+        return grade(recorded) == grade(replayed)
 
     @property
     def terms(self) -> dict[str, object]:
@@ -65,12 +84,53 @@ class Replay:
 
     @property
     def first_difference(self) -> tuple[TapeEvent | None, TapeEvent | None] | None:
-        """The first (recorded, replayed) pair of events that differ, or None if all match.
+        """The first (recorded, replayed) pair of events that differ in more than wording, or None if all match.
 
         One side of the pair is None if that tape has no more events.
         """
         pairs = zip_longest(sorted(self.recorded.events[1:], key=_order), sorted(self.replayed.events[1:], key=_order))
-        return next((pair for pair in pairs if pair[0] != pair[1]), None)
+        return next((pair for pair in pairs if not _is_same_event(*pair)), None)
+
+
+def _mask_message(event: TapeEvent) -> TapeEvent:
+    """Replace the event's message with a placeholder. An empty message stays empty, because grading depends on that."""
+    name = _TEXT_FIELDS.get(type(event))
+    masked: dict[str, Any] = {name: "message"} if name and getattr(event, name) else {}
+    return replace(event, **masked)
+
+
+def _is_same_event(recorded: TapeEvent | None, replayed: TapeEvent | None) -> bool:
+    if recorded is None or replayed is None:
+        return False
+    if isinstance(recorded, ActionEvent) and isinstance(replayed, ActionEvent):
+        if not _is_same_response(recorded.answer, replayed.answer):
+            return False
+        replayed = replace(replayed, answer=recorded.answer)
+    return _mask_message(recorded) == _mask_message(replayed)
+
+
+def _is_same_response(recorded: str, replayed: str) -> bool:
+    """True if two JSON responses differ only in prose, such as notices, log lines and error messages.
+
+    Rewording shifts the point at which a long response is truncated, so a truncated response only has to be a prefix.
+    """
+    first, second = _mask_prose(recorded), _mask_prose(replayed)
+    return (
+        first == second
+        or (recorded.endswith(_TRUNCATED) and second.startswith(first))
+        or (replayed.endswith(_TRUNCATED) and first.startswith(second))
+    )
+
+
+def _mask_prose(response: str) -> str:
+    """Replace each multi-word string in a JSON response with a placeholder, and drop a truncated final string."""
+
+    def mask(string: re.Match[str]) -> str:
+        if not string[1]:
+            return ""
+        return '"prose"' if _PROSE.search(string[0]) else string[0]
+
+    return _JSON_STRING.sub(mask, response.removesuffix(_TRUNCATED))
 
 
 def _order(event: TapeEvent) -> tuple[float, str]:
@@ -109,7 +169,9 @@ def _check_drill(drill: Drill, trial: TrialEvent) -> None:
     Without this check, a tape that was edited to have an easier goal could be confirmed.
     """
     assert trial.expected is not None
-    wanted = replace(trial, truth=drill.truth, expected=replace(drill.expected, grading=trial.expected.grading))
+    recorded = trial.expected
+    expected = replace(drill.expected, grading=recorded.grading, evidence=recorded.evidence, repair=recorded.repair)
+    wanted = replace(trial, truth=drill.truth, expected=expected)
     if wanted.fields != trial.fields or drill.limits.stays_s != trial.limits.stays_s:
         fix = f"use the drill file and Drillyard version ({trial.version}) that recorded the tape"
         raise Misuse(f"the true causes or goal on the tape do not match drill {drill.name}", fix)
