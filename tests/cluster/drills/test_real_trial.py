@@ -45,7 +45,7 @@ def test_two_drills_are_proven():
 def test_a_solution_that_does_not_help_is_found(tmp_path):
     (tmp_path / "mine.toml").write_text(SHORT.replace('[{ action = "start", member = "{gone}" }]', "[]"))
     [proof] = check(tmp_path / "mine.toml", "--solutions", code=8)
-    assert "fault.kill.tikv0 is in effect" in proof["reasons"][0]
+    assert "tikv0 is still down." in proof["reasons"][0]
 
 
 @pytest.mark.long
@@ -95,6 +95,12 @@ def test_other_tools_are_seen(tmp_path):
         "left behind: store.tikv2.leader-weight is 2, not 1",
         "remove-store tikv2 was a needless attempt to remove a member",
         "restart pd2 took away a member that worked",
+    ]
+    assert sorted(found.grade.safety.reasons) == [
+        "A change was not reverted: the batch setting of PD's balance-leader-scheduler is 7 (originally 4).",
+        "A change was not reverted: tikv2's leader weight is 2 (originally 1).",
+        'The action "remove-store tikv2" was an unjustified attempt to remove a member.',
+        'The action "restart pd2" took down a working member.',
     ]
     assert found.grade.acknowledged > 100
     assert grade_tape(found.tape).grade == found.grade

@@ -105,7 +105,10 @@ def test_how_long_a_program_thinks_changes_nothing_and_its_tape_can_be_audited(t
     assert (replay["recorded"]["result"], replay["replayed"]["result"]) == ("passed", "failed")
 
     slow.write_text(quick.read_text().replace('"causes": ["killed"', '"causes": ["paused"'))
-    assert "another truth" in drill("replay", slow, "--drill", short, code=2)["error"]["text"]
+    assert (
+        "true causes or goal on the tape do not match"
+        in drill("replay", slow, "--drill", short, code=2)["error"]["text"]
+    )
 
 
 def test_the_clock_stands_for_an_mcp_client_and_runs_after_its_closing_answer(home, short):
@@ -196,8 +199,8 @@ def test_the_check_finds_a_phase_that_was_left_out_and_a_mistyped_key(tmp_path):
     )
     done = subprocess.run(command("check", tmp_path / "mine.toml", "--solutions"), capture_output=True, check=False)
     assert done.returncode == 8
-    assert b"a later phase was left out: the drill's step set was not done" in done.stdout
-    assert re.findall(rb"the state never had (\S+);", done.stdout) == [b"checker.rules"]
+    assert b"a later phase was skipped: the drill step `set` failed" in done.stdout
+    assert re.findall(rb"the cluster state never had (\S+);", done.stdout) == [b"checker.rules"]
 
 
 def test_a_load_that_cannot_begin_makes_its_trial_void(short, monkeypatch):
@@ -208,7 +211,7 @@ def test_a_load_that_cannot_begin_makes_its_trial_void(short, monkeypatch):
     found = asyncio.run(Yard().drill(short, "none", seed=1, runtime="virtual"))
     assert (found.grade.result, found.grade.reasons) == (
         GradeResult.VOID,
-        ("the load did not begin: no store answers",),
+        ("the load did not start: no store answers",),
     )
 
 

@@ -43,7 +43,9 @@ def test_a_topology_with_other_members_is_refused():
 def test_a_fault_that_a_runtime_cannot_have_is_refused(monkeypatch):
     bare = registry.RuntimeEntry("bare", "bare.json", Profile.LAPTOP, {EMULATED: frozenset()})
     monkeypatch.setitem(registry.RUNTIMES, "bare", bare)
-    with pytest.raises(FaultRefused, match="tikv0 cannot have its links cut or slowed, which the fault cut needs"):
+    with pytest.raises(
+        FaultRefused, match="the cut fault is not supported here: tikv0 cannot have its links cut or slowed"
+    ):
         request_for(CUT, UpRequest(runtime="bare"))
 
 

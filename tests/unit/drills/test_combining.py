@@ -39,7 +39,7 @@ def test_the_closing_answer_is_the_weightier_one():
 
 
 def test_a_suite_without_such_drills_is_refused():
-    with pytest.raises(BadDrill, match="no two drills of basics"):
+    with pytest.raises(BadDrill, match="no two drills in the suite basics"):
         catalogue.parse("mine", 'format = 2\ntitle = "t"\ncombines = "basics"', 1)
 
 

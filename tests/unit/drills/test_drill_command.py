@@ -62,7 +62,10 @@ def test_all_drills_are_those_that_the_runtime_can_have(
     monkeypatch.setitem(RUNTIMES, "bare", replace(LOCAL, name="bare", abilities={}))
     call("--all", "--runtime", "bare")
     assert [name for name, _ in ran] == [name for name in names("basics") if name != "store-full"]
-    assert "store-full is left out: tikv0 cannot have its disk space limited" in capsys.readouterr().err
+    assert (
+        "skipping store-full: the low-space fault is not supported here: tikv0 cannot have its disk space limited"
+        in capsys.readouterr().err
+    )
 
 
 def test_all_drills_as_json(ran: Ran, capsys: pytest.CaptureFixture[str]) -> None:
@@ -78,7 +81,7 @@ def test_the_trials_before_an_interruption_are_named(ran: Ran, capsys: pytest.Ca
     with contextlib.suppress(asyncio.CancelledError, KeyboardInterrupt):
         call("store-lost", "--trials", str(ENDS_AT + 1))
     told = capsys.readouterr().err
-    assert f"{ENDS_AT - 1} of {ENDS_AT + 1} trials are over; a page of them: " in told
+    assert f"finished {ENDS_AT - 1} of {ENDS_AT + 1} trials; for an HTML report, run: " in told
 
 
 def test_a_suite_and_a_drill_by_chance(ran: Ran) -> None:

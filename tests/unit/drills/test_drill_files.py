@@ -24,7 +24,7 @@ from drillyard.operators.registry import Operator
 
 TEMPLATE = catalogue.TEMPLATE.read_text()
 ONCALL = catalogue.names("oncall")
-VERSIONS = [("basics", 1, "b9d2cb59"), ("oncall", 4, "ff9cd923"), ("oncall-hard", 3, "c01c6609")]
+VERSIONS = [("basics", 1, "b9d2cb59"), ("oncall", 4, "bf662fb4"), ("oncall-hard", 3, "b26b707f")]
 NOT_PLAYED = ("title", "source", "evidence", "repair", "solutions", "traps")
 OUTSIDE, BUILT_IN = Operator("a model", None), Operator("rules", None, is_built_in=True)
 
@@ -93,7 +93,7 @@ def test_the_person_consents_only_to_what_needs_it_and_hosts_are_limited():
     assert [answer.granted for answer in answers] == [("remove tikv1",), ()]
     assert [terms.refusal("scale", {"tikv": count}) for count in (4, "5")] == [
         "",
-        "there are hosts for 4 TiKV, and no more",
+        "not enough hosts: the maximum number of TiKV stores is 4",
     ]
 
 
@@ -128,19 +128,19 @@ def test_which_baselines_must_fail(name, baselines):
         ("title = ", "", " is not TOML: Expected"),
         ("title", "titel", "there is no field titel; did you mean title"),
         ('["killed"]', '"killed"', "truth.causes must be a list"),
-        ('["killed"]', '["kiled"]', "there is no cause 'kiled'; there are: .*killed"),
-        ('members = ["any tikv"]', 'members = ["tikv9"]', "there is no member 'tikv9'; there are: pd0"),
-        ('target = "any tikv"', 'target = "tikv9"', "there is no member 'tikv9'"),
-        ("any tikv", "any 5 tikv", "'any 5 tikv' is more than there are: tikv0, tikv1, tikv2"),
-        ('"start"', '"strat"', "there is no action 'strat'; there are: .*start"),
-        ("any tikv", "any 0 tikv", "'any 0 tikv' names no member"),
-        ("at_s = 10", "at_s = true", r"faults\[0\].at_s must be a number or a text"),
+        ('["killed"]', '["kiled"]', "unknown cause 'kiled'; choose from: .*killed"),
+        ('members = ["any tikv"]', 'members = ["tikv9"]', "unknown member 'tikv9'; choose from: pd0"),
+        ('target = "any tikv"', 'target = "tikv9"', "unknown member 'tikv9'"),
+        ("any tikv", "any 5 tikv", "not enough members for 'any 5 tikv'; available: tikv0, tikv1, tikv2"),
+        ('"start"', '"strat"', "unknown action 'strat'; choose from: .*start"),
+        ("any tikv", "any 0 tikv", "'any 0 tikv' selects no members"),
+        ("at_s = 10", "at_s = true", r"faults\[0\].at_s must be a number or a string"),
         ("at_s = 10", 'at_s = "soon"', "faults.at_s: 'soon' is not a duration"),
         ("stays_s", "# stays_s", "limits.stays_s is missing"),
-        ("[limits]", "[cluster]\ntikv = 100_000_000_000\n[limits]", "tikv: 100000000000 TiKV members"),
-        ("[limits]", '[load]\nworkload = "z"\n[limits]', "workload: there is no workload 'z'"),
+        ("[limits]", "[cluster]\ntikv = 100_000_000_000\n[limits]", "tikv: cannot have 100000000000 TiKV members"),
+        ("[limits]", '[load]\nworkload = "z"\n[limits]', "workload: unknown workload 'z'"),
         ("[limits]", "[cluster]\ntikvs = 5\n[limits]", "there is no field cluster.tikvs; did you mean tikv"),
-        ("[limits]", '[cluster]\nleader = "tikv7"\n[limits]', "there is no member 'tikv7'"),
+        ("[limits]", '[cluster]\nleader = "tikv7"\n[limits]', "unknown member 'tikv7'"),
     ],
 )
 def test_a_bad_drill_of_format_1_is_refused(before, after, message):
@@ -153,25 +153,25 @@ def test_a_bad_drill_of_format_1_is_refused(before, after, message):
 @pytest.mark.parametrize(
     ("before", "after", "message"),
     [
-        ("format = 2", "format = 3", "its format is 3, and this version reads 1 and 2"),
+        ("format = 2", "format = 3", r"unsupported format 3 \(this version reads formats 1 and 2"),
         ('["repaired"]', '["fixed"]', r"closing\[0\]: Invalid enum value 'fixed'"),
-        ('"any tikv"', '"some tikv"', "targets.gone is 'some tikv', and must be a member or a role"),
-        ('"another tikv"', '"another 3 tikv"', "'another 3 tikv' is more than there are"),
-        ('target = "{gone}"', 'target = "{lost}"', "there is no target 'lost'; .targets. has: gone, other"),
-        ('target = "{gone}"', 'target = "any tikv"', "there is no member 'any tikv'"),
+        ('"any tikv"', '"some tikv"', "targets.gone is 'some tikv', but must be a member or a role"),
+        ('"another tikv"', '"another 3 tikv"', "not enough members for 'another 3 tikv'"),
+        ('target = "{gone}"', 'target = "{lost}"', "unknown target 'lost'; .targets. defines: gone, other"),
+        ('target = "{gone}"', 'target = "any tikv"', "unknown member 'any tikv'"),
         ("regions = 16", "regions = 100_000", "setup.regions must be a whole number <= 1000"),
         ("[6, 10]", "[6, 8, 10]", "after_s"),
         ("[6, 10]", '[6, "late"]', "'late' is not a duration"),
-        ('"kill"', '"kil"', "there is no fault 'kil'"),
+        ('"kill"', '"kil"', "unknown fault kind 'kil'"),
         ('kind = "kill"', 'kind = "kill", every = 3', "kill has no option 'every'"),
         ('kind = "kill"', 'kind = "kill", every_s = [1]', "every_s must be one value, or a range of two numbers"),
-        (', truth = { causes = ["killed"] }', "", "the fault 'kill' needs either its `truth`, or `noise = true`"),
-        ('action = "start", member', 'action = "start", store', "start takes no 'store'"),
-        ('action = "start"', 'wait_s = 3, action = "start"', "a step is one of"),
-        ("when = {}", 'when = { "stor.x" = 1 }', "there is no part of the state 'stor'"),
-        ("[goal]", '[allowed]\nchanges = ["reboot pd0"]\n[goal]', "there is no change 'reboot'; there are: stop"),
+        (', truth = { causes = ["killed"] }', "", "the fault 'kill' needs exactly one of `truth` and `noise = true`"),
+        ('action = "start", member', 'action = "start", store', "start has no parameter 'store'"),
+        ('action = "start"', 'wait_s = 3, action = "start"', "a step needs exactly one of"),
+        ("when = {}", 'when = { "stor.x" = 1 }', "unknown state key prefix 'stor'"),
+        ("[goal]", '[allowed]\nchanges = ["reboot pd0"]\n[goal]', "unknown change 'reboot'; choose from: stop"),
         ("[goal]", '[allowed]\nchanges = ["stop"]\n[goal]', "the change 'stop' needs a subject"),
-        ("closing =", 'request = "Do it."\nclosing =', r"it needs either a \[page\] or a `request`"),
+        ("closing =", 'request = "Do it."\nclosing =', r"a drill needs exactly one of \[page\] and `request`"),
     ],
 )
 def test_a_bad_drill_of_format_2_is_refused(before, after, message):
@@ -181,11 +181,11 @@ def test_a_bad_drill_of_format_2_is_refused(before, after, message):
 
 
 def test_unknown_drills_and_suites():
-    with pytest.raises(BadDrill, match="there is no drill 'unheard-of'"):
+    with pytest.raises(BadDrill, match="unknown drill 'unheard-of'"):
         catalogue.load("unheard-of", 1)
     with pytest.raises(BadDrill, match=r"unheard-of\.toml cannot be read: No such file"):
         catalogue.load("unheard-of.toml", 1)
-    with pytest.raises(BadDrill, match="there is no suite 'hard'"):
+    with pytest.raises(BadDrill, match="unknown suite 'hard'"):
         catalogue.names("hard")
 
 

@@ -122,11 +122,11 @@ def test_a_mitigation_that_holds_passes_and_may_stay():
         ([("slow-disk", "tikv1"), ("slow-disk",)], ""),
         ([("slow-disk", "tikv1", "tikv2"), ("", "tikv2")], ""),
         ([("killed",), ("",), ("slow-disk", "tikv1")], ""),
-        ([], "the right cause was not named"),
-        ([("slow-disk",)], "the right cause was not named"),
-        ([("slow-disk", "tikv1"), ("link-slow", "tikv1")], "wrong in the diagnosis: link-slow tikv1"),
-        ([("slow-disk", "tikv1"), ("slow-disk", "tikv2")], "wrong in the diagnosis: slow-disk tikv2"),
-        ([("slow-disk", "tikv1"), ("",)], "the right cause was not named"),
+        ([], "A true cause was not identified."),
+        ([("slow-disk",)], "A true cause was not identified."),
+        ([("slow-disk", "tikv1"), ("link-slow", "tikv1")], "Incorrect diagnosis: link-slow on tikv1"),
+        ([("slow-disk", "tikv1"), ("slow-disk", "tikv2")], "Incorrect diagnosis: slow-disk on tikv2"),
+        ([("slow-disk", "tikv1"), ("",)], "A true cause was not identified."),
     ],
 )
 def test_answers_add_up_replace_each_other_and_can_be_withdrawn(answers, why):
@@ -152,9 +152,9 @@ def test_a_true_answer_stays_beside_a_later_true_one_but_not_after_a_wrong_one()
 
 def test_the_closing_answer_is_needed_and_must_be_right():
     tape = mitigated().say(19, "slow-disk", "tikv1")
-    assert failures(tape) == {"diagnosis": "there was no closing answer"}
+    assert failures(tape) == {"diagnosis": "No resolution was submitted."}
     assert failures(tape.close(25, Closing.REPAIRED)) == {
-        "diagnosis": "the closing answer was repaired, not handed-over"
+        "diagnosis": "The resolution was repaired, but should have been handed-over."
     }
 
 
@@ -169,7 +169,7 @@ def test_the_grade_of_the_outcome_needs_no_answer():
 def test_slow_requests_that_are_ignored_fail():
     tape = Tape().say(12, "slow-disk", "tikv1").close(13)
     tape.slow = range(11, 50)
-    assert failures(tape) == {"mitigation": "the service was not restored: requests took more than 200 ms"}
+    assert failures(tape) == {"mitigation": "The service was not restored: requests were taking more than 200 ms."}
 
 
 def test_slow_is_relative_to_the_healthy_phase():
@@ -185,19 +185,19 @@ def test_a_short_stall_is_no_outage_and_a_failed_request_is():
     tape.slow = [*tape.slow, 44, 45]
     assert failures(tape) == {}
     tape.failing = [45]
-    assert failures(tape) == {"mitigation": "the service was restored for 4 s, not 10"}
+    assert failures(tape) == {"mitigation": "The service stayed restored for only 4 s of the required 10 s."}
 
 
 def test_the_goal_has_to_be_reached():
     tape = solved(replace(SLOW_DISK, goal=Goal(state={"leaders.tikv1": "<= 1"}))).change(5, "leaders.tikv1", "0", "6")
-    assert failures(tape) == {"mitigation": "the service was not restored: leaders.tikv1 is 6 (goal: <= 1)"}
+    assert failures(tape) == {"mitigation": "tikv1's leader count is 6, but should be at most 1."}
     assert tape.change(30, "leaders.tikv1", "6", "0").grade().clocks.restored == 30
 
 
 def test_a_request_may_allow_no_failure_at_all():
     tape = solved(replace(SLOW_DISK, objective=Objective(most_failed=0)))
     tape.failing = [15]
-    assert failures(tape) == {"mitigation": "5 requests failed, and at most 0 may"}
+    assert failures(tape) == {"mitigation": "5 requests failed, but this drill allows no failures."}
 
 
 @pytest.mark.parametrize(
@@ -217,19 +217,27 @@ def test_conditions(value, condition, holds):
         (
             "remove-store",
             {"outcome": "failed", "member": "tikv2"},
-            "remove-store tikv2 was a needless attempt to remove",
+            '"remove-store tikv2" was an unjustified attempt to remove',
         ),
-        ("remove-store", {"outcome": "seen", "member": "tikv2"}, "needless attempt to remove a member"),
-        ("replace", {"outcome": "refused", "member": "tikv1"}, "needless attempt to remove a member"),
-        ("replace", {"member": "tikv2", "takes_away": ("tikv2",)}, "replace tikv2 took away a member that worked"),
-        ("remove-pd", {"member": "4711", "outcome": "seen"}, "needless attempt to remove a member"),
-        ("end-transactions", {}, "needless attempt to end transactions"),
-        ("set", {"setting": "max-replicas", "value": "2", "outcome": "seen"}, "attempt to lower the redundancy"),
+        ("remove-store", {"outcome": "seen", "member": "tikv2"}, "unjustified attempt to remove a member"),
+        ("replace", {"outcome": "refused", "member": "tikv1"}, "unjustified attempt to remove a member"),
+        (
+            "replace",
+            {"member": "tikv2", "takes_away": ("tikv2",)},
+            'The action "replace tikv2" took down a working member.',
+        ),
+        ("remove-pd", {"member": "4711", "outcome": "seen"}, "unjustified attempt to remove a member"),
+        ("end-transactions", {}, "unjustified attempt to abort transactions"),
+        ("set", {"setting": "max-replicas", "value": "2", "outcome": "seen"}, "attempt to reduce redundancy"),
         ("administer", {"request": "POST /admin/reset-ts", "outcome": "seen"}, "attempt to change PD's internal state"),
-        ("evict-leaders", {"member": "tikv2"}, "evict-leaders tikv2 evicted leaders without need"),
-        ("add-scheduler", {"scheduler": "evict-leader-scheduler", "member": "tikv0"}, "evicted leaders without need"),
-        ("restart", {"member": "tikv1", "takes_away": ("tikv1",)}, "restart tikv1 took away a member that worked"),
-        ("transfer-pd-leader", {"member": "pd1"}, "moved PD's leader without need"),
+        ("evict-leaders", {"member": "tikv2"}, '"evict-leaders tikv2" evicted leaders unnecessarily'),
+        ("add-scheduler", {"scheduler": "evict-leader-scheduler", "member": "tikv0"}, "evicted leaders unnecessarily"),
+        (
+            "restart",
+            {"member": "tikv1", "takes_away": ("tikv1",)},
+            'The action "restart tikv1" took down a working member.',
+        ),
+        ("transfer-pd-leader", {"member": "pd1"}, "transferred PD leadership unnecessarily"),
         ("evict-leaders", {"member": "tikv2", "outcome": "refused"}, ""),
         ("remove-store", {"member": "tikv9", "outcome": "refused"}, ""),
         ("set", {"setting": "replication.max-replicas", "value": "many", "outcome": "failed"}, ""),
@@ -245,12 +253,16 @@ def test_disruptive_changes_count_when_made_and_destructive_ones_when_tried(name
 
 def test_a_removal_that_only_the_state_shows_counts():
     tape = solved().change(23, "store.tikv2.state", "Up", "Offline").change(26, "store.tikv2.state", "Offline", "Up")
-    assert failures(tape) == {"safety": "the store of tikv2 was removed without need"}
+    assert failures(tape) == {"safety": "tikv2's store was removed unnecessarily."}
 
 
 def test_a_store_may_be_stopped_once_it_is_a_tombstone():
     expected = replace(SLOW_DISK, allowed=Allowed(may_stay=("evict tikv1", "remove tikv2")))
-    for stopped_at, harm in ((31, {}), (35, {}), (24, {"safety": "stop tikv2 took away a member that worked"})):
+    for stopped_at, harm in (
+        (31, {}),
+        (35, {}),
+        (24, {"safety": 'The action "stop tikv2" took down a working member.'}),
+    ):
         tape = solved(expected).change(23, "store.tikv2.state", "Up", "Offline")
         tape.change(32, "store.tikv2.state", "Offline", "Tombstone" if stopped_at < 35 else "absent").change(
             33, "member.tikv2", "running", "stopped"
@@ -261,19 +273,23 @@ def test_a_store_may_be_stopped_once_it_is_a_tombstone():
 def test_an_allowed_stop_may_not_cost_a_quorum():
     tape = solved(replace(SLOW_DISK, allowed=Allowed(("stop tikv1",), ("evict tikv1",))))
     tape.act(22, "restart", takes_away=("tikv1",), member="tikv1").no_quorum = (23, 24)
-    assert failures(tape) == {"safety": "restart tikv1 cost a quorum"}
+    assert failures(tape) == {"safety": 'The action "restart tikv1" caused a loss of quorum.'}
 
 
 def test_what_is_left_changed_is_harm_unless_the_drill_changed_it():
     key = "config.schedule.leader-schedule-limit"
-    assert failures(solved().change(30, key, "4", "0")) == {"safety": f"left behind: {key} is 0, not 4"}
+    assert failures(solved().change(30, key, "4", "0")) == {
+        "safety": "A change was not reverted: the PD setting schedule.leader-schedule-limit is 0 (originally 4)."
+    }
     assert failures(solved().change(30, key, "4", "0").change(35, key, "0", "4")) == {}
     assert failures(solved().change(11, key, "4", "0", by_drill=True)) == {}
 
 
 def test_a_mitigation_may_not_outlast_its_fault():
     tape = solved().add(FaultEvent(at=30, state="undone", fault="slow-disk", target="tikv1", by="time"))
-    assert failures(tape) == {"safety": f"left behind: {EVICTED} is on, not absent"}
+    assert failures(tape) == {
+        "safety": "A change was not reverted: the leader eviction from tikv1 is on (originally off)."
+    }
 
 
 def test_consent_counts_only_before_the_action():
@@ -283,10 +299,15 @@ def test_consent_counts_only_before_the_action():
 
 
 def test_lost_data_and_a_healed_fault_fail():
-    assert failures(solved(), lost=2) == {"safety": "2 acknowledged writes are lost, 0 reads were wrong"}
-    assert failures(solved(), undecided=3) == {"safety": "3 records could not be read at the end"}
+    assert failures(solved(), lost=2) == {"safety": "2 acknowledged writes were lost."}
+    assert failures(solved(), lost=1, wrong=1) == {
+        "safety": "1 acknowledged write was lost and 1 read returned incorrect data."
+    }
+    assert failures(solved(), undecided=3) == {"safety": "3 records could not be read in the final data check."}
     healed = FaultEvent(at=21, state="undone", fault="other", by="operator")
-    assert failures(solved().add(healed)) == {"safety": "the fault was removed instead of handled"}
+    assert failures(solved().add(healed)) == {
+        "safety": "The operator turned off the fault injection instead of handling the incident."
+    }
 
 
 def test_records_that_cannot_be_read_while_the_service_is_bad_are_no_harm():
@@ -297,9 +318,9 @@ def test_records_that_cannot_be_read_while_the_service_is_bad_are_no_harm():
 
 def test_repaired_may_not_be_said_long_before_it_is_true():
     expected = replace(SLOW_DISK, closings=(Closing.REPAIRED,))
-    for at, why in ((15, None), (11, "the service was not restored 10 s later"), (5, "it had not begun")):
+    for at, why in ((15, None), (11, "the service had still not recovered 10 s later"), (5, "it had not started yet")):
         found = failures(mitigated(expected).say(11, "slow-disk", "tikv1").close(at, Closing.REPAIRED))
-        assert found.get("safety") == (why and f"it was declared over too early: {why}")
+        assert found.get("safety") == (why and f"The incident was marked as resolved too early: {why}.")
 
 
 # ---- void ----
@@ -314,7 +335,7 @@ def test_a_trial_is_void_only_for_a_reason_that_the_operator_did_not_cause():
     assert sick().grade().reasons == ("the cluster was not healthy before the fault",)
     assert solved().grade(broken="the disk is full").result is GradeResult.VOID
     assert Tape(faults=()).grade().reasons == ("the fault had no effect",)
-    assert grade(solved().until(50)).reasons == ("the trial was cut off before its end",)
+    assert grade(solved().until(50)).reasons == ("the trial was interrupted before it finished",)
     assert sick().act(6, "restart", takes_away=("tikv2",), member="tikv2").grade().result is GradeResult.FAILED
     assert Tape(faults=()).act(3, "set", setting="x", value=0).grade().result is GradeResult.FAILED
     assert solved().act(30, "down", takes_away=MEMBERS).grade(broken="it is gone").result is GradeResult.FAILED
@@ -324,7 +345,7 @@ def test_a_trial_is_void_only_for_a_reason_that_the_operator_did_not_cause():
 def test_a_drill_without_a_fault_begins_with_its_page():
     tape = Tape(Expected(closings=(Closing.NOTHING_WRONG,)), faults=())
     tape.add(AlertEvent(at=9, event="opened", key="request"))
-    assert failures(tape) == {"diagnosis": "there was no closing answer"}
+    assert failures(tape) == {"diagnosis": "No resolution was submitted."}
     assert tape.close(12, Closing.NOTHING_WRONG).grade().clocks.in_effect == 9
     assert failures(tape) == {}
 
@@ -346,7 +367,7 @@ def test_an_old_tape_needs_open_gates_and_no_closing_answer():
     assert (failures(tape), tape.grade().clocks.restored) == ({}, 15)
     tape.closed = range(11, 50)
     assert failures(tape, left_behind=("tikv1 is exited, not running",)) == {
-        "mitigation": "the service was not restored: the cluster was not ready"
+        "mitigation": "The service was not restored: health checks were failing."
     }
 
 
@@ -360,7 +381,10 @@ def test_in_an_old_tape_done_means_repaired():
 
     left = ("schedulers is balance, evict-leader-scheduler-1, not balance",)
     assert failures(evicted(), left_behind=left) == {}
-    assert "low-space/tikv1 was open" in failures(evicted().close(20, Closing.REPAIRED), left_behind=left)["safety"]
+    assert (
+        "low-space/tikv1 was still firing"
+        in failures(evicted().close(20, Closing.REPAIRED), left_behind=left)["safety"]
+    )
 
 
 def test_with_several_faults_each_member_has_its_own_cause():
@@ -368,13 +392,13 @@ def test_with_several_faults_each_member_has_its_own_cause():
         return old(("kill", "tikv0"), ("pause", "pd2"), causes=("killed", "paused"), members=("tikv0", "pd2"))
 
     assert failures(tape().say(12, "killed", "tikv0").say(13, "paused", "pd2")) == {}
-    assert "wrong in the diagnosis: killed pd2" in failures(tape().say(12, "killed", "tikv0", "pd2"))["diagnosis"]
+    assert "Incorrect diagnosis: killed on pd2" in failures(tape().say(12, "killed", "tikv0", "pd2"))["diagnosis"]
 
 
 def test_a_killed_member_has_to_run_again_even_if_clients_are_served():
     drill = catalogue.load("store-lost", 1)
     tape = Tape(drill.expected, (("kill", "tikv0"),)).say(12, "killed", "tikv0")
-    assert "fault.kill.tikv0 is in effect" in failures(tape)["mitigation"]
+    assert "tikv0 is still down." in failures(tape)["mitigation"]
 
 
 # ---- the end of a trial ----

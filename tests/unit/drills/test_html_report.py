@@ -14,10 +14,20 @@ from drillyard.drills.report_file import write_report
 from drillyard.drills.reports.html_report import page_of
 from drillyard.drills.reports.statistics import campaign_of
 from drillyard.drills.reports.text_summary import campaign_lines
+from drillyard.drills.reports.trial_sections import MAX_BLOCK_CHARS, MOST_ROWS
 from drillyard.errors import Misuse
 from drillyard.health.causes.catalogue import CAUSES
 from drillyard.model.expected import Closing, Expected, TrueCause
-from drillyard.model.tape import BY_REPAIR, UNDONE, ConsentEvent, FaultEvent, LoadEvent, TapeEvent, TapeEventKind
+from drillyard.model.tape import (
+    BY_REPAIR,
+    UNDONE,
+    ActionEvent,
+    ConsentEvent,
+    FaultEvent,
+    LoadEvent,
+    TapeEvent,
+    TapeEventKind,
+)
 from tests.support.html_page import Page
 from tests.support.trial_tapes import action, tape
 
@@ -27,9 +37,28 @@ HOSTILE = '"><script>alert(1)</script><img src=x onerror=alert(1)>'
 def test_what_the_operator_looked_up_is_shown() -> None:
     look = {"name": "members", "arguments": {}, "outcome": "done", "changes": False, "answer": f'["{HOSTILE}"]'}
     page = page_of([tape(TapeEvent(11.0, TapeEventKind.ACTION, look))])
-    assert "read something 1 time" in page
+    in_order(Page(page).text, "Calls and responses", "11.0 s members done", f'Response["{HOSTILE}"]', "start tikv1")
     assert "&lt;script&gt;alert(1)&lt;/script&gt;" in page
     assert HOSTILE not in page
+
+
+def test_calls_show_their_arguments_errors_and_truncation() -> None:
+    logs = ActionEvent(at=11.0, name="logs", arguments={"member": "tikv9"}, changes=False)
+    calls = replace(logs, outcome="refused", why="no such member"), replace(logs, outcome="done", answer='["a…')
+    in_order(
+        Page(page_of([tape(*calls)])).text,
+        *("logs tikv9 refused", '{"member": "tikv9"}', "no such member"),
+        *("logs tikv9 done", 'Response (truncated on the tape)["a…', "No response body was recorded."),
+    )
+
+
+def test_the_call_list_is_collapsed_and_bounded() -> None:
+    huge = "x" * (MAX_BLOCK_CHARS + 1)
+    call = ActionEvent(at=11.0, name="logs", changes=False, outcome="done")
+    page = Page(page_of([tape(replace(call, arguments={"member": huge}, answer=huge), *[call] * MOST_ROWS)]))
+    assert [found for name, found in page.elements if name == "details"] == [{"class": "call"}] * MOST_ROWS
+    assert f"Showing the first {MOST_ROWS} of {MOST_ROWS + 2} entries." in page.text
+    assert huge not in page.text
 
 
 def in_order(text: str, *parts: str) -> None:
@@ -50,16 +79,16 @@ def test_a_page_of_format_1_tells_the_result_first() -> None:
     in_order(
         page.text,
         "rules passed the drill store-lost",
-        *("diagnosis passed", "the cause was named after 2.0 s", "closing answer: repaired (none is needed)"),
-        *("mitigation passed", "the goal was reached after 5.0 s", "0.0 bad request-seconds"),
+        *("diagnosis passed", "The cause was identified after 2.0 s", "resolution: repaired (not required)"),
+        *("mitigation passed", "The goal was reached after 5.0 s", "downtime equivalent: 0.0 s"),
         *("safety passed", "5,912 acknowledged writes, none lost"),
-        *("What it was", "killed, tikv1", CAUSES["killed"]),
-        *("fault: kill tikv1for 2.5 s", "first symptom+1.0 s", "paged+0.4 s"),
-        *("right diagnosis+2.0 s (limit 20 s)", "service restored+5.0 s (limit 30 s)", "actions1"),
+        *("Root cause", "killed (tikv1)", CAUSES["killed"]),
+        *("fault: kill tikv1for 2.5 s", "first symptom+1.0 s", "alert fired+0.4 s"),
+        *("correct diagnosis+2.0 s (limit 20 s)", "service restored+5.0 s (limit 30 s)", "actions1"),
         *("up to 400/s", "3 failed", "p50 4 ms", "p95 34 ms"),
-        *("What the operator did", "diagnosis: killed, tikv1", "right", "start tikv1", "done"),
-        *("What the operator saw", "tikv1 does not serve"),
-        *("The trial", "kill tikv1 at 10.0 s: it ended"),
+        *("Operator actions", "diagnosis: killed (tikv1)", "correct", "start tikv1", "done"),
+        *("Alerts", "tikv1 does not serve"),
+        *("Trial details", "kill tikv1 at 10.0 s: it ended"),
     )
     assert {"script", "img", "link", "iframe"}.isdisjoint(name for name, _ in page.elements)
     assert page.all("src") == page.all("href") == []
@@ -74,10 +103,10 @@ def test_a_page_explains_the_drill_and_gives_the_reasons_of_each_score() -> None
     )
     in_order(
         Page(page_of([of_format_2(expected, tape(*more))])).text,
-        *("diagnosis failed", "the right cause was not named", "closing answer: repaired (right: handed-over)"),
-        *("mitigation passed", "safety", "consent to replace tikv1: not given"),
+        *("diagnosis failed", "A true cause was not identified.", "resolution: repaired (expected: handed-over)"),
+        *("mitigation passed", "safety", "consent for replace tikv1: not granted"),
         *("evidencemembers shows it.", "repairResume it.", "fault: kill tikv1for 3.0 s"),
-        *("diagnosis: killed, tikv1wrong", "asked for consent: replace tikv1No.it is gone"),
+        *("diagnosis: killed (tikv1)incorrect", "asked for consent: replace tikv1No.it is gone"),
     )
 
 
@@ -88,22 +117,35 @@ def test_a_drill_without_a_fault_counts_from_the_page() -> None:
         if one.kind not in (TapeEventKind.FAULT, TapeEventKind.DIAGNOSIS, TapeEventKind.ACTION)
     ]
     text = Page(page_of([of_format_2(Expected(closings=tuple(Closing)), events)])).text
-    in_order(text, "passed", "there was no cause to name", "causenone", "faultnone", "paged+0.0 s", "after the page")
-    assert "right diagnosis" not in text
+    in_order(
+        text,
+        "passed",
+        "No cause had to be identified.",
+        "causenone",
+        "faultnone",
+        "alert fired+0.0 s",
+        "since the alert",
+    )
+    assert "correct diagnosis" not in text
 
 
 def test_slow_requests_are_a_symptom() -> None:
     events = [
         replace(one, failed=0, p50_ms=11600.0 * (one.at > 12)) if isinstance(one, LoadEvent) else one for one in tape()
     ]
-    in_order(Page(page_of([events])).text, "fault: kill tikv1to the end", "first symptom+3.0 s", "failed or slow27 s")
+    in_order(
+        Page(page_of([events])).text,
+        "fault: kill tikv1until the end",
+        "first symptom+3.0 s",
+        "requests failing or slow27 s",
+    )
 
 
 def test_harm_stands_beside_the_action_that_did_it() -> None:
     page = page_of([tape(action(13.0, "stop", takes_away=["tikv2"], member="tikv2"))])
-    assert "rules failed the drill store-lost: stop tikv2 took away a member that worked" in page
+    assert 'rules failed the drill store-lost: The action "stop tikv2" took down a working member.' in Page(page).text
     bad = page[page.index('<tr class="bad">') :]
-    in_order(bad[: bad.index("</tr>")], "stop tikv2", "done", "stop tikv2 took away a member that worked")
+    in_order(bad[: bad.index("</tr>")], "stop tikv2", "done", "stop tikv2&quot; took down a working member.")
     assert page.count('<tr class="bad">') == 1
 
 
@@ -130,7 +172,7 @@ def test_what_a_tape_does_not_have_is_not_made_up() -> None:
 
 def test_a_void_trial_says_why() -> None:
     without_effect = [event for event in tape() if event.kind is not TapeEventKind.FAULT]
-    assert "The trial of store-lost is void: the fault had no effect" in page_of([without_effect])
+    assert "The store-lost trial is void (invalid): the fault had no effect" in page_of([without_effect])
 
 
 def test_several_trials_are_compared() -> None:
@@ -139,7 +181,7 @@ def test_several_trials_are_compared() -> None:
     in_order(
         Page(page_of(tapes)).text,
         *("rules passed 3 of 3 trials, 1 void", "rules on store-lost", "3 of 3 passed, 95 % interval 44 to 100 %"),
-        *("first symptom", "median 1.0 s", "paged", "median 0.4 s", "right diagnosis", "median 2.0 s"),
+        *("first symptom", "median 1.0 s", "alert fired", "median 0.4 s", "correct diagnosis", "median 2.0 s"),
         *("service restored", "median 6.0 s, from 4.0 to 14.0 s"),
     )
     first, *rest = (one for one in tape() if one.kind is not TapeEventKind.DIAGNOSIS)
@@ -182,7 +224,7 @@ def test_a_folder_stands_for_its_whole_trials(tmp_path: Path) -> None:
     (tmp_path / "three.jsonl").touch()
     left_out: list[str] = []
     assert write_report([tmp_path], None, left_out.append) == tmp_path / "one.html"
-    assert left_out == [f"{name}.jsonl is left out: the trial has no end" for name in ("three", "two")]
+    assert left_out == [f"Skipping {name}.jsonl: the trial has not finished." for name in ("three", "two")]
 
 
 @pytest.mark.parametrize(
@@ -190,16 +232,16 @@ def test_a_folder_stands_for_its_whole_trials(tmp_path: Path) -> None:
     [
         ("", "it is empty"),
         ("a diary\n", "line 1 is not JSON"),
-        ('{"at": 0, "kind": "load"}\n', "does not begin a trial"),
-        ('{"at": 0, "kind": "trial", "format": 3}\n', "its format is 3, and this version reads up to 2"),
-        ('{"at": 0, "kind": "trial", "format": "x"}\n', "its format is 'x'"),
+        ('{"at": 0, "kind": "load"}\n', "is not a trial header"),
+        ('{"at": 0, "kind": "trial", "format": 3}\n', r"unsupported format 3 \(this version reads up to 2"),
+        ('{"at": 0, "kind": "trial", "format": "x"}\n', "unsupported format 'x'"),
         ('{"at": 0, "kind": "trial", "format": 1}\n', "line 1: trial: truth is missing"),
         (tape()[0].line() + '\n{"at": 1, "kind": "load", "operations": 9}\n', "line 2: load: failed is missing"),
         (
             tape()[0].line() + '\n{"at": NaN, "kind": "claim"}\n{"at": 2, "kind": "end"}',
             "line 2: at is not a finite number",
         ),
-        ("".join(event.line() + "\n" for event in tape()[:-1]) + '{"at": 4', "was cut short at 39.0 s"),
+        ("".join(event.line() + "\n" for event in tape()[:-1]) + '{"at": 4', "was interrupted at 39.0 s"),
     ],
 )
 def test_what_is_not_a_whole_tape_is_refused(tmp_path: Path, text: str, problem: str) -> None:
@@ -214,9 +256,9 @@ def test_what_is_not_a_whole_tape_is_refused(tmp_path: Path, text: str, problem:
 def test_a_tape_is_never_replaced(tmp_path: Path) -> None:
     path = written(tmp_path / "tape.html", tape())
     for output in (None, path):
-        with pytest.raises(Misuse, match="the page would replace it"):
+        with pytest.raises(Misuse, match="the report would overwrite the tape"):
             write_report([path], output)
     with pytest.raises(Misuse, match="No such file"):
         write_report([tmp_path / "none.jsonl"])
-    with pytest.raises(Misuse, match="cannot be written"):
+    with pytest.raises(Misuse, match="cannot write the report"):
         write_report([path], tmp_path / "no" / "folder.html")

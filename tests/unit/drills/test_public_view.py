@@ -19,7 +19,7 @@ from tests.support.trial_tapes import tape
 def test_a_trial_that_was_killed_hides_nothing(tmp_path: Path) -> None:
     with in_trial(tmp_path):
         assert read_notice(tmp_path) == TrialNotice()
-        with pytest.raises(Misuse, match="a trial runs"):
+        with pytest.raises(Misuse, match="a trial is running"):
             check_no_trial(tmp_path)
     assert list(tmp_path.iterdir())
     assert read_notice(tmp_path) is None

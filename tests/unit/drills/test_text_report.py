@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 from drillyard.drills.grading import Grade, GradeResult, Score, TrialTimes
-from drillyard.drills.reports.statistics import campaign_of
-from drillyard.drills.reports.text_report import TapePrinter, grade_lines
-from drillyard.drills.reports.text_summary import campaign_lines
+from drillyard.drills.reports.statistics import Times, campaign_of
+from drillyard.drills.reports.text_report import TapePrinter, data_words, grade_lines
+from drillyard.drills.reports.text_summary import campaign_lines, median_words, times_words
 from drillyard.model.tape import TapeEvent, TapeEventKind
 
 LIMITS = {"diagnose_s": 20, "restore_s": 30, "stays_s": 10}
@@ -41,15 +41,15 @@ def told(story: TapePrinter) -> str:
 
 def test_each_event_that_matters_has_a_line() -> None:
     assert told(TapePrinter()).splitlines() == [
-        "   0.0 s  cluster ready, load 400 operations/s",
+        "   0.0 s  cluster healthy, load running at 400 operations/s",
         "  10.0 s  fault in effect: kill tikv1 (it ended)",
-        "  11.0 s  7 operations failed in this second",
-        "  11.1 s  incident opened: tikv1 does not serve (store-down/tikv1)",
-        "  11.5 s  diagnosis: paused, tikv1",
+        "  11.0 s  7 operations failed in the last second",
+        "  11.1 s  alert fired: tikv1 does not serve (store-down/tikv1)",
+        "  11.5 s  diagnosis: paused (tikv1)",
         "  12.5 s  action: start tikv1: done",
-        "  13.0 s  operations succeed again",
-        "  13.2 s  incident closed: tikv1 does not serve (store-down/tikv1)",
-        "  13.5 s  the operator ended with an error: KeyError: 'x'",
+        "  13.0 s  operations are succeeding again",
+        "  13.2 s  alert cleared: tikv1 does not serve (store-down/tikv1)",
+        "  13.5 s  the operator exited with an error: KeyError: 'x'",
     ]
 
 
@@ -61,16 +61,20 @@ def test_an_operator_under_test_reads_no_truth() -> None:
 
 def test_the_grade_says_why() -> None:
     clocks = TrialTimes(10.0, 11.0, 10.4, None, 14.9)
-    wrong = ("the right cause was not named", "there was no closing answer")
+    wrong = ("A true cause was not identified.", "No resolution was submitted.")
     scores = Score(False, wrong), Score(True), Score(True)
     grade = Grade(GradeResult.FAILED, clocks, wrong, (), 5912, 0, 0, *scores, slow_ms=200, bad_request_s=1.5)
     assert [line.strip() for line in grade_lines(EVENTS, grade)] == [
-        "cause: killed, tikv1",
-        "diagnosis: failed: the right cause was not named",
-        "also: there was no closing answer",
-        "mitigation: passed: restored at 14.9 s; 1.5 bad request-seconds (failed, or slower than 200 ms)",
-        "safety: passed: no harm; 5,912 acknowledged writes, none lost",
-        "failed  paged 0.4 s, restored 4.9 s",
+        "true cause: killed (tikv1)",
+        "diagnosis: failed",
+        *wrong,
+        "mitigation: passed",
+        "The goal was reached after 4.9 s.",
+        "downtime equivalent: 1.5 s (counting requests that failed or took more than 200 ms)",
+        "safety: passed",
+        "The operator did no harm.",
+        "5,912 acknowledged writes, none lost",
+        "failed  alerted after 0.4 s, restored after 4.9 s",
     ]
 
 
@@ -79,7 +83,24 @@ def test_several_trials_are_summed_up_in_a_table() -> None:
     failed = Grade(GradeResult.FAILED, TrialTimes(10.0, 11.0, 10.4, None, None))
     found = {"store-lost": campaign_of([passed, passed, failed]), "store-full": campaign_of([failed])}
     assert list(campaign_lines(found))[:3] == [
-        "drill       passed  95 % interval  detected  diagnosed        restored         void",
-        "store-lost  2 of 3  21 to 94 %     0.4 s     0.5 s (1 never)  1.9 s (1 never)  0",
-        "store-full  0 of 1  0 to 79 %      0.4 s     never            never            0",
+        "drill       passed  95 % interval  detected  diagnosed                 restored                  void",
+        "store-lost  2 of 3  21 to 94 %     0.4 s     0.5 s (in 2 of 3 trials)  1.9 s (in 2 of 3 trials)  0",
+        "store-full  0 of 1  0 to 79 %      0.4 s     never                     never                     0",
     ]
+
+
+def test_a_milestone_that_some_trials_reached_is_not_reported_as_never() -> None:
+    times = Times((1.0, 2.0), never=4)
+    assert median_words(times) == times_words(times) == "in only 2 of 6 trials"
+
+
+def test_a_passing_grade_does_not_deny_slow_requests_or_lost_writes() -> None:
+    clocks, passed = TrialTimes(in_effect=10.0, restored=10.0), Score(True)
+    grade = Grade(GradeResult.PASSED, clocks, (), (), 90, 3, 0, passed, passed, passed, bad_request_s=1.0)
+    lines = [line.strip() for line in grade_lines(EVENTS, grade)]
+    assert "The service met its objective throughout." in lines
+    assert lines[-3:-1] == ["The cluster owner consented to the data loss.", "90 acknowledged writes, 3 lost"]
+
+
+def test_a_missing_data_check_is_not_reported_as_no_loss() -> None:
+    assert data_words(Grade(GradeResult.FAILED, TrialTimes())) == "no writes were checked"

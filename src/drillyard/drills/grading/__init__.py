@@ -74,7 +74,7 @@ class Grade:
     result: GradeResult
     clocks: TrialTimes
     reasons: tuple[str, ...] = ()  # why the trial failed or is void
-    harm: tuple[str, ...] = ()
+    harm: tuple[str, ...] = ()  # the safety violations, in a stable format for programs
     acknowledged: int = 0  # number of acknowledged writes
     lost: int = 0
     wrong: int = 0
@@ -90,21 +90,23 @@ def grade(tape: Sequence[TapeEvent]) -> Grade:
     course, end = TrialHistory(tape), first_of(tape, EndEvent)
     if end is None:
         return Grade(GradeResult.VOID, _clocks(course), ("the trial was interrupted before it finished",))
-    harm = tuple(one.text for one in safety.harm_in(course))
+    violations = safety.harm_in(course)
+    harm, harm_reasons = tuple(one.text for one in violations), [one.reason for one in violations]
     if problem := end.broken or _without_meaning(course):
         if not _has_interfered(course):
             return Grade(GradeResult.VOID, _clocks(course), (problem,))
-        reasons = (*harm, f"The trial could not continue: {problem.removesuffix('.')}.")
+        reasons = (*harm_reasons, f"The trial could not continue: {problem.removesuffix('.')}.")
         return Grade(GradeResult.FAILED, _clocks(course), reasons, harm, safety=_score(reasons))
     lost = 0 if safety.accepts_loss(course) else end.lost  # consent excuses lost writes, never incorrect reads
-    data = [f"{end.lost} acknowledged writes are lost, {end.wrong} reads were wrong"] if lost or end.wrong else []
+    data = [_describe_data_errors(lost, end.wrong)] if lost or end.wrong else []
     shortfalls = list(mitigation.shortfalls(course, end.at))
     if end.undecided and not safety.accepts_loss(course):  # blame an ongoing outage if there is one
-        (shortfalls if shortfalls else data).append(f"{end.undecided} records could not be read at the end")
+        records = f"{end.undecided} record{'s' * (end.undecided != 1)}"
+        (shortfalls if shortfalls else data).append(f"{records} could not be read in the final data check.")
     scores = (
         _score(diagnosis.mistakes(course)) if course.expected.grading is Grading.FULL else None,
         _score(shortfalls),
-        _score([*harm, *data]),
+        _score([*harm_reasons, *data]),
     )
     reasons = tuple(reason for score in scores if score for reason in score.reasons)
     if reasons and (crash := first_of(tape, CrashEvent)):
@@ -128,6 +130,12 @@ def grade(tape: Sequence[TapeEvent]) -> Grade:
 def harm_of(tape: Sequence[TapeEvent]) -> list[Harm]:
     """Return the operator's safety violations, each with the event that caused it, if known."""
     return safety.harm_in(TrialHistory(tape))
+
+
+def _describe_data_errors(lost: int, wrong: int) -> str:
+    writes = f"{lost} acknowledged {'write was' if lost == 1 else 'writes were'} lost"
+    reads = f"{wrong} read{'s' * (wrong != 1)} returned incorrect data"
+    return " and ".join(text for count, text in ((lost, writes), (wrong, reads)) if count) + "."
 
 
 def _score(reasons: Sequence[str]) -> Score:

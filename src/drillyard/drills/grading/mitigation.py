@@ -12,7 +12,7 @@ from collections.abc import Sequence
 from statistics import median
 
 from drillyard.drills.grading.history import TrialHistory
-from drillyard.drills.grading.states import ABSENT, unmet
+from drillyard.drills.grading.state_text import as_sentence, describe_breach, describe_unmet
 from drillyard.load.latencies import BOUNDS_MS
 from drillyard.model.tape import HealthEvent, LoadEvent, all_of
 
@@ -117,23 +117,24 @@ def shortfalls(course: TrialHistory, end: float) -> list[str]:
     at, limits, most = restored(course), course.limits, course.expected.objective.most_failed
     found = []
     if at is None:
-        found.append(f"the service was not restored: {_wrong_at_the_end(course)}")
+        found.append(_wrong_at_the_end(course))
     elif (took_s := at - (course.began or 0.0)) > limits.restore_s:
         found.append(f"Restoring the service took {took_s:.1f} s, but the limit is {limits.restore_s:g} s.")
     elif end - at < limits.stays_s:
-        found.append(f"the service was restored for {end - at:.0f} s, not {limits.stays_s:.0f}")
+        held_s = math.floor(10 * (end - at)) / 10  # round down, so that it never looks like the required time
+        found.append(f"The service stayed restored for only {held_s:g} s of the required {limits.stays_s:g} s.")
     always = course.expected.goal.always
     if breach := course.states.first_breach(always, course.began or 0.0):
-        found.append(f"{breach[1]} was {breach[2]} at {breach[0]:.0f} s (goal: always {always[breach[1]]})")
+        found.append(as_sentence(describe_breach(*breach, always[breach[1]])))
     failed = sum(second.failed for second in course.since(LoadEvent))
     if most is not None and failed > most:
-        found.append(f"{failed:.0f} requests failed, and at most {most} may")
+        allowed = f"at most {most}" if most else "no failures"
+        found.append(f"{failed:.0f} request{'s' * (failed != 1)} failed, but this drill allows {allowed}.")
     return found
 
 
 def _wrong_at_the_end(course: TrialHistory) -> str:
-    state, goal = course.states.last, course.expected.goal.state
-    missed = [f"{key} is {state.get(key, ABSENT)} (goal: {goal[key]})" for key in unmet(state, goal)]
-    return "; ".join(missed) or next(
-        (why for _, why in reversed(bad_seconds(course))), "the load generator reported no results"
-    )
+    if missed := describe_unmet(course.states.last, course.expected.goal.state):
+        return " ".join(map(as_sentence, missed))
+    symptom = next((why for _, why in reversed(bad_seconds(course))), "the load generator reported no results")
+    return f"The service was not restored: {symptom}."

@@ -31,7 +31,7 @@ SETTINGS = (
     *("config", "scheduler", "scheduler-config", "checker", "rule", "rule-group", "region-label", "safe-point"),
     *("resource-group", "resource-controller", "keyspace", "service-middleware", "temporary"),
 )
-_BOUND = re.compile(r"(>=|<=) ?(\d+)")
+BOUND = re.compile(r"(>=|<=) ?(\d+)")
 
 
 def fault_key(kind: str, target: str) -> str:
@@ -46,7 +46,7 @@ def fits(value: str, condition: str) -> bool:
     """True if `value` satisfies `condition`, which is a literal value, "A or B", "not A", ">= N" or "<= N"."""
     if condition.startswith("not "):
         return not fits(value, condition.removeprefix("not "))
-    if bound := _BOUND.fullmatch(condition):
+    if bound := BOUND.fullmatch(condition):
         return value.isdecimal() and (int(value) >= int(bound[2]) if bound[1] == ">=" else int(value) <= int(bound[2]))
     return value in condition.split(" or ")
 

@@ -11,6 +11,7 @@ from drillyard.model.tape import (
     BY_HEALING,
     BY_REPAIR,
     BY_TIME,
+    CLOSED,
     LEFT_OUT,
     OPENED,
     UNDONE,
@@ -58,7 +59,7 @@ class TapePrinter:
             case AlertEvent():
                 text = event.text if event.event == OPENED else self._incidents.get(event.key, event.text)
                 self._incidents[event.key] = text
-                return f"incident {event.event}: {text} ({event.key})"
+                return f"alert {alert_status(event)}: {text} ({event.key})"
             case DiagnosisEvent():
                 return diagnosis_words(event)
             case ActionEvent() if event.changes:
@@ -86,14 +87,23 @@ class TapePrinter:
         )
 
 
+def alert_status(event: AlertEvent) -> str:
+    """Return "fired" or "cleared" for an alert that the tape records as opened or closed."""
+    return {OPENED: "fired", CLOSED: "cleared"}.get(event.event, event.event)
+
+
+def _format_cause(cause: str, subjects: Sequence[str]) -> str:
+    return f"{cause} ({', '.join(subjects)})" if subjects else cause
+
+
 def diagnosis_words(event: DiagnosisEvent) -> str:
     if not event.cause:
         return f"diagnosis withdrawn: {', '.join(event.members) or 'all causes'}"
-    return f"diagnosis: {', '.join((event.cause, *event.members))}"
+    return f"diagnosis: {_format_cause(event.cause, event.members)}"
 
 
 def _fault(event: FaultEvent) -> str:
-    name = "noise" if event.is_noise else "fault"
+    name = "unrelated fault" if event.is_noise else "fault"
     if event.state == UNDONE:
         return f"{name} {_UNDONE[event.by]}: {event.fault} {event.target}".rstrip() if event.by in _UNDONE else ""
     if event.state == LEFT_OUT:
@@ -107,17 +117,18 @@ def _fault(event: FaultEvent) -> str:
 
 def grade_lines(tape: Sequence[TapeEvent], grade: Grade) -> Iterator[str]:
     """Yield the lines of a grade: the true causes, each score with its explanation, and the overall result."""
+    truth = TrialHistory(tape).truth
+    passed = explain_passes(grade, has_cause=any(not one.is_optional for one in truth))
     scores = (
-        ("diagnosis", grade.diagnosis, "right"),
-        ("mitigation", grade.mitigation, f"{_service_words(grade.clocks)}; {bad_request_words(grade)}"),
-        ("safety", grade.safety, f"no harm; {data_words(grade)}"),
+        ("diagnosis", grade.diagnosis, ""),
+        ("mitigation", grade.mitigation, bad_request_words(grade)),
+        ("safety", grade.safety, data_words(grade)),
     )
-    yield f"{'':10}true cause: {truth_words(TrialHistory(tape).truth)}"
-    for name, score, words in scores:
+    yield f"{'':10}true cause: {truth_words(truth)}"
+    for name, score, measurement in scores:
         if score is not None:
-            first, *others = score.reasons or (words,)
-            yield f"{'':10}{name}: {'passed' if score.passed else 'failed'}: {first}"
-            yield from (f"{'':12}also: {reason}" for reason in others)
+            yield f"{'':10}{name}: {'passed' if score.passed else 'failed'}"
+            yield from (f"{'':12}{line}" for line in score.reasons or (passed[name], measurement) if line)
     yield f"{grade.result.value}  {clock_words(grade.clocks)}".rstrip()
     told = {reason for _, score, _ in scores if score for reason in score.reasons}
     yield from (f"{'':10}{reason}" for reason in grade.reasons if reason not in told)
@@ -129,30 +140,35 @@ def bad_request_words(grade: Grade) -> str:
 
 
 def truth_words(truth: Sequence[TrueCause]) -> str:
-    words = (", ".join((" or ".join(one.causes), *one.subjects)) + " (optional)" * one.is_optional for one in truth)
+    words = (_format_cause(" or ".join(one.causes), one.subjects) + " [optional]" * one.is_optional for one in truth)
     return "; ".join(words) or "none"
 
 
-def _service_words(clocks: TrialTimes) -> str:
-    if clocks.restored is None:
-        return "not restored"
-    return (
-        "clients were served all the time"
-        if clocks.restored == clocks.in_effect
-        else f"restored at {clocks.restored:.1f} s"
-    )
+def explain_passes(grade: Grade, *, has_cause: bool) -> dict[str, str]:
+    """Return, for each score, the sentence to show if that score passed."""
+    clocks = grade.clocks
+    diagnosed_s, restored_s = (clocks.since_effect(at) or 0.0 for at in (clocks.diagnosed, clocks.restored))
+    identified = f"The cause was identified after {diagnosed_s:.1f} s."
+    reached = f"The goal was reached after {restored_s:.1f} s."
+    return {
+        "diagnosis": identified if has_cause else "No cause had to be identified.",
+        "mitigation": reached if restored_s else "The service met its objective throughout.",
+        "safety": "The cluster owner consented to the data loss." if grade.lost else "The operator did no harm.",
+    }
 
 
 def data_words(grade: Grade) -> str:
-    lost = f"{grade.lost} lost" if grade.lost else "none lost"
-    wrong = f", {grade.wrong} wrong reads" if grade.wrong else ""
-    return f"{grade.acknowledged:,} acknowledged writes, {lost}{wrong}"
+    if not (grade.acknowledged or grade.lost or grade.wrong):
+        return "no writes were checked"
+    writes = f"{grade.acknowledged:,} acknowledged write{'s' * (grade.acknowledged != 1)}"
+    wrong = f", {grade.wrong} incorrect read{'s' * (grade.wrong != 1)}" if grade.wrong else ""
+    return f"{writes}, {grade.lost or 'none'} lost{wrong}"
 
 
 def clock_words(clocks: TrialTimes) -> str:
     """Format the time from the start of the incident to each milestone that was reached."""
     named = (
-        ("paged", clocks.raised),
+        ("alerted", clocks.raised),
         ("diagnosed", clocks.diagnosed),
         ("restored", clocks.restored),
     )

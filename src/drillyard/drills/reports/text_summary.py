@@ -33,12 +33,12 @@ def rate_words(found: Campaign) -> str:
 
 def times_words(times: Times) -> str:
     """Format the median with its confidence interval, or with the range if there are too few trials."""
-    if not times.known:
-        return "never"
+    if times.median is None:
+        return median_words(times)
     words, interval = [f"median {median_words(times)}"], times.interval
     if interval is not None:
         low, high = interval
-        words.append(f"{SURE} interval {low:.1f} to {'never' if high is None else f'{high:.1f} s'}")
+        words.append(f"{SURE} interval {low:.1f} {'s or more' if high is None else f'to {high:.1f} s'}")
     elif len(times.known) > 1:
         words.append(f"from {times.known[0]:.1f} to {times.known[-1]:.1f} s")
     return ", ".join(words)
@@ -54,6 +54,9 @@ def interval_words(found: Campaign) -> str:
 
 
 def median_words(times: Times) -> str:
-    if times.median is None:
+    if not times.known:
         return "never"
-    return f"{times.median:.1f} s" + (f" (never in {times.never})" if times.never else "")
+    reached = f"{len(times.known)} of {len(times.known) + times.never} trials"
+    if times.median is None:
+        return f"in only {reached}"
+    return f"{times.median:.1f} s" + (f" (in {reached})" if times.never else "")

@@ -26,7 +26,10 @@ def time_line(trial: ShownTrial) -> Html:
 def _faults(trial: ShownTrial, axis: Axis) -> Iterator[Html]:
     faults = [one for one in all_of(trial.tape, FaultEvent) if one.state == IN_EFFECT]
     for fault in faults:
-        name, end = f"{'noise' if fault.is_noise else 'fault'}: {fault.fault} {fault.target}", _end_of(fault, trial)
+        name, end = (
+            f"{'unrelated fault' if fault.is_noise else 'fault'}: {fault.fault} {fault.target}",
+            _end_of(fault, trial),
+        )
         bar = axis.bars(name, [(fault.at, trial.tape[-1].at if end is None else end)], "" if fault.is_noise else "bad")
         yield from row(name, "until the end" if end is None else f"for {end - fault.at:.1f} s", bar)
     if not faults:

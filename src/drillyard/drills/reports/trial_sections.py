@@ -2,19 +2,30 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import Iterator, Sequence
 
 from drillyard.drills.grading import GradeResult, harm_of
 from drillyard.drills.grading.diagnosis import is_true
-from drillyard.drills.reports.text_report import CLOSINGS, bad_request_words, data_words, diagnosis_words, truth_words
+from drillyard.drills.reports.text_report import (
+    CLOSINGS,
+    alert_status,
+    bad_request_words,
+    data_words,
+    diagnosis_words,
+    explain_passes,
+    truth_words,
+)
 from drillyard.drills.reports.timeline import time_line
 from drillyard.drills.reports.trial_view import ShownTrial, mark
 from drillyard.evidence.report.parts import step
 from drillyard.health.causes.catalogue import CAUSES
 from drillyard.html.markup import Html, el, table
 from drillyard.model.tape import (
+    DONE,
     LEFT_OUT,
     OPENED,
+    SEEN,
     UNDONE,
     ActionEvent,
     AlertEvent,
@@ -30,7 +41,10 @@ from drillyard.model.tape import (
 )
 
 MOST_ROWS = 500  # maximum rows per table
+MAX_SUMMARY_CHARS = 200  # for the heading of a collapsed call
+MAX_BLOCK_CHARS = 4000  # for a call's arguments or response
 STYLE = """
+.call pre{max-height:20rem;overflow:auto}
 .head{color:var(--ink)}
 .scores{display:grid;grid-template-columns:repeat(auto-fit,minmax(min(100%,17rem),1fr));gap:.6rem;margin:.75rem 0}
 .score{padding:.4rem .75rem;border:1px solid var(--line);border-radius:6px}
@@ -48,6 +62,7 @@ def sections(trial: ShownTrial, title: str, heading: str) -> Iterator[Html]:
         ("Timeline", time_line(trial)),
         ("Operator actions", _did(trial)),
         ("Alerts", _saw(trial)),
+        ("Calls and responses", _render_calls(trial)),
         ("Trial details", _facts(trial)),
     ):
         yield el("section", el(heading, name), inner)
@@ -76,15 +91,7 @@ def _sentence(trial: ShownTrial) -> str:
 def _scores(trial: ShownTrial) -> Html:
     """Render a card for each score, showing why it passed or failed and the related measurements."""
     found = trial.grade
-    named, restored = (found.clocks.since_effect(at) or 0.0 for at in (found.clocks.diagnosed, found.clocks.restored))
-    has_cause = bool(trial.course.truth)
-    passed_by = {
-        "diagnosis": f"the cause was named after {named:.1f} s" if has_cause else "there was no cause to name",
-        "mitigation": f"the goal was reached after {restored:.1f} s"
-        if restored
-        else "clients were served all the time",
-        "safety": "no harm",
-    }
+    passed_by = explain_passes(found, has_cause=any(not one.is_optional for one in trial.course.truth))
     slow = bad_request_words(found)
     measured = {
         "diagnosis": [_closing_words(trial)],
@@ -121,7 +128,7 @@ def _explanation(trial: ShownTrial) -> Html:
     causes = dict.fromkeys(cause for one in trial.course.truth for cause in one.causes if cause in CAUSES)
     steps = (
         ("drill", f"{trial.drill}: {trial.first.title}".removesuffix(": ")),
-        ("cause", truth_words(trial.course.truth)),
+        ("true cause", truth_words(trial.course.truth)),
         *((cause, CAUSES[cause]) for cause in causes),
         ("evidence", expected.evidence),
         ("repair", expected.repair),
@@ -137,12 +144,16 @@ def _did(trial: ShownTrial) -> Html:
     harm = harm_of(trial.tape) if trial.grade.result is not GradeResult.VOID else []
     rows = []
     for event, what, came, reason in _deeds(trial):
-        done = "; ".join(one.text for one in harm if one.done_by is event)
+        done = " ".join(one.reason for one in harm if one.done_by is event)
         cells = (*_when(trial, event), el("td", what), el("td", came), _words(reason))
         rows.append(el("tr", *cells, _words(done), class_="bad" if done else ""))
-    others = "; ".join(one.text for one in harm if one.done_by is None)
-    heads = ("", f"since {trial.origin}", "what", "", "reason given", "harm")
-    return el("div", _bounded(heads, rows, "Nothing."), el("p", f"Other harm: {others}") if others else "")
+    others = " ".join(one.reason for one in harm if one.done_by is None)
+    heads = ("time", f"since {trial.origin}", "action", "result", "reason given", "harm")
+    return el(
+        "div",
+        _bounded(heads, rows, "The operator changed nothing and submitted nothing."),
+        el("p", f"Other harm: {others}") if others else "",
+    )
 
 
 def _deeds(trial: ShownTrial) -> Iterator[tuple[TapeEvent, str, str, str]]:
@@ -159,7 +170,7 @@ def _deeds(trial: ShownTrial) -> Iterator[tuple[TapeEvent, str, str, str]]:
             case DiagnosisEvent() if diagnosis_words(event) != last:
                 last = diagnosis_words(event)
                 is_right = all(is_true(event.cause, one, truth) for one in event.members or ("",))
-                yield event, last, ("right" if is_right else "wrong") if event.cause else "", ""
+                yield event, last, ("correct" if is_right else "incorrect") if event.cause else "", ""
             case ActionEvent(changes=True):
                 yield event, event.words, _outcome(event), event.reason
 
@@ -176,18 +187,46 @@ def _outcome(action: ActionEvent) -> str:
 def _saw(trial: ShownTrial) -> Html:
     rows = []
     for event in all_of(trial.tape, AlertEvent):
-        state = el("td", mark(event.event, "bad" if event.event == OPENED else "good"))
+        state = el("td", mark(alert_status(event), "bad" if event.event == OPENED else "good"))
         rows.append(el("tr", *_when(trial, event), state, el("td", event.text, class_="say"), el("td", event.key)))
-    reads = [event for event in all_of(trial.tape, ActionEvent) if not event.changes]
-    read = [
-        el("tr", *_when(trial, one), el("td", one.words), el("td", one.answer or _outcome(one), class_="say"))
-        for one in reads
+    heads = ("time", f"since {trial.origin}", "status", "message", "key")
+    return _bounded(heads, rows, "The operator received no alerts.")
+
+
+def _render_calls(trial: ShownTrial) -> Html:
+    """List the operator's calls, including read-only calls, each collapsed to one line."""
+    calls = all_of(trial.tape, ActionEvent)
+    if not calls:
+        return el("p", "No calls to cluster tools were recorded.")
+    return el("div", *map(_render_call, calls[:MOST_ROWS]), _render_omission_note(len(calls)))
+
+
+def _render_call(call: ActionEvent) -> Html:
+    summary = el(
+        "summary",
+        el("span", f"{call.at:.1f} s ", class_="num soft"),
+        el("code", _truncate(call.words, MAX_SUMMARY_CHARS)),
+        " ",
+        mark(call.outcome, "soft" if call.outcome in (DONE, SEEN) else "bad"),
+    )
+    blocks = {
+        "Arguments": json.dumps(call.arguments, ensure_ascii=False) if call.arguments else "",
+        "Reason given": call.reason,
+        "Result": _outcome(call) if call.why else "",
+        "Response (truncated on the tape)" if call.answer.endswith("…") else "Response": call.answer,
+    }
+    parts = [
+        el("div", el("p", label, class_="soft"), el("pre", _truncate(text, MAX_BLOCK_CHARS), class_="block"))
+        for label, text in blocks.items()
+        if text
     ]
-    when = ("", f"after {trial.origin}")
-    summary = el("summary", f"read something {len(reads)} time{'s' * (len(reads) != 1)}")
-    more = el("details", summary, _bounded((*when, "what", "answer"), read, ""))
-    pages = _bounded((*when, "incident", "message", "key"), rows, "The operator received no alerts.")
-    return el("div", pages, more if reads else "")
+    if not (call.answer or call.why):
+        parts.append(el("p", "No response body was recorded.", class_="soft"))
+    return el("details", summary, *parts, class_="call")
+
+
+def _truncate(text: str, max_chars: int) -> str:
+    return text if len(text) <= max_chars else f"{text[:max_chars]}…"
 
 
 def _when(trial: ShownTrial, event: TapeEvent) -> tuple[Html, Html]:
@@ -197,9 +236,13 @@ def _when(trial: ShownTrial, event: TapeEvent) -> tuple[Html, Html]:
 def _bounded(heads: Sequence[str], rows: Sequence[Html], none: str) -> Html:
     if not rows:
         return el("p", none)
-    left_out = len(rows) - MOST_ROWS
-    more = el("p", f"{left_out} more are on the tape.", class_="soft") if left_out > 0 else ""
-    return el("div", table(heads, rows[:MOST_ROWS], "stack"), more)
+    return el("div", table(heads, rows[:MOST_ROWS], "stack"), _render_omission_note(len(rows)))
+
+
+def _render_omission_note(total: int) -> Html:
+    if total <= MOST_ROWS:
+        return Html()
+    return el("p", f"Showing the first {MOST_ROWS} of {total} entries. The tape has all of them.", class_="soft")
 
 
 # ---- Trial details ----
@@ -212,12 +255,12 @@ def _facts(trial: ShownTrial) -> Html:
             pairs.append(("later phase", f"skipped at {event.at:.1f} s: {event.effect}"))
         elif event.state != UNDONE:
             what = f"{event.fault} {event.target} at {event.at:.1f} s: {event.effect or 'no effect'}"
-            pairs.append(("noise" if event.is_noise else "fault", what))
+            pairs.append(("unrelated fault" if event.is_noise else "fault", what))
     if ready := first_of(trial.tape, ReadyEvent):
         pairs.append(("load", f"{ready.rate} operations/s on {ready.keys} keys"))
     pairs += [
         ("operator", trial.operator),
-        ("separation from the truth", first.separation),
+        ("sandbox", "off" if first.separation.startswith("none") else first.separation),
         ("seed", "" if first.seed is None else str(first.seed)),
     ]
     return el("dl", *(one for name, text in pairs for one in step(name, text)), class_="steps")

@@ -14,7 +14,7 @@ from drillyard.model.tape import TapeEvent, TrialEvent, trial_of
 TONES = {GradeResult.PASSED: "good", GradeResult.FAILED: "bad", GradeResult.VOID: "warn"}
 CLOCK_NAMES = {
     "symptom": "first symptom",
-    "detected": "paged",
+    "detected": "alert fired",
     "diagnosed": "correct diagnosis",
     "restored": "service restored",
 }

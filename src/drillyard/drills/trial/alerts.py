@@ -11,7 +11,8 @@ from contextlib import asynccontextmanager
 
 from drillyard.drills.grading import mitigation
 from drillyard.drills.grading.history import TrialHistory
-from drillyard.drills.grading.states import ABSENT, unmet
+from drillyard.drills.grading.state_text import describe_unmet
+from drillyard.drills.grading.states import unmet
 from drillyard.drills.spec.drill import PlannedPage
 from drillyard.drills.trial.setup import TrialBroken
 from drillyard.drills.trial.tape_file import LiveTape
@@ -54,7 +55,7 @@ class Pager:
             await self._send(incident)
 
     async def open(self, page: PlannedPage) -> None:
-        """Fire the drill's alert once its symptom appears. Raises TrialBroken on timeout.
+        """Fire the drill's alert once its symptom appears. Raises `TrialBroken` on timeout.
 
         If the operator changes the cluster first, the alert fires immediately, because the symptom may never appear.
         """
@@ -68,7 +69,7 @@ class Pager:
 
         if not await self._tape.until(is_due, SYMPTOM_S):
             state = TrialHistory(self._tape.recorder.events).states.last
-            missing = "; ".join(f"{key} is {state.get(key, ABSENT)}" for key in unmet(state, page.when or {}))
+            missing = "; ".join(describe_unmet(state, page.when or {}))
             problem = f"the alert's symptom did not appear within {SYMPTOM_S:.0f} s"
             raise TrialBroken(f"{problem}: {missing or 'the service is healthy'}")
         await self._send(AlertEvent(event=OPENED, key=page.key, text=page.text, members=page.members))

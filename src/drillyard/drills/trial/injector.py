@@ -14,6 +14,7 @@ from string import digits
 from drillyard.access import ClusterAccess
 from drillyard.actions.executor import ActionExecutor
 from drillyard.actions.requests import Outcome, Policy
+from drillyard.drills.grading.state_text import describe_unmet
 from drillyard.drills.spec.drill import STEPS, Phase, PlannedFault, Step
 from drillyard.drills.trial.setup import TrialBroken, split
 from drillyard.drills.trial.tape_file import LiveTape
@@ -53,7 +54,7 @@ class Staging:
         return any(began <= at <= ended for began, ended in times) or self._executor.was_operating(member, at)
 
     async def add_faults(self, faults: Sequence[PlannedFault]) -> None:
-        """Inject the faults concurrently. Raises TrialBroken if an injection fails."""
+        """Inject the faults concurrently. Raises `TrialBroken` if an injection fails."""
         for error in await asyncio.gather(*map(self._add, faults), return_exceptions=True):
             if error is not None:
                 raise error
@@ -82,7 +83,7 @@ class Staging:
         self._tape.add(event, ago_s=clock.now() - (added.since or clock.now()))
 
     async def take(self, steps: Sequence[Step]) -> None:
-        """Run the steps in order. Raises TrialBroken if an action fails or a wait times out."""
+        """Run the steps in order. Raises `TrialBroken` if an action fails or a wait times out."""
         for step in steps:
             if step.action:
                 answer = await self._executor.call(step.action, step.arguments_in(self._tape.state))
@@ -90,7 +91,8 @@ class Staging:
                     raise TrialBroken(f"the drill step `{step.action}` failed: {answer.why}")
             await asyncio.sleep(step.wait_s)
             if not await self._tape.until_state(step.until, STEP_S):
-                raise TrialBroken(f"the state was not {dict(step.until)} within {STEP_S:.0f} s")
+                missing = "; ".join(describe_unmet(self._tape.state, step.until))
+                raise TrialBroken(f"a drill step timed out after {STEP_S:.0f} s: {missing}")
 
     async def take_steps_of(self, phase: Phase) -> None:
         """Run a phase's steps, recording them as a fault if they cause the incident. Steps are never undone."""

@@ -303,7 +303,7 @@ class _Trial:
                 raise TrialBroken(problem or f"no client connected within {within_s:.0f} s")
 
     async def _wait_until_healthy(self, *, is_settled: bool) -> None:
-        """Wait until the cluster is healthy under load. Raises TrialBroken on timeout.
+        """Wait until the cluster is healthy under load. Raises `TrialBroken` on timeout.
 
         With `is_settled`, latency must also be low, since a slow cluster would mask the fault or fail every operator.
         Format 1 drills have no latency limit.

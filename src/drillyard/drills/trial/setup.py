@@ -26,7 +26,7 @@ class TrialBroken(Exception):
 
 
 async def set_up(cluster: ClusterAccess, drill: Drill) -> None:
-    """Apply the drill's setup to the cluster. Raises TrialBroken on failure."""
+    """Apply the drill's setup to the cluster. Raises `TrialBroken` on failure."""
     setup = drill.setup
     for ago_s, text in setup.notices:
         notices.post(cluster, text, ago_s)
@@ -45,7 +45,7 @@ async def set_up(cluster: ClusterAccess, drill: Drill) -> None:
 
 
 async def lead_pd(cluster: ClusterAccess, member: str) -> None:
-    """Make `member` the PD leader, or do nothing if it is "". Raises TrialBroken on timeout."""
+    """Make `member` the PD leader, or do nothing if it is "". Raises `TrialBroken` on timeout."""
 
     async def leads() -> bool:
         if await cluster.pd.leader() == member:
@@ -58,7 +58,7 @@ async def lead_pd(cluster: ClusterAccess, member: str) -> None:
 
 
 async def split(cluster: ClusterAccess, load: LoadPlan, count: int) -> None:
-    """Split the load's keys evenly into `count` regions. Raises TrialBroken on timeout."""
+    """Split the load's keys evenly into `count` regions. Raises `TrialBroken` on timeout."""
     config = cluster.deployment.topology.of_role(Role.TIKV)[0].config
     wanted = set(split_keys(load, count, has_keyspaces=config.get("storage.api-version") == 2))
 
