@@ -1,1 +1,4 @@
-"""The measured figures of the README: `python -m bench`. All is measured from outside, by command line and clients."""
+"""Benchmarks that produce the performance figures in the README and the manual. Run them with `./yard bench`.
+
+They measure clusters as a user would, through the command line and client libraries.
+"""

@@ -1,4 +1,4 @@
-"""`verify` of a large attached cluster, and of one with a tenth of its regions."""
+"""Benchmark `drillyard verify` on attached clusters with 20,000 and 200,000 regions."""
 
 from __future__ import annotations
 
@@ -20,13 +20,13 @@ from bench.plan import BenchFailed
 from drillyard.clients.calls import CallFailed
 from drillyard.clients.pd import PdClient
 
-TIME = Figure("attached-verify", "`verify` of 200 stores and 200,000 regions", "s", 5.0)
-MEMORY = Figure("attached-memory", "its memory, resident at most", "MB", 200.0)
-GROWTH = Figure("attached-growth", "its time, times that at 20,000 regions", "x", 2.0)
+TIME = Figure("attached-verify", "`verify` time with 200 stores and 200,000 regions", "s", 5.0)
+MEMORY = Figure("attached-memory", "peak memory (RSS) of `verify` with 200,000 regions", "MB", 200.0)
+GROWTH = Figure("attached-growth", "`verify` time with 200,000 regions, relative to 20,000", "x", 2.0)
 FIGURES = (TIME, MEMORY, GROWTH)
 
 STORES, REGIONS, RUNS = 200, 200_000, 5
-SETTLE_S = 12.0  # PD counts a store's regions at its heartbeats
+SETTLE_S = 12.0  # PD only updates a store's region count when the store sends a heartbeat
 PD = Path(os.environ.get("DRILLYARD_REAL_PD_DIR") or Path(__file__).parents[1] / ".cache" / "real-pd") / "pd-server-81"
 
 
@@ -50,7 +50,7 @@ async def _verify(regions: int) -> list[tuple[float, int]]:
 
 
 def _command(folder: str, *words: str) -> tuple[float, int]:
-    """Its seconds, and its bytes of memory."""
+    """Run a drillyard command and return its duration in seconds and its peak RSS in bytes."""
     began, environment = time.monotonic(), os.environ | {"DRILLYARD_HOME": f"{folder}/home"}
     printed = Path(folder) / "printed"
     with printed.open("w") as out:
@@ -59,7 +59,7 @@ def _command(folder: str, *words: str) -> tuple[float, int]:
     _, status, used = os.wait4(process.pid, 0)
     process.returncode = os.waitstatus_to_exitcode(status)
     if process.returncode:
-        raise BenchFailed(f"{words[0]} exited with {process.returncode}: {printed.read_text()[-2000:]}")
+        raise BenchFailed(f"{words[0]} exited with code {process.returncode}: {printed.read_text()[-2000:]}")
     return time.monotonic() - began, used.ru_maxrss * (1 if sys.platform == "darwin" else 1024)
 
 

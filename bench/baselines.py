@@ -1,4 +1,4 @@
-"""What the built-in operators pass: one campaign, of which README has the table."""
+"""Measure the pass rates of the built-in operators on the `oncall` suite, for the baseline table in the README."""
 
 from __future__ import annotations
 
@@ -11,8 +11,8 @@ from bench import campaigns
 from bench.figures import Figure, Results
 
 OPERATORS = {
-    "expert": "rules that know the runbook",
-    "blind": "tries every usual repair",
+    "expert": "follows rules based on the runbook",
+    "blind": "tries every common fix",
     "random": "takes random actions",
     "none": "does nothing",
 }

@@ -1,7 +1,7 @@
-"""What one call costs a member's process before anything is done for it: HTTP/2, gRPC and the message classes.
+"""Benchmark the server-side overhead of an RPC: HTTP/2, gRPC and protobuf handling.
 
-A server in a process of its own answers what it is asked at once; only its CPU time counts, so that the figure is the
-same on a busy machine, whatever the clients cost.
+An echo server runs in a subprocess. Only the server's CPU time is measured, so the result does not depend on the
+clients or on other load on the machine.
 """
 
 from __future__ import annotations
@@ -23,8 +23,8 @@ from drillyard.wire.services import TIKV
 
 CALLS = 6000
 IN_FLIGHT = (1, 64, 256)
-UNARY = Figure("call-unary", "CPU of the server for a unary call, by calls in flight", "µs")
-MESSAGE = Figure("call-message", "CPU of the server for a message each way on a BatchCommands stream", "µs")
+UNARY = Figure("call-unary", "server CPU time per unary call, by calls in flight", "µs")
+MESSAGE = Figure("call-message", "server CPU time per round trip on a BatchCommands stream", "µs")
 
 BatchStream = ServerStream[tikvpb.BatchCommandsRequest, tikvpb.BatchCommandsResponse]
 
@@ -72,19 +72,19 @@ async def _over_one_channel(port: int, ask: Callable[[Channel], Awaitable[object
         channel.close()
 
 
-# ---- the server ----
+# ---- echo server ----
 
 
 @contextmanager
 def serving() -> Iterator[tuple[int, psutil.Process]]:
-    """The port and the process of a server, for the block."""
+    """Start the echo server in a subprocess and yield its port and process."""
     command = [sys.executable, "-m", "bench.calls"]
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as process:
         assert process.stdout is not None
         told = process.stdout.readline().strip()
         if not told.isdigit():
             process.kill()
-            raise BenchFailed(f"the server did not come up: {told!r}")
+            raise BenchFailed(f"the server failed to start: {told!r}")
         try:
             yield int(told), psutil.Process(process.pid)
         finally:

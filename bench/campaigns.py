@@ -1,4 +1,4 @@
-"""The reach of campaigns: trials an hour, a second worker, many trials that wait, and a large report."""
+"""Benchmark campaigns: trial throughput, parallel speedup, memory use of waiting trials, and report generation."""
 
 from __future__ import annotations
 
@@ -19,14 +19,14 @@ from bench.plan import BenchFailed
 from drillyard.campaigns.folder import PLAN, TRIALS
 from drillyard.campaigns.records import PAGE, RESULT, TAPE, TrialKey
 
-RATE = Figure("campaign-rate", "trials of `rules` on `basics`, two side by side", "/h", 1000, is_rate=True)
-GAIN = Figure("campaign-gain", "two side by side, times one", "x", 1.6, is_rate=True)
-VOID = Figure("campaign-void", "attempts that are void", "%", 1.0)
-OWN_CPU = Figure("campaign-cpu", "CPU of `campaign run` itself for each trial, without its start", "ms")
-BYTES = Figure("campaign-bytes", "files of a trial", "kB")
-WAITING = Figure("campaign-waiting", "memory of 50 trials that wait, with their operators, proportional", "GB", 8.0)
-REPORT = Figure("campaign-report", "report of 10,000 trials, in all five forms", "s", 60.0)
-REPORT_MEMORY = Figure("campaign-report-memory", "memory of that report, resident at most", "MB", 500.0)
+RATE = Figure("campaign-rate", "trial throughput (`rules` operator, `basics` suite, 2 jobs)", "/h", 1000, is_rate=True)
+GAIN = Figure("campaign-gain", "speedup with 2 jobs instead of 1", "x", 1.6, is_rate=True)
+VOID = Figure("campaign-void", "void (invalid) trial attempts", "%", 1.0)
+OWN_CPU = Figure("campaign-cpu", "CPU overhead of `campaign run` per trial, excluding startup", "ms")
+BYTES = Figure("campaign-bytes", "disk space per trial", "kB")
+WAITING = Figure("campaign-waiting", "memory (PSS) of 50 waiting trials and their operators", "GB", 8.0)
+REPORT = Figure("campaign-report", "time to report on 10,000 trials in all five formats", "s", 60.0)
+REPORT_MEMORY = Figure("campaign-report-memory", "peak memory (RSS) to report on 10,000 trials", "MB", 500.0)
 FIGURES = (RATE, GAIN, VOID, OWN_CPU, BYTES, WAITING, REPORT, REPORT_MEMORY)
 
 AT_ONCE, REPORTED, PAGED_S = 50, 10_000, 900.0
@@ -46,7 +46,7 @@ def measure(results: Results) -> None:
         results.add(RATE, paired)
         results.add(GAIN, paired / alone)
         _report(folder, results)
-        if seed == 1:  # memory does not vary
+        if seed == 1:  # memory use is stable, so measure it only in the first round
             results.add(WAITING, _waiting_gb(folder))
 
 
@@ -64,12 +64,12 @@ def document(folder: Path) -> Any:
 
 
 def _trials_an_hour(folder: Path, seed: int, jobs: int, results: Results) -> float:
-    """Each job gets eight trials."""
+    """Run a campaign with eight trials per job and return its throughput in trials per hour."""
     text = f'suite = "basics"\noperators = ["rules"]\nseed = {seed}\ntrials = {jobs}\n'
     (folder / "c.toml").write_text(text, encoding="utf-8")
     began, output = time.monotonic(), folder / f"jobs-{jobs}"
     process = psutil.Process(begin(folder, "run", "c.toml", "-o", output.name, "--jobs", str(jobs)).pid)
-    used = dict[int, float]()  # its CPU when so many trials had a result
+    used = dict[int, float]()  # number of finished trials -> CPU time of the campaign process at that point
     while process.status() != psutil.STATUS_ZOMBIE:
         used.setdefault(len(list(output.glob(f"{TRIALS}/*/{RESULT}"))), sum(process.cpu_times()[:2]))
         time.sleep(0.25)
@@ -83,7 +83,7 @@ def _trials_an_hour(folder: Path, seed: int, jobs: int, results: Results) -> flo
 
 
 def _report(folder: Path, results: Results) -> None:
-    """The trials that were run, again and again with other rounds."""
+    """Measure report generation for a large campaign, which is built by duplicating the finished trials."""
     ran, large = [one.parent for one in folder.glob(f"jobs-1/{TRIALS}/*-1/{RESULT}")], folder / "large"
     plan = json.loads((folder / "jobs-1" / PLAN).read_text(encoding="utf-8"))
     plan["trials"] = REPORTED // len(ran)
@@ -105,7 +105,7 @@ def _report(folder: Path, results: Results) -> None:
     results.add(REPORT, time.monotonic() - began)
     results.add(REPORT_MEMORY, most / 1e6)
     if len(document(folder)["trials"]) != REPORTED:
-        raise BenchFailed("the report does not have all trials")
+        raise BenchFailed("some trials are missing from the report")
     shutil.rmtree(large)
 
 
@@ -118,7 +118,7 @@ def _waiting_gb(folder: Path) -> float:
         over = time.monotonic() + PAGED_S
         while len(list(folder.glob("paged-*"))) < AT_ONCE:
             if time.monotonic() > over or process.poll() is not None or any(folder.glob(f"waiting/*/*/{RESULT}")):
-                raise BenchFailed("not all operators were paged")
+                raise BenchFailed("some operators did not receive an alert")
             time.sleep(0.5)
         first = psutil.Process(process.pid)
         return float(sum(one.memory_full_info().pss for one in (first, *first.children(recursive=True))) / 1e9)

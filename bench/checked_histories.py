@@ -1,4 +1,4 @@
-"""Histories for the checker, made from a seed: what clients of a correct store could have seen. Pure."""
+"""Generate valid client histories from a random seed, as input for the consistency checkers."""
 
 from __future__ import annotations
 
@@ -9,14 +9,14 @@ from drillyard.consistency.linearizability import ClientOperation, ClientOperati
 from drillyard.consistency.serializability import ClientTransaction
 
 CLIENTS = 16
-OPERATION_S = 0.004  # mean
+OPERATION_S = 0.004  # mean duration of an operation
 
 
 def of_registers(operations: int, keys: int, seed: int, trouble: float = 0.0) -> list[ClientOperation]:
-    """Clients that put and get; each operation takes effect at an instant between its call and its return.
+    """Generate a linearizable history of concurrent puts and gets.
 
-    `trouble` is the share of the puts that fail or are given up by their client, half and half; of what was given up
-    half takes effect, after the client has turned to something else.
+    `trouble` is the fraction of puts that are not acknowledged. Half of these puts fail and half time out. A put that
+    times out has a 50% chance of taking effect later.
     """
     chance = random.Random(seed)
     free_at = [0.0] * CLIENTS
@@ -56,8 +56,11 @@ ACCOUNTS = tuple(b"account-%02d" % number for number in range(12))
 
 
 def of_a_bank(transactions: int, seed: int) -> tuple[list[ClientTransaction], dict[bytes, bytes]]:
-    """Transfers between accounts and audits of all of them by several clients, with failures and unknown outcomes of
-    which half took effect, some of them late; and the balances before. In the order of their instants."""
+    """Generate a strictly serializable bank history. Return it in commit order, along with the opening balances.
+
+    Each transaction either transfers money between two accounts or reads all accounts. Some transfers fail and some
+    time out. A transfer that times out has a 50% chance of taking effect later.
+    """
     chance = random.Random(seed)
     free_at = [0.0] * CLIENTS
     planned: list[tuple[float, float, float, int]] = []
@@ -80,7 +83,7 @@ def of_a_bank(transactions: int, seed: int) -> tuple[list[ClientTransaction], di
         outcome = chance.choices([Outcome.OK, Outcome.FAILED, Outcome.UNKNOWN], [90, 5, 5])[0]
         if outcome is Outcome.OK or (outcome is Outcome.UNKNOWN and chance.random() < 0.5):
             held |= writes
-        # A client that gave up has returned before what it asked for took effect.
+        # A client that times out returns before its transaction takes effect.
         until = returned if outcome is Outcome.OK else chance.uniform(called, at)
         history.append(ClientTransaction(called, until, reads, writes, outcome, who))
     return history, opening

@@ -1,4 +1,4 @@
-"""Where the seconds go when the cluster starts in containers: by `drillyard up`, and by plain `docker compose`."""
+"""Time each phase of starting a cluster in containers, with `drillyard up` and with plain `docker compose`."""
 
 from __future__ import annotations
 
@@ -22,7 +22,10 @@ PLAIN = {"PD_PORT": "12379", "TIKV_PORT": "12160", "TIKV_STATUS_PORT": "12180"}
 
 
 def measure(results: Results) -> None:
-    """One start and one stop each way, on the images of `scripts/build-images` unless the environment names others."""
+    """Start and stop a cluster once with Drillyard and once with `docker compose`.
+
+    The images come from `scripts/build-images` unless PD_IMAGE or TIKV_IMAGE is set.
+    """
     for name, image in IMAGES.items():
         os.environ.setdefault(name, image)
     with tempfile.TemporaryDirectory(prefix="drillyard-bench-") as home:
@@ -44,14 +47,14 @@ def _by_drillyard(bench: Deployment, results: Results) -> None:
         results.add(_step("the last PD container has started"), _last_start(report, "pd") - began)
         opened = {gate["gate"]: gate["open_after_s"] for gate in report["gates"]}
         for gate in ("pd-quorum", "timestamps"):
-            results.add(_step(f"gate {gate} is open"), opened[gate])
+            results.add(_step(f"gate {gate} is open", f"the {gate} health check passes"), opened[gate])
         results.add(_step("the last TiKV container has started"), _last_start(report, "tikv") - began)
         for gate in ("processes", "stores-up", "replicated", "data-path"):
-            results.add(_step(f"gate {gate} is open"), opened[gate])
-        results.add(_step("the command has ended"), up.took_s)
+            results.add(_step(f"gate {gate} is open", f"the {gate} health check passes"), opened[gate])
+        results.add(_step("the command has ended", "total time"), up.took_s)
     finally:
         down = bench.run("down", "--delete-data", *name)
-    results.add(_figure("drillyard down --delete-data of containers"), down.took_s)
+    results.add(_figure("drillyard down --delete-data of containers", "drillyard down --delete-data"), down.took_s)
 
 
 def _last_start(report: dict[str, Any], role: str) -> float:
@@ -59,12 +62,13 @@ def _last_start(report: dict[str, Any], role: str) -> float:
     return float(max(starts))
 
 
-def _figure(what: str) -> Figure:
-    return Figure(f"compose: {what}", what, "s")
+def _figure(what: str, label: str = "") -> Figure:
+    """Return a timing metric. `what` is part of its key and must not change; `label` overrides the displayed text."""
+    return Figure(f"compose: {what}", label or what, "s")
 
 
-def _step(what: str) -> Figure:
-    return _figure(f"drillyard up --runtime compose: {what}")
+def _step(what: str, label: str = "") -> Figure:
+    return _figure(f"drillyard up --runtime compose: {what}", f"drillyard up --runtime compose: {label or what}")
 
 
 def _by_hand(project: str, results: Results) -> None:
@@ -75,15 +79,17 @@ def _by_hand(project: str, results: Results) -> None:
         began = time.perf_counter()
         done = subprocess.run([*command, *words], env=environment, capture_output=True, text=True, timeout=LIMIT_S)
         if done.returncode:
-            raise BenchFailed(f"docker compose {' '.join(words)} ended with {done.returncode}: {done.stderr[-2000:]}")
+            raise BenchFailed(f"docker compose {' '.join(words)} exited with {done.returncode}: {done.stderr[-2000:]}")
         return time.perf_counter() - began
 
     began = time.perf_counter()
     try:
-        results.add(_figure("docker compose up -d: the command has ended"), run("up", "-d"))
+        results.add(
+            _figure("docker compose up -d: the command has ended", "docker compose up -d: total time"), run("up", "-d")
+        )
         while _stores_up(PLAIN["PD_PORT"]) < 3:
             if time.perf_counter() - began > LIMIT_S:
-                raise BenchFailed("the stores did not come Up")
+                raise BenchFailed("timed out waiting for PD to report three stores as Up")
             time.sleep(0.05)
         results.add(_figure("docker compose up -d: PD shows three stores Up"), time.perf_counter() - began)
     finally:

@@ -1,9 +1,7 @@
-"""The cost of one operation for each process that has part in it: CPU time of the leader's store, of a follower, of
-PD's leader and of the client, from which follows what bounds its rate. It bears a busy machine, as wall-clock time does
-not.
+"""Measure CPU time per operation in the leader store, a follower store, the PD leader and the client.
 
-A process's time is counted from the start of the client's program to its end, and shared among all operations within,
-those that warm up included.
+The breakdown shows which process limits throughput. Unlike wall-clock time, CPU time is reliable on a busy machine.
+It is measured over the load generator's whole run and divided by the number of operations, including the warm-up.
 """
 
 from __future__ import annotations
@@ -21,17 +19,17 @@ from bench.figures import Figure, Results
 from bench.load import Client, Load, Seen
 from bench.splitting import pd_leader, stores
 
-PARTS = {"leader": "the leader's store", "follower": "a follower", "pd": "PD's leader", "client": "the client"}
+PARTS = {"leader": "leader store", "follower": "follower store", "pd": "PD leader", "client": "client"}
 
 
 def cost(action: str, client: Client, part: str) -> Figure:
-    name = f"CPU of a {action}, 64 in flight ({client.value}): {PARTS[part]}"
+    name = f"CPU time per {action}, 64 in flight ({client.value}): {PARTS[part]}"
     return Figure(f"cost-{action}-{client.name.lower()}-{part}", name, "µs")
 
 
 @dataclass(frozen=True, slots=True)
 class Parts:
-    """The processes that serve one region, by what they do for it."""
+    """The processes that serve one region, grouped by role."""
 
     leader: psutil.Process
     followers: Sequence[psutil.Process]
@@ -47,7 +45,7 @@ class Parts:
         )
 
     def run(self, load: Load, action: str, results: Results) -> Seen:
-        """The load on the one region, whose costs are added to the results."""
+        """Run the load and record each process's CPU time per operation in `results`."""
         seen, used_s = self._costed(load, action)
         for part in PARTS:
             results.add(cost(action, load.client, part), 1e6 * used_s[part] / seen.all)

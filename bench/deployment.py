@@ -1,4 +1,4 @@
-"""A deployment under a temporary home on free ports, driven by the command line as a user drives it."""
+"""Temporary clusters for benchmarks, controlled through the command line."""
 
 from __future__ import annotations
 
@@ -35,21 +35,21 @@ class Ran:
     document: dict[str, Any]
     began: float  # seconds since the epoch
     took_s: float
-    cpu_s: float  # of the command and of what it waited for
+    cpu_s: float  # CPU time of the command and the subprocesses that it waited for
 
 
 @dataclass(frozen=True, slots=True)
 class Said:
-    """A line of a member's log."""
+    """One line from a member's log."""
 
     at: float  # seconds since the epoch
     member: str
-    text: str  # its first part
+    text: str  # the log message, without its key-value fields
 
 
 @dataclass(frozen=True, slots=True)
 class Deployment:
-    """One deployment's home and topology file."""
+    """A benchmark cluster with its own Drillyard home directory and topology file."""
 
     home: Path
     topology: Path
@@ -62,7 +62,7 @@ class Deployment:
         )
         took_s = time.perf_counter() - began
         if done.returncode:
-            raise BenchFailed(f"drillyard {' '.join(arguments)} ended with {done.returncode}: {done.stdout[-2000:]}")
+            raise BenchFailed(f"drillyard {' '.join(arguments)} exited with {done.returncode}: {done.stdout[-2000:]}")
         return Ran(json.loads(done.stdout), started, took_s, _waited_for_s() - used_s)
 
     def up(self) -> Ran:
@@ -74,7 +74,7 @@ class Deployment:
         return {row["name"]: row for row in rows}
 
     def log(self) -> Iterator[Said]:
-        """The members' log lines so far."""
+        """Yield the lines that the members have logged so far."""
         for name, row in self.members().items():
             for line in Path(row["log_path"]).read_text(encoding="utf-8").splitlines():
                 if found := _LINE.match(line):
@@ -82,24 +82,27 @@ class Deployment:
                     yield Said(at, name, found["text"])
 
     def memory_mb(self) -> list[tuple[float, float]]:
-        """RSS and PSS of every member."""
+        """Return the RSS and PSS of each member in MB."""
         return [memory_mb(row["pid"]) for row in self.members().values()]
 
 
 def memory_mb(pid: int) -> tuple[float, float]:
-    """RSS and PSS; where the system keeps no PSS, the RSS stands for it."""
+    """Return a process's RSS and PSS in MB. On systems without PSS, both values are the RSS."""
     memory = psutil.Process(pid).memory_full_info()
     return memory.rss / 1e6, getattr(memory, "pss", memory.rss) / 1e6
 
 
 def cpu_s(members: dict[str, dict[str, Any]]) -> float:
-    """The CPU time of all members so far, in user and system mode."""
+    """Return the total user and system CPU time that the members have used so far."""
     times = [psutil.Process(row["pid"]).cpu_times() for row in members.values()]
     return sum(each.user + each.system for each in times)
 
 
 def ended_children_cpu_s(members: dict[str, dict[str, Any]]) -> float:
-    """The CPU time of ended processes of their keeper: the one that loaded the members' modules."""
+    """Return the CPU time used by exited children of the keeper (the cluster's supervisor process).
+
+    This accounts for the process that imported the emulator and then forked the members.
+    """
     keeper = psutil.Process(next(iter(members.values()))["pid"]).parent()
     times = keeper.cpu_times() if keeper else None
     return times.children_user + times.children_system if times else 0.0
@@ -115,25 +118,25 @@ def pd_addresses(members: dict[str, dict[str, Any]]) -> list[str]:
 
 
 def reported_s(up: Ran) -> float:
-    """When `up` saw the last gate open, in seconds since the epoch."""
+    """Return the Unix time at which `up` saw the last health check pass."""
     timeline = _find(up.document, "timeline")
     return max(float(entry["at"]) for entry in timeline if entry["gate"])
 
 
 def _find(document: dict[str, Any], part: str) -> Any:
-    """The part, at the top of the document or one level down."""
+    """Look up the key `part` at the top level of a JSON document or one level below."""
     if part in document:
         return document[part]
     inner = (value for value in document.values() if isinstance(value, dict) and part in value)
     found = next(inner, None)
     if found is None:
-        raise BenchFailed(f"the document of {document.get('command')} has no {part}")
+        raise BenchFailed(f"the JSON output of {document.get('command')} has no {part} field")
     return found[part]
 
 
 @contextmanager
 def temporary(pds: int = 3, stores: int = 3) -> Iterator[Deployment]:
-    """A home and free ports for the block; whatever still runs in it is taken down at its end."""
+    """Yield a temporary cluster that is not started yet. On exit, stop the cluster and delete its files."""
     home = Path(tempfile.mkdtemp(prefix="drillyard-bench-"))
     topology = home / "topology.toml"
     topology.write_text(_topology(pds, stores), encoding="utf-8")
@@ -148,7 +151,7 @@ def temporary(pds: int = 3, stores: int = 3) -> Iterator[Deployment]:
 
 @contextmanager
 def standing(pds: int = 3, stores: int = 3) -> Iterator[Deployment]:
-    """The same, up and ready."""
+    """Start a temporary cluster and yield it once it is healthy."""
     with temporary(pds, stores) as deployment:
         deployment.up()
         yield deployment
@@ -162,6 +165,6 @@ def _topology(pds: int, stores: int) -> str:
 
 
 def free_ports(count: int) -> list[int]:
-    """Free ports below those that the system lends to connecting programs, so that a restart finds them free."""
+    """Return free ports below the ephemeral range, so that outgoing connections cannot take them during a restart."""
     free = (port for port in random.sample(range(21000, 32000), 400) if ports.is_free("127.0.0.1", port))
     return list(islice(free, count))

@@ -1,4 +1,4 @@
-"""How soon an incident is raised, what a rule for a member's links costs, what faults leave behind, and `trials`."""
+"""Benchmark fault detection time, network fault overhead, fault cleanup and the cost of a trial."""
 
 from __future__ import annotations
 
@@ -28,14 +28,14 @@ from drillyard.runtimes.home import Home
 from drillyard.runtimes.local.controls import secret_headers
 from drillyard.wire.controls import LINKS
 
-DETECTED = Figure("detected", "an incident is raised after a member was killed or paused", "s", 1.0, p95_target=2.0)
-DIRECT = Figure("read-direct", "CPU of a read, eight in flight: the stores together", "µs")
-RELAYED = Figure("read-relayed", "the same, with a rule on each of their connections that delays nothing", "µs")
-LEFT = Figure("drill-residue", "what is left of these faults afterwards", "", 0.0)
+DETECTED = Figure("detected", "time to detect a killed or paused member", "s", 1.0, p95_target=2.0)
+DIRECT = Figure("read-direct", "CPU time per read across all stores, 8 in flight", "µs")
+RELAYED = Figure("read-relayed", "CPU time per read with a no-op network fault rule on every store connection", "µs")
+LEFT = Figure("drill-residue", "fault effects left behind after cleanup", "", 0.0)
 
 NOTICED_S = 30.0
 READS = 2000
-PAIRS = 3  # of loads, with and without a rule
+PAIRS = 3  # each pair is one load run without a network fault rule and one with it
 EVERYBODY = {"pids": [], "is_inverted": True, "incoming": {}, "outgoing": {}}
 
 
@@ -60,7 +60,10 @@ async def _measure(home: Path, results: Results) -> None:
 
 
 async def _read(cluster: Cluster, secret: dict[str, str], results: Results) -> None:
-    """In turns, so that a busy machine is as slow for both."""
+    """Measure CPU time per read with and without a network fault rule.
+
+    The two cases alternate, so that background load affects them equally.
+    """
     stores = [row.addresses["status"] for row in (await cluster.status()).members if row.role == "tikv"]
     for _ in range(PAIRS):
         for figure, rules in ((DIRECT, []), (RELAYED, [EVERYBODY])):
@@ -80,7 +83,7 @@ def _order(store: str, secret: dict[str, str], rules: list[dict[str, Any]]) -> N
 
 
 async def _cpu_us(cluster: Cluster) -> float:
-    """The CPU time of the stores for each read."""
+    """Run a read-only load and return the stores' total CPU time per read in microseconds."""
     members = (await cluster.status()).members
     stores = [psutil.Process(row.pid) for row in members if row.role == "tikv" and row.pid]
     before_s = _used_s(stores)
@@ -118,7 +121,7 @@ async def _next(incidents: AsyncIterator[IncidentEvent], change: IncidentChange,
         async for event in incidents:
             if event.change is change and event.incident.finding.member == member:
                 return event
-    raise BenchFailed("the watcher ended")
+    raise BenchFailed("the incident watcher stopped unexpectedly")
 
 
 def _left(home: Path) -> list[str]:

@@ -1,4 +1,4 @@
-"""How long clients are not served after a member was killed."""
+"""Benchmark how long the cluster is unavailable after a leader is killed."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from drillyard.clients.calls import CallFailed
 from drillyard.clients.pd import PdClient
 from drillyard.clients.tikv import RawClient
 
-PROBE_S = 0.5  # the longest that one attempt may take
+PROBE_S = 0.5  # timeout for one attempt
 PAUSE_S = 0.005
 GIVE_UP_S = 60.0
 PD_SERVES = "PD leader is ready to serve"
@@ -26,7 +26,7 @@ PD_SERVES = "PD leader is ready to serve"
 
 @dataclass(frozen=True, slots=True)
 class Outage:
-    began: float  # the kill, in seconds since the epoch
+    began: float  # Unix time at which the member was killed
     took_s: float
 
 
@@ -40,13 +40,13 @@ def measure(results: Results) -> None:
 
 
 async def store_lost(deployment: Deployment) -> Outage:
-    """SIGKILL of the region leader until a client that knew it writes again."""
+    """Kill the region leader and measure the time until an already connected client can write again."""
     members = deployment.members()
     victim = await region_leader(members)
     client = RawClient(pd_addresses(members), timeout_s=PROBE_S)
     try:
         if not (await client.put(b"bench-store", b"before")).is_ok:
-            raise BenchFailed("the cluster does not serve before the fault")
+            raise BenchFailed("a write failed before the fault was injected")
 
         async def attempt() -> bool:
             return (await client.put(b"bench-store", b"after")).is_ok
@@ -59,7 +59,7 @@ async def store_lost(deployment: Deployment) -> Outage:
 
 
 async def pd_lost(deployment: Deployment) -> Outage:
-    """SIGKILL of the PD leader until timestamps are granted and a client that knows nothing yet can write."""
+    """Kill the PD leader and measure the time until PD issues timestamps and a new client can write."""
     members = deployment.members()
     pds = [PdClient(row["name"], row["addresses"]["client"]) for row in members.values() if row["role"] == "pd"]
     leader, _ = await _pd_leader(pds)
@@ -90,9 +90,9 @@ async def _served_again(deployment: Deployment, victim: str, attempt: Callable[[
             if await attempt():
                 return Outage(killed, time.perf_counter() - began)
         except CallFailed:
-            pass  # that is what is being measured
+            pass  # failures are expected during the outage
         await asyncio.sleep(PAUSE_S)
-    raise BenchFailed(f"not served again within {GIVE_UP_S:g} s")
+    raise BenchFailed(f"the cluster did not recover within {GIVE_UP_S:g} s")
 
 
 async def _heal(deployment: Deployment, member: str) -> None:
@@ -101,7 +101,7 @@ async def _heal(deployment: Deployment, member: str) -> None:
 
 
 async def _pd_leader(pds: list[PdClient]) -> tuple[PdClient, int]:
-    """The PD leader and the cluster's id, by the word of any member."""
+    """Return the PD leader's client and the cluster ID, from the first member that reports a leader."""
     failures: list[CallFailed] = []
     for pd in pds:
         try:

@@ -1,6 +1,6 @@
-"""A large cluster without its data: a real PD is fed with the heartbeats of many stores and regions.
+"""Fake a large cluster by sending synthetic store and region heartbeats to a real PD.
 
-Each store listens on two loopback ports and answers what probes ask. It holds no keys.
+Each fake store listens on two loopback ports and responds to health probes, but holds no data.
 """
 
 from __future__ import annotations
@@ -24,14 +24,18 @@ from drillyard.wire.rpc import ServerStream, protocol_factory
 from drillyard.wire.services import PD, TIKV
 
 FIRST_REGION, REPLICAS = 10_000, 3
-IDS = 5  # of a region, its three voters and a learner
+IDS = 5  # IDs used per region: one for the region, three for voters and one for a learner
 HEARTBEAT_S, ANSWER_S = 5.0, 30.0
 NO_SCHEDULING = ("leader", "region", "replica", "merge", "hot-region")
 
 
 @dataclass(frozen=True, slots=True)
 class Shape:
-    """With `has_tiflash` one more store has a learner of every region. The stores in `late` have pending replicas."""
+    """The size and layout of a fake cluster.
+
+    `has_tiflash` adds a TiFlash store with a learner replica of every region. `late` lists the stores whose follower
+    replicas are reported as pending.
+    """
 
     stores: int
     regions: int
@@ -52,7 +56,7 @@ class Shape:
 class FedCluster:
     def __init__(self, address: str, cluster_id: int, shape: Shape) -> None:
         self.shape = shape
-        self.silent: set[int] = set()  # stores that send no heartbeat
+        self.silent: set[int] = set()  # IDs of the stores that send no heartbeats
         self._header = pdpb.RequestHeader(cluster_id=cluster_id)
         self._channel = channel_to(address, directly)
         self.pd = PdApi(ToLeader(lambda: asyncio.sleep(0, RunningPds((address,), directly)), Clock()), Clock())
@@ -74,7 +78,7 @@ class FedCluster:
         await self.report_regions()
 
     async def report_regions(self) -> None:
-        """Returns when PD has the last one as it was sent."""
+        """Send a heartbeat for every region and wait until PD has processed the last heartbeat."""
         async with self._channel.open(PD.RegionHeartbeat) as stream:
             for number in range(self.shape.regions):
                 region = self.shape.region(number)
@@ -137,7 +141,7 @@ async def _echo(stream: ServerStream[tikvpb.BatchCommandsRequest, tikvpb.BatchCo
 
 @asynccontextmanager
 async def fed(leader: str, shape: Shape) -> AsyncIterator[FedCluster]:
-    """For the block. `leader` is the address of the leader of a new PD cluster."""
+    """Start a fake cluster and yield it. `leader` is the address of a PD leader that is not bootstrapped yet."""
     with closing(PdClient("pd", leader)) as client:
         cluster_id = (await client.members(timeout_s=ANSWER_S)).header.cluster_id
     async with AsyncExitStack() as opened:

@@ -1,9 +1,8 @@
-"""The figures: each with its target, the samples taken of it, and the rows they come to. Pure.
+"""Define the benchmark metrics ("figures"), collect their samples and format them as a table.
 
-Rules: a figure is declared here once, whichever bench measures it, and its `key` never changes: kept results and the
-documents refer to it. A figure that grows with the work has one declaration and one row for each size (`at`). A rate
-is better when it is higher, everything else when it is lower. What cannot be measured on a machine is missing, with the
-reason, and never a zero.
+Each figure is declared once. Its `key` must never change, because saved results and the documentation refer to it. A
+figure that is measured at several workload sizes gets one row per size. Higher is better for rates, and lower is
+better for everything else. A figure that cannot be measured is reported as missing with a reason, never as zero.
 """
 
 from __future__ import annotations
@@ -16,7 +15,7 @@ from typing import Any
 
 @dataclass(frozen=True, slots=True)
 class Figure:
-    """`target` bounds the median and `p95_target` the 95th percentile; None: no target."""
+    """A benchmark metric, with optional targets for its median (`target`) and 95th percentile (`p95_target`)."""
 
     key: str
     name: str
@@ -24,7 +23,7 @@ class Figure:
     target: float | None = None
     is_rate: bool = False
     p95_target: float | None = None
-    at: int | None = None  # the size at which it was taken, in a sweep
+    at: int | None = None  # workload size, if the metric is measured at several sizes
 
     def of(self, size: int) -> Figure:
         return replace(self, at=size)
@@ -37,25 +36,23 @@ class Figure:
 
 
 HELP = Figure("help", "`drillyard --help`", "s", 0.20)
-STATUS = Figure("status", "`drillyard status` of a healthy cluster", "s", 0.5)
-UP = Figure("up", "`drillyard up`, the command's start to its end, six gates open", "s", 2.0, p95_target=3.0)
-UP_COMMAND_CPU = Figure("up-command-cpu", "CPU of the command `up`, without keeper and members", "s")
-UP_MEMBERS_CPU = Figure(
-    "up-members-cpu", "CPU of the six members until `up` has ended, with the import of their modules", "s"
-)
-ALONE_CPU = Figure("alone-cpu", "CPU of a store that is started alone, until it serves", "s")
-LAG = Figure("lag", "ready reported after the members' logs make it true", "s", 0.1)
-STOP = Figure("stop", "`drillyard down --delete-data` of the six", "s", 1.0)
-FRESH = Figure("fresh", "a fresh cluster for a test, made and proven", "s", 2.0)
-FRESH_GONE = Figure("fresh-gone", "the removal of a test's cluster, proven", "s")
-RESET = Figure("reset", "`reset` of a running cluster with 1,000 keys, empty and proven", "s", 0.3)
-RSS = Figure("rss-idle", "memory of an idle member, resident, the largest of six", "MB")
-PSS = Figure("pss-idle", "memory of an idle member, proportional, the largest of six", "MB", 55.0)
-PSS_IMPORTS = Figure("pss-imports", "memory of a process that has only imported a TiKV, proportional", "MB")
-PSS_AFTER = Figure("pss-after", "memory of a member after the throughput bench, proportional, the largest", "MB", 90.0)
-STORE_LOST = Figure("store-lost", "served again after SIGKILL of the region's leader", "s", 2.0)
-PD_ELECTED = Figure("pd-elected", "PD's next leader serves, by its log, after SIGKILL of the leader", "s")
-PD_LOST = Figure("pd-lost", "served again after SIGKILL of PD's leader", "s", 2.0)
+STATUS = Figure("status", "`drillyard status` on a healthy cluster", "s", 0.5)
+UP = Figure("up", "`drillyard up`, including all six health checks", "s", 2.0, p95_target=3.0)
+UP_COMMAND_CPU = Figure("up-command-cpu", "CPU time of the `up` process itself", "s")
+UP_MEMBERS_CPU = Figure("up-members-cpu", "CPU time of all six members during `up`, including imports", "s")
+ALONE_CPU = Figure("alone-cpu", "CPU time to start a single store", "s")
+LAG = Figure("lag", "delay between the cluster becoming healthy and `up` reporting it", "s", 0.1)
+STOP = Figure("stop", "`drillyard down --delete-data` with six members", "s", 1.0)
+FRESH = Figure("fresh", "time to create and verify a test cluster", "s", 2.0)
+FRESH_GONE = Figure("fresh-gone", "time to remove a test cluster and verify the cleanup", "s")
+RESET = Figure("reset", "time to reset and verify a running cluster with 1,000 keys", "s", 0.3)
+RSS = Figure("rss-idle", "memory (RSS) of the largest idle member", "MB")
+PSS = Figure("pss-idle", "memory (PSS) of the largest idle member", "MB", 55.0)
+PSS_IMPORTS = Figure("pss-imports", "memory (PSS) of a process that only imports the TiKV emulator", "MB")
+PSS_AFTER = Figure("pss-after", "memory (PSS) of the largest member after the throughput benchmark", "MB", 90.0)
+STORE_LOST = Figure("store-lost", "recovery time after the region leader is killed", "s", 2.0)
+PD_ELECTED = Figure("pd-elected", "time until a new PD leader is ready after the old leader is killed", "s")
+PD_LOST = Figure("pd-lost", "recovery time after the PD leader is killed", "s", 2.0)
 
 PUTS = Figure("puts-unary", "puts, 64 in flight, unary (tikv-client)", "/s", 1500, is_rate=True)
 GETS = Figure("gets-unary", "linearizable gets, 64 in flight, unary (tikv-client)", "/s", 2200, is_rate=True)
@@ -66,34 +63,38 @@ BATCH_GETS = Figure(
 
 SIMULATION = Figure(
     "simulation-three-stores",
-    "`drillyard sim --stores 3`: 3 PD and 3 stores, default faults, times real time",
+    "`drillyard sim` speed relative to real time (3 PD members, 3 stores, default faults)",
     "x",
     300,
     is_rate=True,
 )
-SIMULATION_DRAWN = Figure("simulation-all-cores", "the same with 3 to 5 stores, as each seed draws", "x", is_rate=True)
-SIMULATION_ALONE = Figure("simulation", "the latter on one core (`--jobs 1`)", "x", is_rate=True)
-CHECKER = Figure("checker", "linearizability of 100,000 operations over 1,000 keys", "s", 10.0)
-TROUBLED = Figure("checker-troubled", "the same, a tenth of the puts failed or of unknown outcome", "s")
-BANK = Figure("bank", "strict serializability of a bank's history of 400 transactions, until decided", "s")
+SIMULATION_DRAWN = Figure(
+    "simulation-all-cores", "simulation speed with 3 to 5 stores, chosen at random", "x", is_rate=True
+)
+SIMULATION_ALONE = Figure(
+    "simulation", "simulation speed with 3 to 5 stores on one core (`--jobs 1`)", "x", is_rate=True
+)
+CHECKER = Figure("checker", "linearizability check of 100,000 operations on 1,000 keys", "s", 10.0)
+TROUBLED = Figure("checker-troubled", "linearizability check when 10% of the puts fail or time out", "s")
+BANK = Figure("bank", "strict serializability check of 400 bank transactions", "s")
 
-OUTAGE = Figure("outage", "outage of a killed region leader, by the ruler", "s")
-DISAGREEMENT = Figure("disagreement", "ruler and an independent client, difference of one outage", "ms", 50.0)
+OUTAGE = Figure("outage", "outage reported by `kill --measure` for a region leader", "s")
+DISAGREEMENT = Figure("disagreement", "outage measurement error, compared with an independent client", "ms", 50.0)
 
 
-def step(what: str) -> Figure:
-    """A step of a start, from the command's own start on."""
-    return Figure(f"up: {what}", what, "s")
+def step(what: str, label: str) -> Figure:
+    """Return the metric for the time from launching `drillyard up` until a startup milestone."""
+    return Figure(f"up: {what}", label, "s")
 
 
 def command(words: str) -> Figure:
-    """A command of a healthy cluster, from its start to its end."""
+    """Return the metric for a command's run time on a healthy cluster."""
     return Figure(f"command-{words.partition(' ')[0]}", f"`drillyard {words}`", "s")
 
 
 @dataclass(slots=True)
 class Results:
-    """Samples by figure, in the order in which the figures first came, and what could not be measured."""
+    """The samples collected for each metric, and the reasons for any skipped measurements."""
 
     samples: dict[Figure, list[float]] = field(default_factory=dict)
     missing: dict[str, str] = field(default_factory=dict)
@@ -102,7 +103,7 @@ class Results:
         self.samples.setdefault(figure, []).append(value)
 
     def miss(self, what: str, why: str) -> None:
-        """These figures are left out on this machine."""
+        """Record that a measurement was skipped on this machine, and why."""
         self.missing[what] = why
 
     def rows(self) -> list[dict[str, Any]]:
@@ -110,7 +111,7 @@ class Results:
 
 
 def percentile(values: list[float], share: float) -> float:
-    """The smallest of the values that at least this share of them does not exceed."""
+    """Return the nearest-rank percentile. `share` is a fraction between 0 and 1."""
     ordered = sorted(values)
     return ordered[max(0, -int(-share * len(ordered) // 1) - 1)]
 
@@ -136,7 +137,7 @@ def _short(value: float) -> float:
     return float(f"{value:.4g}") if abs(value) < 1000 else round(value)
 
 
-# ---- the table ----
+# ---- table formatting ----
 
 
 def table(rows: Iterable[dict[str, Any]]) -> str:
@@ -163,7 +164,7 @@ def wanted(row: Mapping[str, Any]) -> str:
 
 
 def written(value: float, unit: str) -> str:
-    """A value for people: three digits are enough."""
+    """Format a value with its unit, rounded to about three digits."""
     digits = 0 if abs(value) >= 100 else 1 if abs(value) >= 10 else 2
     number = f"{value:,.{digits}f}"
     return f"{number}{unit}" if unit.startswith("/") else f"{number} {unit}".rstrip()

@@ -1,4 +1,4 @@
-"""The cost of one more region, and of one more connection, where there are thousands."""
+"""Benchmark the marginal cost of a region or a connection as their number grows into the thousands."""
 
 from __future__ import annotations
 
@@ -17,12 +17,12 @@ from drillyard.wire.rpc import Channel
 REGIONS = (1000, 2000, 3000, 4000, 5000)
 CONNECTIONS = (100, 500, 2000)
 AT_ONCE = 100
-FILES = 100  # that this process has open beside its connections
+FILES = 100  # file descriptors that this process needs in addition to its connections
 
-SPLIT = Figure("growth-split", "time to make one more region, by regions", "ms")
-SPLIT_CPU = Figure("growth-split-cpu", "CPU of all members to make one more region, by regions", "ms")
-CONNECTED_CPU = Figure("growth-connection-cpu", "CPU of PD for a new connection and a call, by connections", "ms")
-CONNECTED_PSS = Figure("growth-connection-pss", "memory of PD, proportional, by connections", "MB")
+SPLIT = Figure("growth-split", "time per region split, by regions", "ms")
+SPLIT_CPU = Figure("growth-split-cpu", "total member CPU time per region split, by regions", "ms")
+CONNECTED_CPU = Figure("growth-connection-cpu", "PD CPU time per new connection and first call, by connections", "ms")
+CONNECTED_PSS = Figure("growth-connection-pss", "PD memory (PSS), by connections", "MB")
 
 
 def regions(results: Results) -> None:

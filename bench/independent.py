@@ -1,11 +1,12 @@
-"""An independent witness of outages: a process of its own that writes to every store of one region, and keeps when each
-write was acknowledged by its own clock. The ruler is compared with it.
+"""An independent client for cross-checking Drillyard's outage measurements.
 
-It shares no code with drillyard: grpcio as transport, the messages of tikv-python, and no idea of leaders. One thread
-for each store sends a write every few milliseconds, whatever the store is; only the leader acknowledges. So there is no
-retry, no back-off and no search that could hide when the service came back.
+The client runs in its own process and records when each write is acknowledged. It uses grpcio and the tikv-python
+message classes, and shares no code with Drillyard. One thread per store sends a write every few milliseconds, and
+only the region leader acknowledges it. The client therefore needs no retries, backoff or leader discovery, any of
+which could delay noticing a recovery.
 
-    python bench/independent.py 127.0.0.1:2379 ...     writes until its standard input ends, then prints its history
+Run it as `python bench/independent.py PD_ENDPOINT...`. It writes until stdin is closed, then prints the
+acknowledgement times as JSON.
 """
 
 from __future__ import annotations
@@ -21,7 +22,7 @@ from types import TracebackType
 from typing import Any
 
 PACE_S = 0.008
-ATTEMPT_S = 1.0  # what is slow is waited for: to give up early would make a stall of the machine look like an outage
+ATTEMPT_S = 1.0  # a shorter timeout would make a brief machine stall look like an outage
 KEY = b"independent-witness"
 OPTIONS = [
     ("grpc.initial_reconnect_backoff_ms", 50),
@@ -32,7 +33,10 @@ READY, LIMIT_S = "ready", 60.0
 
 
 class Independent:
-    """The process, for the block; `acknowledged` holds its history once the block is over."""
+    """Context manager that runs the client in a subprocess.
+
+    On exit, `acknowledged` holds the acknowledgement times.
+    """
 
     def __init__(self, pd_endpoints: Sequence[str]) -> None:
         self._command = [sys.executable, __file__, *pd_endpoints]
@@ -46,7 +50,7 @@ class Independent:
         if told != READY:
             self._process.kill()
             self._process.wait()
-            raise RuntimeError(f"the independent client did not come up: {told!r}")
+            raise RuntimeError(f"the independent client failed to start: {told!r}")
         return self
 
     def __exit__(
@@ -59,7 +63,7 @@ class Independent:
         self.acknowledged = json.loads(told)
 
     def gap_s(self, since: float, until: float) -> float:
-        """The longest time without an acknowledgement that began before `until` and was not over at `since`."""
+        """Return the longest gap between acknowledgements that overlaps the period from `since` to `until`."""
         gaps = [b - a for a, b in pairwise(self.acknowledged) if b > since and a < until]
         return max(gaps, default=float("inf"))
 
@@ -101,7 +105,7 @@ def _rpc_error() -> type[Exception]:
 
 
 def _put(address: str, region: Any, peer: Any) -> tuple[Any, Any]:
-    """The method of one store, and the request to send there again and again."""
+    """Return a store's RawPut method and a reusable request for it."""
     import grpc
     from tikv._proto import kvrpcpb_pb2 as kvrpcpb
 
@@ -116,7 +120,7 @@ def _put(address: str, region: Any, peer: Any) -> tuple[Any, Any]:
 
 
 def _region(pd_endpoints: Sequence[str]) -> tuple[Any, dict[int, str]]:
-    """The region of the key, and the addresses of its stores by id, from the first PD that answers as leader."""
+    """Query the PD leader for the test key's region. Return the region and its store addresses by store ID."""
     import grpc
     from tikv._proto import pdpb_pb2 as pdpb
 
@@ -141,7 +145,7 @@ def _region(pd_endpoints: Sequence[str]) -> tuple[Any, dict[int, str]]:
                 return region, addresses
         except grpc.RpcError:
             continue
-    raise SystemExit("no PD answers")
+    raise SystemExit("no PD member responded")
 
 
 if __name__ == "__main__":

@@ -1,7 +1,7 @@
-"""Results on disk: one JSON file for each bench, kept in the repository; the documents are made from them.
+"""Save and load benchmark results in bench/results, from which the documentation's tables are generated.
 
-Rules: a file says what it was measured with: the commit, the day and the machine. A bench that failed is told in its
-file, beside the rounds that it did; one that has nothing leaves the file that was there.
+Each benchmark has one JSON file, which also records the commit, date and machine. A failed benchmark saves its error
+along with the samples collected so far. A run with no samples leaves the existing file unchanged.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from bench.figures import Results
 
 ROOT = Path(__file__).resolve().parents[1]
 DIRECTORY = ROOT / "bench" / "results"
-APART = ("attached", "baselines", "campaigns")  # measured on their own; where they are shown, their own commit is named
+APART = ("attached", "baselines", "campaigns")  # run separately, so the docs list a commit for each
 
 
 def document(bench: str, results: Results, took_s: float, failure: str) -> dict[str, Any]:
@@ -47,14 +47,14 @@ def keep(told: dict[str, Any]) -> Path | None:
         return None
     DIRECTORY.mkdir(exist_ok=True)
     file = DIRECTORY / f"{told['bench']}.json"
-    rows = ",\n    ".join(json.dumps(row) for row in told["figures"])  # one line each, for readable changes
+    rows = ",\n    ".join(json.dumps(row) for row in told["figures"])  # one row per line keeps diffs readable
     rest = json.dumps(told | {"figures": "@"}, indent=2)
     file.write_text(rest.replace('"@"', f"[\n    {rows}\n  ]") + "\n", encoding="utf-8")
     return file
 
 
 def read() -> dict[str, dict[str, Any]]:
-    """What is kept, by bench."""
+    """Return the saved results by benchmark name."""
     files = sorted(DIRECTORY.glob("*.json"))
     return {file.stem: json.loads(file.read_text(encoding="utf-8")) for file in files}
 
@@ -73,7 +73,7 @@ def machine() -> dict[str, str | int | float | None]:
 
 
 def _processor() -> str:
-    """Machines with as many cores differ fourfold in speed."""
+    """Return the CPU model, because machines with the same core count can differ fourfold in speed."""
     with contextlib.suppress(OSError):
         for line in Path("/proc/cpuinfo").read_text(encoding="utf-8").splitlines():
             if line.startswith("model name"):
@@ -83,7 +83,7 @@ def _processor() -> str:
 
 @functools.cache
 def _commit() -> str:
-    """Of what is measured; results that were just written do not make it another."""
+    """Return the current commit, marked as changed if the code has uncommitted edits. Result files are ignored."""
     try:
         commit = _git("rev-parse", "--short", "HEAD")
         return f"{commit}, changed" if _git("status", "--porcelain", "--", "src", "bench/*.py") else commit

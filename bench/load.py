@@ -1,15 +1,18 @@
-"""The load of official clients: a program for each client in bench/loads, all with the same arguments and answer.
+"""Run the load generators in bench/loads, one for each official client.
 
-    PROGRAM PD_ENDPOINT,... ACTION IN_FLIGHT KEYS SECONDS
+All generators take the arguments `PD_ENDPOINT,... ACTION IN_FLIGHT KEYS SECONDS`. IN_FLIGHT workers repeat the action
+for SECONDS, choosing uniformly among KEYS keys. Values are 100 bytes long. The actions are:
 
-ACTION is `put`, `get` or `scan` (of 100 pairs from a key on), `txn-put` (an optimistic transaction that writes one key)
-or `transfer` (a pessimistic one that locks, reads and writes two), by IN_FLIGHT workers, each of which begins an
-operation when its last has ended, on keys drawn evenly of KEYS; no two transactions want the same key. Or it is `fill`,
-which writes all KEYS once in batches of 500 and takes no heed of SECONDS. Values have 100 bytes. A short warm-up is not
-counted. A call that fails ends the program.
+- `put`, `get`: write or read one key.
+- `scan`: read 100 consecutive pairs.
+- `txn-put`: write one key in an optimistic transaction.
+- `transfer`: lock, read and write two keys in a pessimistic transaction.
+- `fill`: write every key once in batches of 500, ignoring SECONDS.
 
-It prints one line of JSON: `done` operations within `seconds`, the median and the 99th percentile of an operation;
-and, for what an operation costs, the operations of the warm-up and the CPU time of both together.
+Concurrent transactions never share a key. A generator exits if any call fails.
+
+The output is one line of JSON. `done`, `seconds`, `p50_ms` and `p99_ms` describe the run after a short warm-up.
+`warmed` counts the warm-up operations, and `cpu_s` is the CPU time including the warm-up.
 """
 
 from __future__ import annotations
@@ -41,18 +44,18 @@ class Client(Enum):
 
 
 class Missing(Exception):
-    """This client is not on this machine."""
+    """The client is not installed or cannot be built on this machine."""
 
 
 @dataclass(frozen=True, slots=True)
 class Load:
-    """One client of one cluster."""
+    """Generates load on a cluster with one of the official clients."""
 
     client: Client
     endpoints: Sequence[str]
 
     def fill(self, keys: int = KEYS) -> float:
-        """How many keys a second were written."""
+        """Write every key once and return the rate in keys per second."""
         return run_program(program(self.client), self.endpoints, "fill", 8, keys, 0.0).rate
 
     def run(self, action: str, in_flight: int = IN_FLIGHT, keys: int = KEYS, seconds: float = SECONDS) -> Seen:
@@ -61,7 +64,7 @@ class Load:
 
 @dataclass(frozen=True, slots=True)
 class Seen:
-    """What a client did and saw."""
+    """The statistics that a load generator reports for one run."""
 
     done: int
     seconds: float
@@ -97,7 +100,7 @@ def run_program(
 
 
 def clients(results: Results) -> list[Client]:
-    """Those that are on this machine; the others are missing in the results."""
+    """Return the clients that are available on this machine, and record the others as missing in `results`."""
     there = []
     for client in Client:
         try:
@@ -111,10 +114,10 @@ def clients(results: Results) -> list[Client]:
 
 @functools.cache
 def program(client: Client) -> tuple[str, ...]:
-    """The command of a client's program; what has to be built is built at the first call."""
+    """Return the command for a client's load generator, building the generator first if necessary."""
     if client is Client.UNARY:
         if importlib.util.find_spec("tikv_client") is None:
-            raise Missing("there is no wheel of tikv-client for this Python (3.11 on x86-64 Linux is wanted)")
+            raise Missing("tikv-client is not installed (it requires Python 3.11 on x86-64 Linux)")
         return sys.executable, str(LOADS / "with_tikv_client.py")
     built = subprocess.run([BUILD, "load"], capture_output=True, text=True)
     if built.returncode:

@@ -1,8 +1,9 @@
-"""The same load on our stores and on etcd, in turns: ratios, because machines differ more than the two do.
+"""Compare the emulator's throughput and latency with etcd's under the same load.
 
-Both clusters have three durable members and run at the same time; only one has work. Keys, values and workers are the
-same, and both clients are the official ones for Go. etcd is asked at its leader, over several connections, as its own
-benchmark does.
+Results are ratios, because absolute numbers vary more between machines than between the two systems. Both clusters
+have three durable members and run at the same time, but the load alternates between them. Both use their official Go
+client with the same keys, values and worker count. As in etcd's own benchmark, requests go to the etcd leader over
+several connections.
 """
 
 from __future__ import annotations
@@ -30,24 +31,28 @@ READY_S = 20.0
 GRACE_S = 5.0
 
 RATES = {
-    "put": Figure("peer-put", "puts, 64 in flight: ours, times etcd's", "x", 1.2, is_rate=True),
-    "get": Figure("peer-get", "linearizable gets, 64 in flight: ours, times etcd's", "x", 1.5, is_rate=True),
+    "put": Figure("peer-put", "put throughput relative to etcd, 64 in flight", "x", 1.2, is_rate=True),
+    "get": Figure("peer-get", "linearizable get throughput relative to etcd, 64 in flight", "x", 1.5, is_rate=True),
 }
 SPREAD = {
-    "put": Figure("peer-put-spread", f"puts on {REGIONS} regions, 64 in flight: ours, times etcd's", "x", is_rate=True),
-    "get": Figure("peer-get-spread", f"gets on {REGIONS} regions, 64 in flight: ours, times etcd's", "x", is_rate=True),
+    "put": Figure(
+        "peer-put-spread", f"put throughput on {REGIONS} regions relative to etcd, 64 in flight", "x", is_rate=True
+    ),
+    "get": Figure(
+        "peer-get-spread", f"get throughput on {REGIONS} regions relative to etcd, 64 in flight", "x", is_rate=True
+    ),
 }
 LATENCIES = {
-    "put": Figure("peer-put-alone", "p50 of a put, one in flight: ours, times etcd's", "x", 1.3),
-    "get": Figure("peer-get-alone", "p50 of a get, one in flight: ours, times etcd's", "x", 1.3),
+    "put": Figure("peer-put-alone", "p50 put latency relative to etcd, 1 in flight", "x", 1.3),
+    "get": Figure("peer-get-alone", "p50 get latency relative to etcd, 1 in flight", "x", 1.3),
 }
 TAILS = {
-    "put": Figure("peer-put-p99", "p99 of puts, 64 in flight: ours, times etcd's", "x"),
-    "get": Figure("peer-get-p99", "p99 of gets, 64 in flight: ours, times etcd's", "x"),
+    "put": Figure("peer-put-p99", "p99 put latency relative to etcd, 64 in flight", "x"),
+    "get": Figure("peer-get-p99", "p99 get latency relative to etcd, 64 in flight", "x"),
 }
 THEIRS = {
-    "put": Figure("etcd-put", "etcd's puts, 64 in flight", "/s", is_rate=True),
-    "get": Figure("etcd-get", "etcd's linearizable gets, 64 in flight", "/s", is_rate=True),
+    "put": Figure("etcd-put", "etcd put throughput, 64 in flight", "/s", is_rate=True),
+    "get": Figure("etcd-get", "etcd linearizable get throughput, 64 in flight", "/s", is_rate=True),
 }
 
 Run = Callable[[str, int], Seen]
@@ -87,7 +92,7 @@ def _compare(results: Results, action: str, ours: Run, theirs: Run) -> None:
 
 
 def _programs() -> Path:
-    """The directory with etcd and its load; they are built at the first call."""
+    """Build etcd and its load generator if necessary, and return the directory that contains them."""
     built = subprocess.run([BUILD, "load"], capture_output=True, text=True)
     if built.returncode:
         raise Missing(f"scripts/build-etcd-client load: {built.stderr.strip().rpartition('build-etcd-client: ')[2]}")
@@ -96,7 +101,7 @@ def _programs() -> Path:
 
 @contextmanager
 def etcd(executable: Path) -> Iterator[str]:
-    """Three members with their defaults on loopback; the endpoint of their leader."""
+    """Start a three-member etcd cluster on loopback with default settings, and yield the leader's endpoint."""
     numbers = free_ports(6)
     clients, peers = ([f"http://127.0.0.1:{port}" for port in part] for part in (numbers[:3], numbers[3:]))
     cluster = ",".join(f"e{number}={peer}" for number, peer in enumerate(peers))

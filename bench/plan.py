@@ -1,6 +1,6 @@
-"""A bench: a name, and one round of measuring that adds samples to the results.
+"""The definition of a benchmark and its time limit.
 
-Rule: on a machine that is too slow a bench has fewer samples, and the table says how many; it does not take for ever.
+On a slow machine, a benchmark runs fewer rounds instead of taking longer. The results table shows the sample count.
 """
 
 from __future__ import annotations
@@ -13,23 +13,23 @@ from bench.figures import Results
 
 
 class BenchFailed(Exception):
-    """Something did not do what the measurement needs."""
+    """A benchmark could not complete its measurement."""
 
 
 @dataclass(frozen=True, slots=True)
 class Bench:
-    """`measure` is one round, on clusters that it starts and removes itself."""
+    """A named benchmark. `measure` runs one round, and starts and removes any clusters that it needs."""
 
     name: str
     what: str
     measure: Callable[[Results], None]
     rounds: int = 5
-    is_usual: bool = True  # taken when none is named
-    limit_s: float = 300.0  # after so long no round is begun
+    is_usual: bool = True  # whether the benchmark runs by default
+    limit_s: float = 300.0  # no new round starts after this many seconds
 
 
 def spans(most: int, limit_s: float) -> Iterator[int]:
-    """So many, of which none is begun after so long; the first in any case."""
+    """Yield round numbers from 1 to `most`, stopping early after `limit_s` seconds. The first round always runs."""
     began = time.monotonic()
     for number in range(1, most + 1):
         yield number

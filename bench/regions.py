@@ -1,8 +1,8 @@
-"""The cost of regions that nobody uses, and the effect of many of them on a failover and a restart.
+"""Benchmark how the number of regions affects idle cost, failover time and restart time.
 
-Rules: idle are the cluster's CPU, elections, loop lag and memory, over spans in which nobody asks it anything. After a
-fault every region is read until it answers, those that lost their leader first. The readers know the regions and ask
-the stores themselves, a few at a time: a client that asks PD again for each region measures itself and PD.
+Idle cost covers CPU use, elections, event loop lag and memory while the cluster receives no requests. After a fault,
+a few concurrent readers retry each region until a read succeeds, starting with the regions that lost their leader.
+The readers use cached routes, because querying PD for every region would mostly measure the client and PD.
 """
 
 from __future__ import annotations
@@ -24,31 +24,31 @@ from drillyard.clients.tikv import Route, Stores
 from drillyard.wire import kvrpcpb, metapb, services
 
 COUNTS = (1, 100, 1000)
-SETTLE_S = 300.0  # at most, until the leaders are spread and nothing is awake
+SETTLE_S = 300.0  # timeout for the leaders to be balanced and all regions to hibernate
 CALM_S = 4.0
 SPANS, IDLE_S = 5, 4.0
-LOSSES, FAULTS_S = 3, 240.0  # after so long no more faults are begun for a number of regions
+LOSSES, FAULTS_S = 3, 240.0  # maximum number of fault rounds and their time limit, for each region count
 READERS = 8
-SHORTEST_PAUSE_S, LONGEST_PAUSE_S = 0.01, 0.1  # before a region that did not answer is asked again
+SHORTEST_PAUSE_S, LONGEST_PAUSE_S = 0.01, 0.1  # backoff range for retrying a failed read
 LIMIT_S = 60.0
 
-CPU = Figure("idle-cpu", "CPU of all six members, idle, by regions", "% of a core", 5.0)
-ELECTIONS = Figure("idle-elections", "terms begun while idle, by regions", "", 0.0)
-IDLE_LAG = Figure("idle-loop-lag", "loop lag while idle, 99 %, the worst member, by regions", "ms", 10.0)
-LONGEST_IDLE_LAG = Figure("idle-longest-lag", "longest loop lag while idle, by regions", "ms")
-MEMORY = Figure("regions-pss", "memory of an idle member, proportional, the largest, by regions", "MB", 55.0)
-SERVED = Figure("regions-served", "all regions served again after SIGKILL of a store, by regions", "s")
-LOST_LAG = Figure("lost-loop-lag", "loop lag after SIGKILL of a store, 99 %, the worst member, by regions", "ms")
-LONGEST_LOST_LAG = Figure("lost-longest-lag", "longest loop lag after SIGKILL of a store, by regions", "ms")
-STOPPED = Figure("regions-stopped", "all regions served again after SIGSTOP of a store, by regions", "s")
-WOKEN = Figure("regions-woken", "terms begun after SIGCONT of that store, by regions", "")
-RESTARTED = Figure("regions-restart", "all regions served after `drillyard up` of the stopped cluster, by regions", "s")
+CPU = Figure("idle-cpu", "idle CPU use of all six members, by regions", "% of a core", 5.0)
+ELECTIONS = Figure("idle-elections", "elections while idle, by regions", "", 0.0)
+IDLE_LAG = Figure("idle-loop-lag", "p99 event loop lag while idle (worst member), by regions", "ms", 10.0)
+LONGEST_IDLE_LAG = Figure("idle-longest-lag", "maximum event loop lag while idle, by regions", "ms")
+MEMORY = Figure("regions-pss", "memory (PSS) of the largest idle member, by regions", "MB", 55.0)
+SERVED = Figure("regions-served", "time for all regions to recover after a store is killed, by regions", "s")
+LOST_LAG = Figure("lost-loop-lag", "p99 event loop lag after a store is killed (worst member), by regions", "ms")
+LONGEST_LOST_LAG = Figure("lost-longest-lag", "maximum event loop lag after a store is killed, by regions", "ms")
+STOPPED = Figure("regions-stopped", "time for all regions to recover after a store is paused, by regions", "s")
+WOKEN = Figure("regions-woken", "elections after a paused store resumes, by regions", "")
+RESTARTED = Figure("regions-restart", "time to start a stopped cluster and read every region, by regions", "s")
 
 Members = dict[str, dict[str, Any]]
 
 
 def measure(results: Results) -> None:
-    """Several spans and faults on one cluster, because a thousand regions take long to make."""
+    """Take all measurements on a single cluster, because creating 1,000 regions is slow."""
     with standing() as deployment:
         members = deployment.members()
         for count in COUNTS:
@@ -68,7 +68,7 @@ def key_of(number: int) -> bytes:
 
 
 def wait_asleep(members: Members, count: int) -> None:
-    """Until PD has nothing more to move, and for some seconds no peer was awake."""
+    """Wait until all replicas are hibernated and PD has had nothing to schedule for several seconds."""
     deadline = time.monotonic() + SETTLE_S
     calm_since = time.monotonic()
     while time.monotonic() < deadline:
@@ -79,10 +79,10 @@ def wait_asleep(members: Members, count: int) -> None:
         if time.monotonic() > calm_since + CALM_S:
             return
         time.sleep(0.5)
-    raise BenchFailed(f"after {SETTLE_S:g} s there are still peers awake: {states}")
+    raise BenchFailed(f"some replicas have not hibernated after {SETTLE_S:g} s: {states}")
 
 
-# ---- idle ----
+# ---- idle cost ----
 
 
 def _idle(deployment: Deployment, members: Members, count: int, results: Results) -> None:
@@ -99,11 +99,11 @@ def _idle(deployment: Deployment, members: Members, count: int, results: Results
 
 
 def _terms(members: Members, count: int) -> int:
-    """The sum of all regions' terms, as the first of these stores knows them."""
+    """Return the sum of all regions' Raft terms, as reported by the first store in `members`."""
     row = next(iter(stores(members)))
     regions = ask(f"http://{pd_addresses(members)[0]}/pd/api/v1/regions")["regions"]
     if len(regions) != count:
-        raise BenchFailed(f"PD knows {len(regions)} regions instead of {count}")
+        raise BenchFailed(f"PD reports {len(regions)} regions, expected {count}")
     address = row["addresses"]["status"]
     return sum(
         ask(f"http://{address}/region/{region['id']}")["raft_status"]["hard_state"]["term"] for region in regions
@@ -124,14 +124,17 @@ def _lag(row: dict[str, Any]) -> Lag | None:
     try:
         buckets = _metrics(row, "drillyard_loop_lag_seconds_distribution_bucket")
         longest = _metrics(row, "drillyard_loop_lag_seconds")
-    except OSError:  # it was killed
+    except OSError:  # the member was killed
         return None
     bounds = {float(label.split('"')[1].replace("+Inf", "inf")): value for label, value in buckets.items()}
     return Lag(longest[""], bounds)
 
 
 def _worst(before: dict[str, Lag], after: dict[str, Lag]) -> tuple[float, float]:
-    """The bucket below which 99 % of a member's lags were, and the longest lag lately, both of the worst member."""
+    """Return the worst p99 and the worst recent maximum of the members' event loop lag, in milliseconds.
+
+    The p99 is rounded up to a histogram bucket boundary.
+    """
     bounds = []
     for name, now in after.items():
         seen = {bound: value - before[name].buckets[bound] for bound, value in now.buckets.items()}
@@ -144,7 +147,7 @@ def _worst(before: dict[str, Lag], after: dict[str, Lag]) -> tuple[float, float]
 
 
 def _lost(deployment: Deployment, count: int, results: Results) -> None:
-    """A store that leads is killed, and started again."""
+    """Kill a store that leads a region, measure the recovery, then restart the store."""
     members = deployment.members()
     victim = asyncio.run(region_leader(members))
     before, known = _lags(members), _known(members, victim)
@@ -160,7 +163,7 @@ def _lost(deployment: Deployment, count: int, results: Results) -> None:
 
 
 def _stopped(deployment: Deployment, count: int, results: Results) -> None:
-    """A store that leads stands still, and goes on."""
+    """Pause a store that leads a region, measure the recovery, then count the elections after the store resumes."""
     members = deployment.members()
     victim = asyncio.run(region_leader(members))
     known = _known(members, victim)
@@ -168,7 +171,7 @@ def _stopped(deployment: Deployment, count: int, results: Results) -> None:
     asyncio.run(Yard(deployment.home).cluster().pause(victim))
     results.add(STOPPED.of(count), asyncio.run(_served(known)) - began)
     others = {name: row for name, row in members.items() if name != victim}
-    post(_balancing(members), {"delay": round(SETTLE_S)})  # PD gives leaders back to the store, for a term each
+    post(_balancing(members), {"delay": round(SETTLE_S)})  # leader balancing would add elections
     terms = _terms(others, count)
     asyncio.run(Yard(deployment.home).cluster().resume(victim))
     time.sleep(CALM_S)
@@ -192,7 +195,7 @@ def _restarted(deployment: Deployment, count: int, results: Results) -> None:
 
 @dataclass(slots=True)
 class _Known:
-    """A region as a client knows it: a key in it, and the ways to its peers, the leader's first."""
+    """A region to probe: one of its keys and the routes to its replicas, leader first."""
 
     key: bytes
     routes: list[Route]
@@ -200,7 +203,7 @@ class _Known:
 
 
 def _known(members: Members, victim: str = "") -> deque[_Known]:
-    """All regions, without the peers on the victim; those that it leads come first."""
+    """Return the routes to all regions, omitting replicas on `victim`. Regions led by `victim` come first."""
     pd = f"http://{pd_addresses(members)[0]}/pd/api/v1"
     addresses = {row["store"]["id"]: row["store"]["address"] for row in ask(f"{pd}/stores")["stores"]}
     gone = members[victim]["addresses"]["client"] if victim else ""
@@ -219,7 +222,7 @@ def _known(members: Members, victim: str = "") -> deque[_Known]:
 
 
 async def _served(left: deque[_Known]) -> float:
-    """When every region had answered a read."""
+    """Wait until a read has succeeded in every region, then return the current `perf_counter` time."""
     stores = Stores(PROBE_S)
     until = time.perf_counter() + LIMIT_S
 
@@ -236,7 +239,7 @@ async def _served(left: deque[_Known]) -> float:
             one = left.popleft()
             while not await is_served(one):
                 if time.perf_counter() > until:
-                    raise BenchFailed(f"{len(left) + 1} regions are not served after {LIMIT_S:g} s")
+                    raise BenchFailed(f"timed out after {LIMIT_S:g} s; regions still unavailable: {len(left) + 1}")
                 await asyncio.sleep(one.pause_s)
                 one.pause_s = min(2 * one.pause_s, LONGEST_PAUSE_S)
 
@@ -247,11 +250,11 @@ async def _served(left: deque[_Known]) -> float:
         stores.close()
 
 
-# ---- asking ----
+# ---- metrics ----
 
 
 def _metrics(row: dict[str, Any], name: str) -> dict[str, float]:
-    """The samples of one metric, by their labels as written."""
+    """Scrape one metric from a member and return its samples, keyed by their raw label text."""
     address = row["addresses"].get("status") or row["addresses"]["client"]
     text = urllib.request.urlopen(f"http://{address}/metrics", timeout=10).read().decode()
     found = {}

@@ -1,8 +1,9 @@
-"""What is left behind when programs, commands, drills, the guard of faults and the keeper are killed.
+"""Stress test: check that faults are cleaned up even if the processes that manage them are killed.
 
-Each round adds faults, from programs, commands and drills, and sends SIGKILL to some of those who work on them, at
-random moments. Then the user does what users do: looks at the cluster, or brings it up if the keeper was killed. After
-that nothing may be left, which is looked for at the members themselves and not in the ledger.
+Each round injects faults through the Python API, the CLI or a drill. At random moments it sends SIGKILL to the
+injecting processes, the fault guard or the keeper. It then runs `drillyard status` as a user would, or `drillyard up`
+if the keeper was killed. After that, no fault may remain. The check inspects the members directly instead of trusting
+the fault ledger.
 """
 
 from __future__ import annotations
@@ -35,7 +36,7 @@ from drillyard.wire import controls, kvrpcpb, metapb, services
 
 RESIDUE = Figure("residue", "faults left behind after 1,000 SIGKILLs at random moments", "", 0.0)
 KILLS, LIMIT_S = 1000, 2400.0
-CALM_S = 40.0  # within which a cluster is as it was
+CALM_S = 40.0  # time allowed for the cluster to return to normal
 DRILLYARD = (sys.executable, "-m", "drillyard")
 PROGRAM = """
 import asyncio, json, sys
@@ -53,7 +54,7 @@ solution = []
 limits = {diagnose_s = 60, restore_s = 60, stays_s = 1}
 load = {rate = 20, keys = 10}
 """
-DRILLS = 0.1  # of those who add faults: each needs a cluster of its own
+DRILLS = 0.1  # fraction of injectors that are drills; kept low because each drill starts its own cluster
 STORES, PDS = ("tikv0", "tikv1", "tikv2"), ("pd0", "pd1", "pd2")
 FAULTS = (
     *((kind, STORES + PDS) for kind in ("kill", "pause", "stutter", "latency", "cut")),
@@ -63,12 +64,12 @@ FAULTS = (
 
 
 class Left(BenchFailed):
-    """Something was left behind."""
+    """A fault was not fully cleaned up."""
 
 
 @dataclass(frozen=True, slots=True)
 class Actor:
-    """A program, a command or a drill that adds faults."""
+    """A subprocess that injects faults: a Python program, a CLI command or a drill."""
 
     kind: str
     process: subprocess.Popen[bytes]
@@ -76,21 +77,21 @@ class Actor:
 
 @dataclass(slots=True)
 class Killer:
-    """One cluster under `home`, on which faults are added and those who added them killed."""
+    """Injects faults into the cluster under `home` and randomly kills the processes that manage them."""
 
     home: Path
     chance: random.Random
     kills: dict[str, int] = field(default_factory=dict)
 
     def until(self, kills: int, over: float) -> None:
-        """Rounds until so many were killed, or the time (monotonic) is over."""
+        """Run rounds until `kills` processes have been killed or the monotonic deadline `over` has passed."""
         while sum(self.kills.values()) < kills and time.monotonic() < over:
             self.round()
 
     def round(self) -> None:
         story: list[str] = []
         actors = [self._begin(story) for _ in range(self.chance.randint(1, 3))]
-        if self.chance.random() < 0.8:  # else they are killed while they start
+        if self.chance.random() < 0.8:  # otherwise, kill the injectors during their startup
             self._wait_for_a_fault()
         for _ in range(self.chance.randint(2, 6)):
             time.sleep(self.chance.random() * 0.5)
@@ -101,7 +102,7 @@ class Killer:
         self._come_to_rest(story)
 
     def _wait_for_a_fault(self) -> None:
-        """That is written down, or in effect."""
+        """Wait up to 10 seconds for a fault to reach a randomly chosen stage: recorded in the ledger, or active."""
         wanted = self.chance.choice((FaultState.INTENDED, FaultState.IN_EFFECT))
         over = time.monotonic() + 10.0
         while time.monotonic() < over:
@@ -160,14 +161,14 @@ class Killer:
                 self.kills[who] = self.kills.get(who, 0) + 1
                 story.append(f"killed: {who}")
 
-    # --- what users do then ------------------------------------------------------------------------------------------
+    # ---- recovery ----
 
     def _come_to_rest(self, story: list[str]) -> None:
         self._run("status")
         over = time.monotonic() + CALM_S
         while found := self.left():
             if time.monotonic() > over:
-                said = "\n".join((*story, "left:", *found, self._run("fault", "list")))
+                said = "\n".join((*story, "left behind:", *found, self._run("fault", "list")))
                 raise Left(f"after {sum(self.kills.values())} kills:\n{said}")
             if self._keeper() is None:
                 self._run("up")
@@ -176,32 +177,32 @@ class Killer:
             time.sleep(0.1)
 
     def left(self) -> list[str]:
-        """Everything of a fault that can be found, at the members themselves first."""
+        """Describe any remaining fault effects, ledger entries and leaked processes."""
         deployment = asyncio.run(Runtimes(self.home).deployment("default"))
         members, secret = deployment.members, secret_headers(deployment.directory)
-        found = [f"{one.name} does not run" for one in members if not one.pid]
+        found = [f"{one.name} is not running" for one in members if not one.pid]
         pids = {one.name: one.pid for one in members if one.pid}
-        found += [f"{name} is stopped" for name, pid in pids.items() if _is_stopped(pid)]
+        found += [f"{name} is paused" for name, pid in pids.items() if _is_stopped(pid)]
         if found:
             return found
         try:
             for one in members:
                 at = one.addresses.get("status") or one.addresses["client"]
                 if _ask(at, controls.LINKS, secret)["rules"]:
-                    found.append(f"{one.name} has rules for its links")
+                    found.append(f"{one.name} still has network fault rules")
                 if one.role is Role.TIKV and _ask(at, controls.SPACE, secret)["limit_bytes"] is not None:
-                    found.append(f"{one.name} has a limit of space")
+                    found.append(f"{one.name} still has a disk space limit")
             pd = next(one.addresses["client"] for one in members if one.role is Role.PD)
             if "evict-leader-scheduler" in _ask(pd, "/pd/api/v1/schedulers"):
-                found.append("PD evicts leaders")
-            found += [f"a lock on {key!r}" for key in _locks(pd)]
+                found.append("PD still has an evict-leader scheduler")
+            found += [f"key {key!r} is still locked" for key in _locks(pd)]
         except (OSError, KeyError, ValueError) as trouble:
-            found.append(f"not known: {type(trouble).__name__}: {trouble}")
-        found += ["the ledger has open faults"] if (self.home / "faults.open").exists() else []
-        found += [f"guard {pid}" for pid in self._guards()]
-        return found + [f"of a drill: {' '.join(words)}" for words in self._of_drills()]
+            found.append(f"could not inspect the cluster: {type(trouble).__name__}: {trouble}")
+        found += ["the ledger still lists active faults"] if (self.home / "faults.open").exists() else []
+        found += [f"the fault guard is still running (pid {pid})" for pid in self._guards()]
+        return found + [f"a drill process is still running: {' '.join(words)}" for words in self._of_drills()]
 
-    # --- processes ---------------------------------------------------------------------------------------------------
+    # ---- processes ----
 
     @property
     def _environment(self) -> dict[str, str]:
@@ -218,7 +219,7 @@ class Killer:
                 yield process.pid
 
     def _of_drills(self) -> Iterator[list[str]]:
-        """The command lines of members and keepers of drills' clusters."""
+        """Yield the command line of every process that belongs to a drill's cluster."""
         place = str(self.home / "deployments" / "drill-")
         for process in psutil.process_iter(["cmdline"]):
             words = process.info["cmdline"] or []
@@ -248,7 +249,7 @@ def _ask(address: str, path: str, headers: dict[str, str] | None = None) -> Any:
 
 
 def _locks(pd: str) -> list[bytes]:
-    """Every lock in the cluster, asked of the stores that lead its regions."""
+    """Scan each region's leader for transaction locks and return the locked keys."""
     import grpc
 
     stores = {one["store"]["id"]: one["store"]["address"] for one in _ask(pd, "/pd/api/v1/stores")["stores"]}
@@ -286,7 +287,7 @@ def measure(results: Results) -> None:
         killer.until(KILLS, began + LIMIT_S)
         spent_s = time.monotonic() - began
         print(
-            f"bench: {sum(killer.kills.values())} killed in {spent_s:.0f} s: {killer.kills}",
+            f"bench: killed {sum(killer.kills.values())} processes in {spent_s:.0f} s: {killer.kills}",
             file=sys.stderr,
             flush=True,
         )

@@ -1,4 +1,4 @@
-"""How far the outage ruler is from an independent client's own history of the same outages: ten kills a run."""
+"""Check the accuracy of `drillyard kill --measure` against an independent client."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ def measure(results: Results) -> None:
 
 
 def _compare(deployment: Deployment, results: Results) -> None:
-    """Kill the region's leader again and again, measured by both."""
+    """Kill the region leader repeatedly and compare the outages measured by Drillyard and the independent client."""
     endpoints = pd_addresses(deployment.members())
     told = []
     with Independent(endpoints) as witness:
@@ -32,7 +32,7 @@ def _compare(deployment: Deployment, results: Results) -> None:
     for outage in told:
         (region,) = outage["regions"]
         if region["outage_s"] is None or region["lost"] != 0:
-            raise BenchFailed(f"a killed leader should be an outage that loses nothing: {region}")
+            raise BenchFailed(f"expected an outage with no lost writes after killing the leader, got {region}")
         seen_s = witness.gap_s(outage["asked_at"], outage["done_at"] + outage["watched_s"])
         results.add(figures.OUTAGE, region["outage_s"])
         results.add(figures.DISAGREEMENT, 1000 * abs(region["outage_s"] - seen_s))

@@ -1,4 +1,4 @@
-"""The pure parts: how fast whole clusters are simulated, and how fast histories are judged."""
+"""Benchmark the cluster simulator and the consistency checkers."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from bench.plan import BenchFailed
 from drillyard.consistency import linearizability, serializability
 from drillyard.consistency.linearizability import ClientOperation, HistoryVerdict
 
-# So many seeds that the start of the processes, and the wait for the last of them, hardly count: 0.3 s.
+# Use enough seeds that the time to start and join the worker processes (0.3 s) is negligible.
 RUNS = (
     (figures.SIMULATION, ("--seeds", "6000..6799", "--stores", "3")),
     (figures.SIMULATION_DRAWN, ("--seeds", "6000..6799")),
@@ -24,13 +24,15 @@ TRANSACTIONS = 400
 
 
 def simulation(results: Results) -> None:
-    """`drillyard sim` as its user runs it, on all cores and on one: the same seeds in each round, all judged."""
+    """Measure the speed of `drillyard sim` on all cores and on one core. Every round uses the same seeds."""
     with tempfile.TemporaryDirectory() as home:
         command = Deployment(Path(home), Path())
         for figure, options in RUNS:
             told = command.run("sim", *options).document["simulation"]
             if told["failures"]:
-                raise BenchFailed(f"a seed broke a promise: {told['failures'][0]['replay']}")
+                raise BenchFailed(
+                    f"a simulation violated an invariant; replay it with: {told['failures'][0]['replay']}"
+                )
             results.add(figure, told["virtual_s"] / told["elapsed_s"])
 
 
@@ -54,4 +56,4 @@ def _judge_registers(results: Results, figure: figures.Figure, operations: list[
 
 def _expect_fine(judged: linearizability.Linearizability | serializability.Serializability) -> None:
     if judged.verdict is not HistoryVerdict.LINEARIZABLE:
-        raise BenchFailed(f"the history is of a correct store, but was judged {judged.explain()}")
+        raise BenchFailed(f"the checker did not accept a valid history: {judged.explain()}")

@@ -1,9 +1,8 @@
-"""A long load at a bounded rate, and what the members hold meanwhile: memory, open files, and the bytes of their data.
+"""Soak test: track the members' memory, open files and disk use under a long, rate-limited load.
 
-The load is of all that a client does: puts of values of several sizes over a bounded set of keys, gets, deletes,
-compare-and-swaps, scans; and each sample comes with new connections, so that what a connection leaves behind is seen
-too. A member that keeps nothing for ever is level once its caches, logs and tables have their size. So the
-growth is told from the first quarter's end on.
+The load mixes puts of several sizes, gets, deletes, compare-and-swaps and scans on a fixed set of keys. New
+connections are opened at every sample to expose connection leaks. A member without leaks levels off once its caches,
+logs and tables have filled, so the first quarter of the run is excluded from the growth rate.
 """
 
 from __future__ import annotations
@@ -25,12 +24,12 @@ from bench.plan import BenchFailed
 from drillyard.clients.pd import PdClient
 from drillyard.clients.tikv import RawClient
 
-TOGETHER = Figure("soak-memory", "memory of the six together under load, proportional, the most", "MB", 1000.0)
-GROWTH = Figure("soak-growth", "growth of a member under load, an hour, the most", "MB")
-FILES = Figure("soak-files", "open files of a member under load, the most", "")
-DATA = Figure("soak-data", "data on a member's disk under load, the most", "MB")
+TOGETHER = Figure("soak-memory", "peak total memory (PSS) of six members under load", "MB", 1000.0)
+GROWTH = Figure("soak-growth", "memory growth per hour under load (worst member)", "MB")
+FILES = Figure("soak-files", "peak open files under load (worst member)", "")
+DATA = Figure("soak-data", "peak disk use under load (worst member)", "MB")
 
-WORKERS, RATE = 16, 200  # calls a second, of all workers
+WORKERS, RATE = 16, 200  # RATE is the total number of calls per second
 KEYS = 20_000
 VALUE_BYTES = (16, 100, 1000, 8000)
 SCAN_PAIRS = 100
@@ -41,7 +40,7 @@ TIMEOUT_S = 10.0
 
 @dataclass(frozen=True, slots=True)
 class Sample:
-    """One member at one moment."""
+    """One member's resource use at a point in time."""
 
     at_s: float
     member: str
@@ -52,7 +51,7 @@ class Sample:
 
 @dataclass(slots=True)
 class Load:
-    """Counts of operations and failures; a failure ends nothing, because a soak is long and elections happen."""
+    """Operation and failure counts. Occasional failures are tolerated, because elections can occur in a long run."""
 
     done: int = 0
     failed: int = 0
@@ -60,7 +59,7 @@ class Load:
 
 
 def measure(minutes: float, results: Results) -> None:
-    """Loads for so long, and tells the growth an hour and the most of everything, of the member that has most."""
+    """Run the load for `minutes`, then record the peak resource use and the fastest memory growth."""
     with standing() as deployment:
         members = deployment.members()
         samples, load = asyncio.run(_run(members, minutes * 60))
@@ -75,7 +74,7 @@ def measure(minutes: float, results: Results) -> None:
 
 
 def _mb_an_hour(samples: list[Sample]) -> float:
-    """From the first quarter's end on, when caches and tables have their size."""
+    """Return the memory growth in MB per hour, ignoring the first quarter of the samples as warm-up."""
     early, last = samples[len(samples) // 4], samples[-1]
     return (last.pss_mb - early.pss_mb) * 3600 / max(last.at_s - early.at_s, 1.0)
 
@@ -84,7 +83,7 @@ async def _run(members: dict[str, dict[str, Any]], for_s: float) -> tuple[list[S
     addresses = pd_addresses(members)
     client = RawClient(addresses, timeout_s=TIMEOUT_S)
     began, load = time.monotonic(), Load()
-    chance = random.Random(1)  # the same load each time
+    chance = random.Random(1)  # a fixed seed makes the load repeatable
     workers = [asyncio.create_task(_work(client, load, chance, (began, for_s, WORKERS / RATE))) for _ in range(WORKERS)]
     samples: list[Sample] = []
     period_s = max(SHORTEST_PERIOD_S, for_s / SAMPLES)
@@ -108,7 +107,7 @@ async def _work(client: RawClient, load: Load, chance: random.Random, pace: tupl
         if not outcome.is_ok:
             load.failed += 1
             load.last_failure = outcome.reason
-        due = max(due + pause_s, time.monotonic() - pause_s)  # what is late is not made up for
+        due = max(due + pause_s, time.monotonic() - pause_s)  # do not burst to catch up after a delay
         await asyncio.sleep(max(0.0, due - time.monotonic()))
 
 
@@ -128,7 +127,7 @@ async def _act(client: RawClient, chance: random.Random) -> Any:
 
 
 async def _connect_anew(addresses: list[str]) -> None:
-    """A client that comes, asks every PD member, writes, reads, and goes."""
+    """Open new connections, write one key, query every PD member and disconnect."""
     client = RawClient(addresses, timeout_s=TIMEOUT_S)
     pds = [PdClient(address, address) for address in addresses]
     try:
@@ -152,7 +151,7 @@ def _sample_of(name: str, row: dict[str, Any], at_s: float) -> Sample:
 
 
 def _bytes_under(directory: Path) -> int:
-    """As they are on the disk now; files may go while they are counted."""
+    """Return a directory's disk use in bytes, ignoring files that are deleted during the scan."""
     total = 0
     for file in directory.rglob("*"):
         try:

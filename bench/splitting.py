@@ -1,4 +1,4 @@
-"""Regions to measure on: made by splits through PD, and their leaders spread over the stores by steps of its."""
+"""Prepare regions for a benchmark: split them and balance their leaders through PD."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ LIMIT_S = 60.0
 
 
 def split(members: dict[str, dict[str, Any]], keys: list[bytes]) -> None:
-    """Cuts the key space at these keys, through PD."""
+    """Split regions at the given keys through PD."""
 
     async def split() -> None:
         channel = Channel(*split_address(members[pd_leader(members)]["addresses"]["client"]))
@@ -39,7 +39,7 @@ def split(members: dict[str, dict[str, Any]], keys: list[bytes]) -> None:
 
 
 async def _split_at(channel: Channel, cluster_id: int, keys: list[bytes]) -> None:
-    """PD gives up on a region that is just being moved; it is asked again."""
+    """Split regions at one batch of keys. Retry, because PD fails to split a region while it is being moved."""
     request = pdpb.SplitRegionsRequest(header=pdpb.RequestHeader(cluster_id=cluster_id), split_keys=keys, retry_limit=3)
     for _ in range(SPLIT_ATTEMPTS):
         answer = await channel.unary(services.PD.SplitRegions, request, timeout_s=SPLIT_S)
@@ -49,7 +49,7 @@ async def _split_at(channel: Channel, cluster_id: int, keys: list[bytes]) -> Non
 
 
 def spread(members: dict[str, dict[str, Any]]) -> None:
-    """Each store leads as many regions as the others, as far as their number allows."""
+    """Transfer region leaders until they are spread evenly across the stores."""
     pd = f"http://{pd_addresses(members)[0]}/pd/api/v1"
     ids = sorted(store["store"]["id"] for store in ask(f"{pd}/stores")["stores"])
     deadline = time.monotonic() + LIMIT_S
@@ -61,10 +61,10 @@ def spread(members: dict[str, dict[str, Any]]) -> None:
             return
         for region in wrong:
             step = {"name": "transfer-leader", "region_id": region, "to_store_id": wanted[region]}
-            with suppress(urllib.error.HTTPError):  # the region has a step already, which is waited for
+            with suppress(urllib.error.HTTPError):  # PD is already scheduling this region, so retry later
                 post(f"{pd}/operators", step)
         time.sleep(0.2)
-    raise BenchFailed(f"after {LIMIT_S:g} s the leaders of {len(wrong)} regions are elsewhere")
+    raise BenchFailed(f"timed out balancing leaders after {LIMIT_S:g} s; transfers remaining: {len(wrong)}")
 
 
 def stores(members: dict[str, dict[str, Any]]) -> list[dict[str, Any]]:
@@ -72,7 +72,7 @@ def stores(members: dict[str, dict[str, Any]]) -> list[dict[str, Any]]:
 
 
 def ask(url: str) -> Any:
-    """PD answers 503 while it has no leader."""
+    """Fetch JSON from a URL. Retry on status 503, which PD returns while it has no leader."""
     deadline = time.monotonic() + LIMIT_S
     while True:
         try:

@@ -1,4 +1,4 @@
-"""The same load on 1, 16 and 256 regions, whose leaders are spread over the stores: three clusters, in turns."""
+"""Compare throughput on 1, 16 and 256 regions by alternating the same load between three balanced clusters."""
 
 from __future__ import annotations
 
@@ -15,17 +15,20 @@ REGIONS = (16, 256)
 ACTIONS = ("put", "get")
 TURNS = 5
 RUN_S = 4.0
-ASLEEP_S = 2.0  # until regions that were used sleep, and take no CPU from the next cluster
+ASLEEP_S = 2.0  # lets regions hibernate, so that they use no CPU while the next cluster is measured
 
 Members = dict[str, dict[str, Any]]
 
 
 def ratios(client: Client, action: str, regions: int) -> tuple[Figure, Figure]:
-    """The rate, and the members' CPU for one operation, each times that on one region."""
-    key, name = f"spread-{action}-{client.name.lower()}-{regions}", f"on {regions} regions ({client.value})"
+    """Return the metrics for throughput and CPU time per operation, both relative to a single-region cluster."""
+    key, name = (
+        f"spread-{action}-{client.name.lower()}-{regions}",
+        f"on {regions} regions relative to 1 region ({client.value})",
+    )
     return (
-        Figure(f"{key}-rate", f"{action}s {name}", "x", 0.9, is_rate=True),
-        Figure(f"{key}-cpu", f"CPU of a {action} {name}", "x", 1.2),
+        Figure(f"{key}-rate", f"{action} throughput {name}", "x", 0.9, is_rate=True),
+        Figure(f"{key}-cpu", f"CPU time per {action} {name}", "x", 1.2),
     )
 
 

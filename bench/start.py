@@ -1,5 +1,4 @@
-"""The times that a user waits: help, status and the other commands, start and stop, a cluster for a test, made afresh
-or emptied; and what idle members hold."""
+"""Benchmark command run times, cluster startup, shutdown and reset, and idle memory use."""
 
 from __future__ import annotations
 
@@ -36,7 +35,7 @@ from drillyard.health.report import ReportOutcome
 
 MEMBER, SERVER = "tikv0", "drillyard.emulator.tikv.server"
 COMMANDS = ("list", "connect", "logs", "verify", "diagnose", f"restart {MEMBER}", f"kill {MEMBER}", f"start {MEMBER}")
-# What a member writes when it has done its part of a gate; the last of these lines is the truth about "ready".
+# The log messages that mark each startup milestone. The last of them shows when the cluster actually became healthy.
 STEPS = {
     "PD's leader serves, and all know it": (PD_SERVES, "start to watch pd leader"),
     "the last store serves": ("TiKV is ready to serve",),
@@ -44,16 +43,22 @@ STEPS = {
 }
 IMPORTED, TOLD = "the last member has loaded its modules", "the last gate is seen open"
 ALL_STEPS = (IMPORTED, *STEPS, TOLD)
-RESET_KEYS = 1000  # to be deleted by a reset
+# The milestone names above are keys in the saved results and must not change. These labels are displayed instead.
+STEP_LABELS = {
+    IMPORTED: "time until all members have finished their imports",
+    "PD's leader serves, and all know it": "time until all PD members agree on a leader",
+    "the last store serves": "time until all stores are ready",
+    "the region has its three replicas": "time until the region has three replicas",
+    TOLD: "time until all health checks pass",
+}
+RESET_KEYS = 1000  # number of keys for the reset to delete
 FORKED = (
-    Figure("forks-members-cpu", "CPU of the six members until `up` has ended: forked, times started alone", "x", 0.5),
-    Figure("forks-cpu", "the same with the CPU of the command", "x", 0.5),
-    Figure("forks-up", "time of `drillyard up`: forked, times started alone", "x"),
-    Figure(
-        "forks-fresh-cpu", "CPU of a fresh cluster for a test, with the test's process: forked, times alone", "x", 0.5
-    ),
+    Figure("forks-members-cpu", "member CPU time during `up`, forked relative to unforked", "x", 0.5),
+    Figure("forks-cpu", "member and command CPU time during `up`, forked relative to unforked", "x", 0.5),
+    Figure("forks-up", "`drillyard up` time, forked relative to unforked", "x"),
+    Figure("forks-fresh-cpu", "total CPU time to create a test cluster, forked relative to unforked", "x", 0.5),
 )
-IDLE_S = 5.0  # from ready until memory is read
+IDLE_S = 5.0  # delay between startup and measuring memory
 
 
 def commands(results: Results) -> None:
@@ -82,7 +87,10 @@ def start(results: Results) -> None:
 
 
 def forks(results: Results) -> None:
-    """Members that are given as executables start alone, also when they are ours."""
+    """Compare the startup cost of forked members with that of members launched as separate programs.
+
+    Drillyard never forks a custom binary, so wrapping the emulator in shell scripts disables forking.
+    """
     with tempfile.TemporaryDirectory(prefix="drillyard-bench-") as folder:
         executables = {role: Path(folder, f"{role}-server") for role in ("pd", "tikv")}
         for role, path in executables.items():
@@ -114,16 +122,16 @@ def _start_costs(*options: str) -> tuple[float, float, float]:
 
 
 def _steps(deployment: Deployment, up: Ran, results: Results) -> None:
-    """When the members were how far, by their own logs, and when `up` told so."""
+    """Record when the members logged each startup milestone, and when `up` reported the cluster as healthy."""
     log = list(deployment.log())
     first = {said.member: said.at for said in reversed(log)}
     reached = {IMPORTED: max(first.values())}
     for step, texts in STEPS.items():
         reached[step] = max(said.at for said in log if said.text in texts)
     for step, at in reached.items():
-        results.add(figures.step(step), at - up.began)
+        results.add(figures.step(step, STEP_LABELS[step]), at - up.began)
     told = reported_s(up)
-    results.add(figures.step(TOLD), told - up.began)
+    results.add(figures.step(TOLD, STEP_LABELS[TOLD]), told - up.began)
     results.add(figures.LAG, told - max(reached.values()))
 
 
@@ -138,14 +146,14 @@ def fresh(results: Results) -> None:
 
 
 async def _reset(deployment: Deployment) -> float:
-    """A cluster that is untouched but for its data, until it is proven to be as new."""
+    """Write keys to a healthy cluster, then return how long it takes to reset and verify the cluster."""
     client = RawClient(pd_addresses(deployment.members()), timeout_s=10.0)
     try:
         outcomes = await asyncio.gather(*(client.put(b"bench-%d" % number, b"x" * 100) for number in range(RESET_KEYS)))
     finally:
         client.close()
     if not all(outcome.is_ok for outcome in outcomes):
-        raise BenchFailed("the keys to delete could not be written")
+        raise BenchFailed("could not write the test keys before the reset")
     began = time.perf_counter()
     done = await Yard(deployment.home).cluster().reset()
     took_s = time.perf_counter() - began
@@ -164,7 +172,7 @@ def memory(results: Results) -> None:
 
 
 def _imports_mb() -> float:
-    """The memory of a process that has imported a TiKV and done nothing, beside six members."""
+    """Return the PSS of a process that only imports the TiKV emulator, as a baseline for the running members."""
     command = [sys.executable, "-P", "-c", f"import {SERVER}, sys; print(flush=True); sys.stdin.read()"]
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as process:
         assert process.stdout is not None
@@ -175,6 +183,6 @@ def _imports_mb() -> float:
 
 
 def largest(deployment: Deployment) -> tuple[float, float]:
-    """RSS and PSS, in MB, each of the member that has most of it."""
+    """Return the highest RSS and the highest PSS among the members, in MB."""
     held = deployment.memory_mb()
     return max(rss for rss, _ in held), max(pss for _, pss in held)

@@ -1,7 +1,7 @@
-"""Cost as work grows: more operations in flight, more keys, more members. (More regions: bench/regions.py.)
+"""Benchmark how performance scales with concurrency, key count and member count.
 
-Rules: every point is taken in every round, so that what disturbs a round disturbs all its points; only the keys, which
-take long to load, grow on one cluster in one round.
+Every round measures all sizes, so that background noise affects them equally. The key benchmark is an exception: it
+grows one cluster in a single round, because loading keys is slow. See bench/regions.py for scaling by region count.
 """
 
 from __future__ import annotations
@@ -18,18 +18,18 @@ IN_FLIGHT = (1, 4, 16, 64, 256)
 IN_FLIGHT_S = 0.7
 KEYS = (10_000, 100_000, 1_000_000)
 KEYS_FILLS, KEYS_SPANS, KEYS_S = 3, 5, 1.0
-KEYS_LIMIT_S = 60.0  # after so long no more spans and restarts of a size are begun
+KEYS_LIMIT_S = 60.0  # time limit for repeating a measurement at one key count
 MEMBERS = (3, 5, 9)
 IDLE_S, ALONE_S = 1.5, 1.0
 
 
 def in_flight_figures(client: Client, action: str) -> tuple[Figure, Figure, Figure]:
-    """The rate, the median and the 99th percentile of one operation, by operations in flight."""
+    """Return the throughput, p50 latency and p99 latency metrics for the concurrency benchmark."""
     key, name = f"in-flight-{action}-{client.name.lower()}", f"{action}s ({client.value})"
     return (
         Figure(f"{key}-rate", f"{name}, by operations in flight", "/s", is_rate=True),
-        Figure(f"{key}-p50", f"p50 of {name}, by operations in flight", "ms"),
-        Figure(f"{key}-p99", f"p99 of {name}, by operations in flight", "ms"),
+        Figure(f"{key}-p50", f"p50 latency of {name}, by operations in flight", "ms"),
+        Figure(f"{key}-p99", f"p99 latency of {name}, by operations in flight", "ms"),
     )
 
 
@@ -47,13 +47,13 @@ def in_flight(results: Results) -> None:
 
 
 KEYS_LOADED = Figure("keys-loaded", "keys loaded in batches of 500, by keys", "/s", is_rate=True)
-KEYS_CPU = Figure("keys-cpu", "CPU of all members to load one key, by keys", "µs")
+KEYS_CPU = Figure("keys-cpu", "total member CPU time per loaded key, by keys", "µs")
 KEYS_RATES = {
     action: Figure(f"keys-{action}", f"{action}s, 64 in flight (tikv-client), by keys", "/s", is_rate=True)
     for action in ("put", "get", "scan")
 }
-KEYS_PSS = Figure("keys-pss", "memory of a member, proportional, the largest, by keys", "MB")
-KEYS_RESTART = Figure("keys-restart", "`drillyard up` of the stopped cluster, by keys", "s")
+KEYS_PSS = Figure("keys-pss", "memory (PSS) of the largest member, by keys", "MB")
+KEYS_RESTART = Figure("keys-restart", "time to start a stopped cluster, by keys", "s")
 
 
 def keys(results: Results) -> None:
@@ -77,18 +77,18 @@ def keys(results: Results) -> None:
 
 
 def members_figures(kind: str) -> tuple[Figure, Figure, Figure, Figure]:
-    """Start, CPU and memory of all members, and a put, by how many members of a kind there are."""
+    """Return the startup time, CPU, memory and put latency metrics for the member count benchmark."""
     key = kind.partition(" ")[0].lower()
     return (
         Figure(f"members-{key}-up", f"`drillyard up`, by {kind}", "s"),
-        Figure(f"members-{key}-cpu", f"CPU of all members, idle, by {kind}", "% of a core"),
-        Figure(f"members-{key}-pss", f"memory of all members, proportional, by {kind}", "MB"),
-        Figure(f"members-{key}-put", f"p50 of a put, one in flight (tikv-client), by {kind}", "ms"),
+        Figure(f"members-{key}-cpu", f"idle CPU use of all members, by {kind}", "% of a core"),
+        Figure(f"members-{key}-pss", f"total memory (PSS) of all members, by {kind}", "MB"),
+        Figure(f"members-{key}-put", f"p50 put latency, 1 in flight (tikv-client), by {kind}", "ms"),
     )
 
 
 def members(results: Results) -> None:
-    """Stores beside three PD members, and PD members beside three stores; regions keep three replicas."""
+    """Vary the number of stores and of PD members, holding the other at three. Regions always have three replicas."""
     base = _members(3, 3, results)
     for count in MEMBERS:
         for kind, pds, stores in (("stores", 3, count), ("PD members", count, 3)):
@@ -102,7 +102,7 @@ def _members(pds: int, stores: int, results: Results) -> tuple[float, float, flo
     with temporary(pds, stores) as deployment:
         took_s = deployment.up().took_s
         rows = deployment.members()
-        time.sleep(IDLE_S)  # what follows a start
+        time.sleep(IDLE_S)  # let startup activity settle
         began, used_s = time.perf_counter(), cpu_s(rows)
         time.sleep(IDLE_S)
         cpu = 100 * (cpu_s(rows) - used_s) / (time.perf_counter() - began)

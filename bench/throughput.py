@@ -1,4 +1,4 @@
-"""The throughput of official clients on one region, and the cost of an operation."""
+"""Benchmark the official clients on one region: throughput, latency and CPU time per operation."""
 
 from __future__ import annotations
 
@@ -26,21 +26,21 @@ LARGE = {
 
 
 def alone(client: Client, action: str) -> tuple[Figure, Figure]:
-    """The median and the 99th percentile of one operation at a time."""
-    name = f"a {action}, one in flight ({client.value})"
+    """Return the p50 and p99 latency metrics for a client with one operation in flight."""
+    name = f"{action} latency, 1 in flight ({client.value})"
     key = f"{action}-alone-{client.name.lower()}"
     return (
-        Figure(f"{key}-p50", f"p50 of {name}", "ms", P50_MS[action]),
-        Figure(f"{key}-p99", f"p99 of {name}", "ms"),
+        Figure(f"{key}-p50", f"p50 {name}", "ms", P50_MS[action]),
+        Figure(f"{key}-p99", f"p99 {name}", "ms"),
     )
 
 
 def large(client: Client, action: str) -> tuple[Figure, Figure]:
-    """The rate with 64 in flight, and the median of one at a time."""
+    """Return the throughput (64 in flight) and p50 latency (1 in flight) metrics for a scan or transaction."""
     key, name = f"{action}-{client.name.lower()}", LARGE[action]
     return (
         Figure(f"{key}-rate", f"{name}, 64 in flight ({client.value})", "/s", is_rate=True),
-        Figure(f"{key}-p50", f"p50 of {name}, one in flight ({client.value})", "ms"),
+        Figure(f"{key}-p50", f"p50 latency of {name}, 1 in flight ({client.value})", "ms"),
     )
 
 
@@ -64,7 +64,7 @@ def measure(results: Results) -> None:
 
 
 def transactions(results: Results) -> None:
-    """Scans stand here too: like transactions they are many reads and writes in one operation."""
+    """Benchmark the operations that involve several reads or writes: transactions and scans."""
     with standing() as deployment:
         members = deployment.members()
         for load in [Load(client, pd_addresses(members)) for client in clients(results)]:

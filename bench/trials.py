@@ -1,4 +1,4 @@
-"""What a trial costs on virtual time, beside the same trial on processes."""
+"""Compare the cost of a trial on the virtual runtime (simulated time) and the local runtime (real processes)."""
 
 from __future__ import annotations
 
@@ -23,11 +23,11 @@ from drillyard.runtimes.choice import Runtimes
 from drillyard.runtimes.contract import UpRequest
 from drillyard.runtimes.registry import VIRTUAL
 
-WALL = Figure("virtual-wall", "wall time of a trial: virtual, times that on processes", "x", 0.1)
-CPU = Figure("virtual-cpu", "CPU of a trial: virtual, times that on processes", "x", 0.25)
-SECONDS = Figure("virtual-seconds", "CPU of a virtual trial", "s")
-QUIET = Figure("virtual-quiet", "CPU of 30 quiet virtual minutes with the real servers' timings", "s", 20.0)
-WAITING = Figure("virtual-memory", "memory of a virtual trial that waits for its operator, resident", "MB", 150.0)
+WALL = Figure("virtual-wall", "trial duration on the virtual runtime, relative to the local runtime", "x", 0.1)
+CPU = Figure("virtual-cpu", "trial CPU time on the virtual runtime, relative to the local runtime", "x", 0.25)
+SECONDS = Figure("virtual-seconds", "CPU time per virtual trial", "s")
+QUIET = Figure("virtual-quiet", "CPU time to simulate 30 idle minutes with upstream timings", "s", 20.0)
+WAITING = Figure("virtual-memory", "memory (RSS) of a virtual trial waiting for its operator", "MB", 150.0)
 FIGURES = (WALL, CPU, SECONDS, QUIET, WAITING)
 
 DRILLS = ("store-lost", "pd-frozen")
@@ -61,7 +61,10 @@ def _run(home: Path, *words: str) -> subprocess.Popen[str]:
 
 
 def _trial(home: Path, drill: str, runtime: str) -> tuple[float, float]:
-    """Wall time and CPU. Keeper and guard are nobody's children, so the CPU is that of the machine."""
+    """Run one trial and return its wall-clock time and CPU time.
+
+    CPU time is measured for the whole machine, because the keeper and the fault guard are detached processes.
+    """
     began, before_s = time.monotonic(), _busy_s()
     process = _run(home, drill, "--runtime", runtime)
     output, _ = process.communicate()
@@ -102,7 +105,7 @@ def _waiting_mb(home: Path) -> float:
         over = time.monotonic() + PAGED_S
         while not paged.exists():
             if time.monotonic() > over or process.poll() is not None:
-                raise BenchFailed("the operator was not paged")
+                raise BenchFailed("the operator did not receive an alert")
             time.sleep(0.2)
         return float(psutil.Process(process.pid).memory_info().rss / 1e6)
     finally:

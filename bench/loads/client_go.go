@@ -1,5 +1,5 @@
-// The load that a bench puts on a cluster through client-go, the official Go client, which sends everything over its
-// BatchCommands streams. bench/load.py says what the arguments mean and what is printed.
+// Load generator for client-go, the official Go client, which sends all requests over BatchCommands streams. See
+// bench/load.py for the arguments and the output format.
 //
 // usage: client-go-load PD_ENDPOINT,... put|get|scan|fill|txn-put|transfer IN_FLIGHT KEYS SECONDS
 package main
@@ -41,8 +41,8 @@ type told struct {
 	CPU     float64 `json:"cpu_s"`
 }
 
-// load is workers that do one operation after another, each on a number drawn of so many; where an operation would
-// conflict with another's, each has numbers of its own: every `own`-th.
+// load runs concurrent workers that repeat an operation on random keys. The keys are split into `own` interleaved
+// partitions. Transactions use one partition per worker to avoid conflicts.
 type load struct {
 	raw     *rawkv.Client
 	txn     *txnkv.Client
@@ -81,7 +81,7 @@ func run(args []string) error {
 		return work.fill(ctx)
 	}
 	cpu := used()
-	warmed, err := work.many(ctx, time.Now().Add(100*time.Millisecond)) // connections and caches
+	warmed, err := work.many(ctx, time.Now().Add(100*time.Millisecond)) // warm up connections and caches
 	if err != nil {
 		return err
 	}
@@ -98,7 +98,7 @@ func run(args []string) error {
 	return tell(told{len(took), all.Seconds(), at(0.5), at(0.99), len(warmed), (used() - cpu).Seconds()})
 }
 
-// connect makes the client that the action needs. The process ends without closing it.
+// connect creates the raw or transactional client for the action. The client stays open until the process exits.
 func (l *load) connect(ctx context.Context, endpoints []string) (err error) {
 	if l.action == "txn-put" || l.action == "transfer" {
 		l.own, l.numbers = l.workers, l.numbers/l.workers
@@ -109,7 +109,7 @@ func (l *load) connect(ctx context.Context, endpoints []string) (err error) {
 	return err
 }
 
-// used is what this process has had of the CPU.
+// used returns the CPU time that this process has consumed.
 func used() time.Duration {
 	var usage syscall.Rusage
 	_ = syscall.Getrusage(syscall.RUSAGE_SELF, &usage)
@@ -120,7 +120,7 @@ func tell(seen told) error { return json.NewEncoder(os.Stdout).Encode(seen) }
 
 func key(number int) []byte { return []byte(fmt.Sprintf("bench-%08d", number)) }
 
-// many returns how long each operation took that began until then.
+// many runs the workers until the deadline and returns the latency of every operation.
 func (l load) many(ctx context.Context, until time.Time) ([]time.Duration, error) {
 	took, failed := make([][]time.Duration, l.workers), make([]error, l.workers)
 	var group sync.WaitGroup
@@ -162,13 +162,13 @@ func (l load) act(ctx context.Context, number int) error {
 		return err
 	case "txn-put":
 		return l.commit(ctx, false, key(number))
-	case "transfer": // between two accounts that are in no other transfer
+	case "transfer": // no other worker uses these two accounts
 		return l.commit(ctx, true, key(number), append([]byte("to-"), key(number)...))
 	}
 	return fmt.Errorf("%s is not known", l.action)
 }
 
-// commit writes the keys in one transaction; a pessimistic one locks and reads each of them first.
+// commit writes the keys in one transaction. A pessimistic transaction locks and reads each key first.
 func (l load) commit(ctx context.Context, pessimistic bool, keys ...[]byte) error {
 	one, err := l.txn.Begin()
 	if err != nil {

@@ -1,7 +1,8 @@
-"""The load that a bench puts on a cluster through tikv-client, the official Rust client with its Python binding, which
-sends every operation as a call of its own. bench/load.py says what the arguments mean and what is printed.
+"""Load generator for tikv-client, the Python binding of the official Rust client, which uses unary RPCs.
 
-    python with_tikv_client.py PD_ENDPOINT,... put|get|scan|fill|txn-put|transfer IN_FLIGHT KEYS SECONDS
+Usage: python with_tikv_client.py PD_ENDPOINT,... put|get|scan|fill|txn-put|transfer IN_FLIGHT KEYS SECONDS
+
+See bench/load.py for the arguments and the output format.
 """
 
 from __future__ import annotations
@@ -24,7 +25,7 @@ FILL_AT_ONCE = 500
 SCAN_PAIRS = 100
 WARM_UP_S = 0.1
 
-Act = Callable[[Any, int], Awaitable[None]]  # of a client and the number of a key
+Act = Callable[[Any, int], Awaitable[None]]  # takes a client and a key index
 
 
 async def main(endpoints: str, action: str, *numbers: str) -> None:
@@ -39,7 +40,7 @@ async def main(endpoints: str, action: str, *numbers: str) -> None:
         act, own = partial(RAW[action], await tikv_client.RawClient.connect(pd)), 1
     load = Load(act, in_flight, keys // own, own)
     cpu_s = time.process_time()
-    warmed = await load.many(WARM_UP_S)  # connections and caches
+    warmed = await load.many(WARM_UP_S)  # open connections and fill caches
     began = time.perf_counter()
     took_s = sorted(await load.many(seconds))
     tell(took_s, time.perf_counter() - began, len(warmed), time.process_time() - cpu_s)
@@ -61,7 +62,7 @@ async def put(client: Any, number: int) -> None:
 
 async def get(client: Any, number: int) -> None:
     if await client.get(key(number)) != VALUE:
-        raise SystemExit(f"{key(number)!r} has another value")
+        raise SystemExit(f"{key(number)!r} has an unexpected value")
 
 
 async def scan(client: Any, number: int) -> None:
@@ -75,7 +76,7 @@ async def txn_put(client: Any, number: int) -> None:
 
 
 async def transfer(client: Any, number: int) -> None:
-    """Between two accounts that are in no other transfer."""
+    """Lock and update two accounts in a pessimistic transaction. No other worker uses these accounts."""
     transaction = await client.begin(pessimistic=True)
     accounts = key(number), b"to-" + key(number)
     for account in accounts:
@@ -91,8 +92,11 @@ TRANSACTIONS: Mapping[str, Act] = {"txn-put": txn_put, "transfer": transfer}
 
 @dataclass(frozen=True, slots=True)
 class Load:
-    """Workers that do one operation after another, each on a number drawn of so many; where an operation would conflict
-    with another's, each has numbers of its own: every `own`-th."""
+    """Concurrent workers that repeat an operation on random keys.
+
+    The keys are split into `own` interleaved partitions of `numbers` keys each. Transactions use one partition per
+    worker to avoid conflicts.
+    """
 
     act: Callable[[int], Awaitable[None]]
     workers: int
@@ -100,7 +104,7 @@ class Load:
     own: int
 
     async def many(self, seconds: float) -> list[float]:
-        """How long each operation took that began within these seconds."""
+        """Run the workers for `seconds` and return the latency of every operation."""
         took_s: list[float] = []
         until = time.perf_counter() + seconds
 
@@ -115,7 +119,7 @@ class Load:
 
 
 async def fill(client: Any, workers: int, keys: int) -> None:
-    """Every key is written once."""
+    """Write every key once."""
     began = time.perf_counter()
     firsts = iter(range(0, keys, FILL_AT_ONCE))
 
@@ -129,4 +133,4 @@ async def fill(client: Any, workers: int, keys: int) -> None:
 
 if __name__ == "__main__":
     asyncio.run(main(*sys.argv[1:]))
-    os._exit(0)  # the threads of tikv-client do not survive the interpreter's end, and bring the process down with them
+    os._exit(0)  # skip interpreter shutdown, during which tikv-client's threads would crash the process

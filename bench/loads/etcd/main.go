@@ -1,5 +1,5 @@
-// The load that a bench puts on etcd, with the same arguments, keys and values as on TiKV; bench/load.py says what they
-// mean and what is printed.
+// Load generator for etcd, with the same keys and values as the TiKV load generators. See bench/load.py for the
+// arguments and the output format.
 //
 // usage: etcd-load ENDPOINT,... put|get|fill IN_FLIGHT KEYS SECONDS
 package main
@@ -21,7 +21,7 @@ import (
 )
 
 const (
-	connections = 8 // one alone would bound etcd
+	connections = 8 // a single connection would limit etcd's throughput
 	valueBytes  = 100
 )
 
@@ -97,7 +97,7 @@ func used() time.Duration {
 
 func key(number int) string { return fmt.Sprintf("bench-%08d", number) }
 
-// until returns how long each operation took that began before this time.
+// until runs the workers until the deadline and returns the latency of every operation.
 func (l load) until(end time.Time) ([]time.Duration, error) {
 	took := make([][]time.Duration, l.workers)
 	err := l.each(func(number int) error {
@@ -118,7 +118,7 @@ func (l load) until(end time.Time) ([]time.Duration, error) {
 	return all, err
 }
 
-// each runs all workers to their ends, and returns the first error.
+// each runs all workers to completion and returns the first error.
 func (l load) each(work func(number int) error) error {
 	failed := make(chan error, l.workers)
 	var group sync.WaitGroup
@@ -141,7 +141,7 @@ func (l load) act(client *clientv3.Client, key string) error {
 		_, err := client.Put(context.Background(), key, l.value)
 		return err
 	}
-	got, err := client.Get(context.Background(), key) // linearizable is etcd's default
+	got, err := client.Get(context.Background(), key) // etcd reads are linearizable by default
 	if err == nil && (len(got.Kvs) != 1 || len(got.Kvs[0].Value) != valueBytes) {
 		err = fmt.Errorf("%s is %v", key, got.Kvs)
 	}

@@ -1,4 +1,4 @@
-"""Samples become rows: what is the median and the worst, what misses its target, and how it is written."""
+"""Tests for summarising benchmark samples, checking targets and formatting the results table."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ def row_of(figure: Figure, *samples: float) -> dict[str, Any]:
     [
         (TIME, (1.0, 1.5, 2.5), 1.5, 2.5, True),
         (TIME, (1.0, 2.1, 2.2), 2.1, 2.2, False),
-        (TIME, (1.0, 1.5, 3.5), 1.5, 3.5, False),  # by its p95
+        (TIME, (1.0, 1.5, 3.5), 1.5, 3.5, False),  # misses only the p95 target
         (RATE, (90, 110, 120), 110, 90, True),
         (RATE, (90, 95, 120), 95, 90, False),
         (Figure("x", "x", "s"), (1.0,), 1.0, 1.0, None),

@@ -1,4 +1,4 @@
-"""Results on disk: what was kept is read, and a failure is told beside what was measured before it."""
+"""Tests for saving and loading benchmark results, including the partial results of a failed run."""
 
 from __future__ import annotations
 
@@ -23,11 +23,11 @@ def directory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 
 
 def measured(bad_round: int) -> Bench:
-    """It fails in that round."""
+    """Return a benchmark that fails in round `bad_round`, or never fails if `bad_round` is 0."""
 
     def measure(results: Results) -> None:
         if sum(map(len, results.samples.values())) + 1 == bad_round:
-            raise BenchFailed("the cluster does not serve")
+            raise BenchFailed("the cluster is unavailable")
         results.add(FIGURE, 1.0)
         results.miss("client-go", "Go is missing")
 
@@ -45,7 +45,7 @@ def test_what_is_kept_is_read_again(directory: Path) -> None:
 def test_the_rounds_before_a_failure_are_kept(directory: Path) -> None:
     told = command.taken(measured(3), rounds=5, is_kept=True)
     assert told["figures"][0]["runs"] == 2
-    assert told["failure"] == "round 3: BenchFailed: the cluster does not serve"
+    assert told["failure"] == "round 3: BenchFailed: the cluster is unavailable"
     assert kept.read() == {"some": told}
 
 
