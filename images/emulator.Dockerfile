@@ -1,15 +1,15 @@
-# The emulated servers: one set of files, and a target for each server. They take flags only.
+# Images for the emulated PD and TiKV, with one build target each. Container arguments are passed as server flags.
 FROM drillyard/base:local AS files
 ENV PYTHONPATH=/drillyard/src:/drillyard/lib PYTHONDONTWRITEBYTECODE=1
-# Compiled here, by the very Python that runs them; unchecked, because an image does not change under its files.
+# Precompile with the image's own Python. The sources never change, so the bytecode needs no validation at import.
 COPY lib /drillyard/lib
 RUN python3 -m compileall -q -j 0 --invalidation-mode unchecked-hash /drillyard/lib
 COPY src /drillyard/src
 RUN python3 -m compileall -q -j 0 --invalidation-mode unchecked-hash /drillyard/src
-# Packages of another platform would not load here; better to learn it now.
+# Fail the build early if the packages were built for the wrong platform.
 RUN ["python3", "-P", "-c", "import drillyard.emulator.pd.server, drillyard.emulator.tikv.strict"]
 COPY run-server /
-# Where the vendor's images have their servers.
+# Provide the servers at the same paths as the official images.
 RUN printf '#!/bin/sh\nexec python3 -P -m drillyard.emulator.pd.server "$@"\n' >/pd-server \
     && printf '#!/bin/sh\nexec python3 -P -m drillyard.emulator.tikv.strict "$@"\n' >/tikv-server \
     && chmod +x /pd-server /tikv-server

@@ -1,7 +1,7 @@
-# A real PD, built from its Go module. It takes flags only.
+# A real PD, built from its Go module. Container arguments are passed as server flags.
 FROM drillyard/base:local
 COPY run-server pd-server /
-# A PD that was linked on a newer Linux would not start here; better to learn it now.
+# Fail the build early if PD was linked on a newer Linux and cannot run in this image.
 RUN ["/pd-server", "--version"]
 WORKDIR /
 LABEL drillyard.kind="real"

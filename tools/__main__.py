@@ -1,4 +1,4 @@
-"""./yard docs: build the site, write the generated pages afresh, or take the pictures. See --help."""
+"""Entry point of `./yard docs`: build the site, regenerate pages or take screenshots."""
 
 from __future__ import annotations
 
@@ -11,12 +11,12 @@ from tools import pages, shots
 
 
 def main() -> int:
-    parser = argparse.ArgumentParser(prog="./yard docs", description="The documentation of Drillyard.")
+    parser = argparse.ArgumentParser(prog="./yard docs", description="Build Drillyard's documentation.")
     commands = parser.add_subparsers(dest="command", metavar="COMMAND")
-    commands.add_parser("build", help="build the site into site/, warnings are errors (when no command is given)")
-    commands.add_parser("pages", help="write afresh what is made from the program and from bench/results")
-    taken = commands.add_parser("shots", help="take the pictures in docs/shots/ of real commands")
-    taken.add_argument("shot", nargs="*", metavar="SHOT", help=f"which (all): {', '.join(shots.NAMES)}")
+    commands.add_parser("build", help="build the site into site/, treating warnings as errors (default)")
+    commands.add_parser("pages", help="update the files generated from the source code and bench/results")
+    taken = commands.add_parser("shots", help="retake the screenshots in docs/shots/")
+    taken.add_argument("shot", nargs="*", metavar="SHOT", help=f"any of {', '.join(shots.NAMES)} (default: all)")
     options = parser.parse_args()
     if options.command == "pages":
         return pages.write()
@@ -26,14 +26,14 @@ def main() -> int:
 
 
 def build() -> int:
-    """The site, from pages that are fresh."""
+    """Build the site and return an exit code. Fail if any generated file is out of date."""
     for path in pages.stale():
-        print(f"stale: {path.relative_to(pages.ROOT)}; run ./yard docs pages", file=sys.stderr)
+        print(f"{path.relative_to(pages.ROOT)} is out of date; run ./yard docs pages", file=sys.stderr)
     if pages.stale():
         return 1
-    # The theme warns of a MkDocs 2 that is not installed here.
+    # Silence the theme's warning about MkDocs 2, which this project does not use.
     environment = {**os.environ, "NO_MKDOCS_2_WARNING": "1"}
-    mkdocs = [sys.executable, "-m", "mkdocs", "build", "--strict", "--clean"]  # what is quiet is not strict any more
+    mkdocs = [sys.executable, "-m", "mkdocs", "build", "--strict", "--clean"]  # --quiet would disable --strict
     return subprocess.run(mkdocs, cwd=pages.ROOT, env=environment).returncode
 
 

@@ -1,7 +1,7 @@
-"""A real browser, led over its DevTools protocol: opens a page, tells what it complains of and asks for, measures it.
+"""Drive headless Chromium through the DevTools protocol, for browser tests and screenshots.
 
-The protocol runs over two pipes of the browser's own (messages end in a zero byte), so that no port and no WebSocket is
-needed. One thread reads; whoever waits for an answer or an event has a deadline.
+NUL-terminated messages travel over a pair of pipes, so no port or WebSocket is needed. A background thread reads
+them, and every wait for a message has a timeout.
 """
 
 from __future__ import annotations
@@ -18,16 +18,16 @@ import threading
 from collections.abc import Iterator
 from typing import IO, Any
 
-# The browser reads commands from 3 and answers to 4.
+# Chromium reads commands from file descriptor 3 and writes responses to file descriptor 4.
 PIPES = 'exec 3<&0 4>&1 </dev/null >/dev/null; exec "$0" "$@"'
 NAMES = ("chromium", "chromium-browser", "google-chrome", "google-chrome-stable")
 PATIENCE_S = 60.0
 FLAGS = (
     "--headless=new",
     "--remote-debugging-pipe",
-    "--no-sandbox",  # root in a container has no other way
+    "--no-sandbox",  # required when running as root in a container
     "--disable-gpu",
-    "--disable-dev-shm-usage",  # /dev/shm of a container is small
+    "--disable-dev-shm-usage",  # /dev/shm is small in containers
     "--no-first-run",
     "--disable-extensions",
     "--disable-background-networking",
@@ -37,7 +37,7 @@ FLAGS = (
 
 
 class Browser:
-    """One browser with one page. Use `browser()`."""
+    """A headless browser with a single tab. Create it with `browser()`."""
 
     def __init__(self, to_browser: IO[bytes], from_browser: IO[bytes]) -> None:
         self._to = to_browser
@@ -45,7 +45,7 @@ class Browser:
         self._last = 0
         self._session = ""
         self._is_loaded = False
-        self.complaints: list[str] = []  # of the page: console, log, exceptions
+        self.complaints: list[str] = []  # the page's console messages, log entries and exceptions
         self.requests: list[str] = []
         threading.Thread(target=self._read, args=(from_browser,), daemon=True).start()
         target = self.ask("Target.createTarget", url="about:blank")["targetId"]
@@ -62,7 +62,7 @@ class Browser:
         self._answers.put({"method": "gone"})
 
     def ask(self, method: str, **params: Any) -> dict[str, Any]:
-        """The answer of the browser; what it tells meanwhile is noted."""
+        """Send a DevTools command and return its result, recording any events that arrive in the meantime."""
         self._last += 1
         message = {"id": self._last, "method": method, "params": params}
         if self._session:
@@ -78,7 +78,7 @@ class Browser:
 
     def _hear(self) -> dict[str, Any]:
         told = self._answers.get(timeout=PATIENCE_S)
-        assert told.get("method") != "gone", "the browser has ended"
+        assert told.get("method") != "gone", "the browser has exited"
         self._note(told.get("method", ""), told.get("params", {}))
         return told
 
@@ -91,7 +91,7 @@ class Browser:
             self.complaints.append(json.dumps(params))
 
     def show(self, url: str, width: int, height: int = 900, scheme: str = "light") -> None:
-        """Load the page at this size; afterwards its complaints and requests are those of this load."""
+        """Load a page at the given viewport size, after clearing the recorded console messages and requests."""
         self.ask("Emulation.setDeviceMetricsOverride", width=width, height=height, deviceScaleFactor=1, mobile=False)
         self.ask("Emulation.setEmulatedMedia", features=[{"name": "prefers-color-scheme", "value": scheme}])
         self._is_loaded = False
@@ -99,17 +99,17 @@ class Browser:
         self.requests.clear()
         answer = self.ask("Page.navigate", url=url)
         assert "errorText" not in answer, (url, answer)
-        while not self._is_loaded:  # its event may come before the answer
+        while not self._is_loaded:  # the load event may have arrived before the response
             self._hear()
 
     def value(self, expression: str) -> Any:
-        """What an expression is worth in the page."""
+        """Evaluate a JavaScript expression in the page and return its value."""
         answer = self.ask("Runtime.evaluate", expression=expression, returnByValue=True)
         assert "exceptionDetails" not in answer, (expression, answer)
         return answer["result"].get("value")
 
     def picture(self, *, is_whole: bool = True) -> bytes:
-        """The page as a PNG, or only what is in sight."""
+        """Return a PNG screenshot of the whole page, or of the viewport if `is_whole` is false."""
         return base64.b64decode(
             self.ask("Page.captureScreenshot", format="png", captureBeyondViewport=is_whole)["data"]
         )
@@ -119,7 +119,7 @@ class Browser:
 def browser() -> Iterator[Browser]:
     wanted = os.environ.get("DRILLYARD_BROWSER")
     found = next(filter(None, map(shutil.which, [wanted] if wanted else NAMES)), None)
-    assert found, "there is no browser: scripts/browser finds or installs one"
+    assert found, "no browser found; run scripts/browser to install Chromium"
     with tempfile.TemporaryDirectory(ignore_cleanup_errors=True) as profile:
         command = ["sh", "-c", PIPES, found, *FLAGS, f"--user-data-dir={profile}", "about:blank"]
         with subprocess.Popen(
@@ -130,7 +130,7 @@ def browser() -> Iterator[Browser]:
             try:
                 yield Browser(process.stdin, process.stdout)
             finally:
-                process.stdin.close()  # it goes when its pipe does
+                process.stdin.close()  # Chromium exits when its command pipe is closed
                 try:
                     process.wait(PATIENCE_S)
                 except subprocess.TimeoutExpired:

@@ -1,8 +1,7 @@
-"""What the emulated PD and a real one are asked, and how their answers are known to differ: tests/real/fidelity.toml.
+"""Parse tests/real/fidelity.toml, which lists the requests used to compare the emulated PD with a real PD.
 
-A question is one line, explained at the head of that file. A difference names a question, the states in which it shows,
-whether the answer is `different` or what was asked for is `absent`, why, and the parts of the answer that differ (a `*`
-stands for anything; all parts if it names none). What is read from a follower differs as what is read from the leader.
+The file's header explains the request syntax. The file also lists the known differences between the responses. A
+difference listed for a GET request to the leader also applies to the same request to a follower.
 """
 
 from __future__ import annotations
@@ -26,7 +25,7 @@ class Kind(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Question:
-    """One line, taken apart. Over gRPC `path` is the method's name."""
+    """A parsed request line. For gRPC requests, `path` is the method name."""
 
     text: str
     whom: str  # "", "follower" or "stranger"
@@ -46,17 +45,17 @@ class Question:
 @dataclass(frozen=True, slots=True)
 class State:
     name: str
-    driven: str  # what was done to both before
+    driven: str  # describes how both clusters were set up for this state
     questions: tuple[Question, ...]
 
 
 @dataclass(frozen=True, slots=True)
 class Difference:
     question: str
-    states: tuple[str, ...]  # none: all in which it is asked
+    states: tuple[str, ...]  # empty means all states
     kind: Kind
     why: str
-    parts: tuple[str, ...]  # such as "status" or "body.schedule.schedulers-v2"; none: all
+    parts: tuple[str, ...]  # response fields that differ, such as "status" or "body.*.id"; empty means all
 
     def is_about(self, question: str, state: str) -> bool:
         return plain(question) == self.question and (not self.states or state in self.states)
@@ -78,12 +77,12 @@ class Table:
 
 
 def plain(question: str) -> str:
-    """The question without the follower that is asked to read."""
+    """Strip the `follower` prefix from a GET request line."""
     return question.removeprefix("follower ") if question.startswith("follower GET ") else question
 
 
 def _pattern(text: str) -> str:
-    """Only the star is special."""
+    """Escape all fnmatch wildcards except `*`."""
     return "".join(f"[{letter}]" if letter in "[?" else letter for letter in text)
 
 

@@ -1,4 +1,4 @@
-"""subjects/tikv/monitoring: what Prometheus and Grafana read beside the containers of docker-compose.yaml."""
+"""Generate the Prometheus and Grafana configuration in subjects/tikv/monitoring for the Docker Compose cluster."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from drillyard.monitoring.scraping import PURPOSE, scrape_config
 from drillyard.runtimes.compose.compose_file import default_topology, in_containers
 
 FOLDER = Path("subjects/tikv/monitoring")
-PROJECT = "tikv"  # as Compose calls it: by the folder of its file
+PROJECT = "tikv"  # Compose names the project after the directory that contains the Compose file
 INTERVAL_S = 5
 
 

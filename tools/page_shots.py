@@ -1,4 +1,4 @@
-"""The pictures of the live page in docs/shots/: a cluster under load, seconds after one of its stores was killed."""
+"""Take the dashboard screenshots in docs/shots/, which show a cluster under load just after a store is killed."""
 
 from __future__ import annotations
 
@@ -12,13 +12,13 @@ from pathlib import Path
 from tools.browser import Browser, browser
 
 SIZES = {"web": (1280, 1000, "light"), "web-phone": (390, 844, "dark")}
-BEFORE_S, AFTER_S = 30, 8  # of the load that the picture shows
+BEFORE_S, AFTER_S = 30, 8  # seconds of load to show before and after the kill
 PATIENCE_S = 60
 COST = "state.head?.cost?.includes('could not write')"
 
 
 def take(names: Collection[str], folder: Path, root: Path, environment: Mapping[str, str]) -> None:
-    """The cluster is up already, under the home that the environment names."""
+    """Take the named screenshots. A cluster must already be running in the DRILLYARD_HOME set in `environment`."""
     load = subprocess.Popen(
         ["./yard", "load", "--rate", "50", "--keys", "100"], cwd=root, env=environment, stdout=subprocess.DEVNULL
     )
@@ -49,5 +49,5 @@ def _wait(page: Browser, expression: str) -> None:
     deadline = time.monotonic() + PATIENCE_S
     while not page.value(expression):
         if time.monotonic() > deadline:
-            raise SystemExit(f"the page never came to {expression}")
+            raise SystemExit(f"timed out waiting for this condition in the dashboard: {expression}")
         time.sleep(0.1)

@@ -1,8 +1,8 @@
-"""Plots as SVG: panels of lines, two beside each other, with axes that name their units. Pure.
+"""Render line charts as SVG, two panels per row.
 
-Rules: the same data gives the same text, so that a test can tell a stale plot. A picture brings its own background, and
-turns dark with it where the reader's system is dark: it is readable on any page. A line goes through medians; a thin
-stroke leads from each to the worst that was measured.
+The output is deterministic, so a test can detect an outdated plot. Each image has its own background and follows the
+reader's light or dark theme. Lines connect the medians, and a thin whisker extends from each median to the worst
+sample.
 """
 
 from __future__ import annotations
@@ -12,10 +12,10 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from html import escape
 
-WIDTH, HEIGHT = 420, 300  # of a panel
-LEFT, RIGHT, TOP, BOTTOM = 64, 24, 58, 46  # its margins, round the axes
+WIDTH, HEIGHT = 420, 300  # size of one panel
+LEFT, RIGHT, TOP, BOTTOM = 64, 24, 58, 46  # margins around the plot area
 COLOURS = (("#0b6e99", "#5cc8f2"), ("#b4430a", "#ff9d5c"), ("#3f7a1c", "#9bd66b"), ("#7a3ea8", "#d3a2f7"))
-TICKS = 6  # at most, but one
+TICKS = 6  # maximum number of intervals between ticks
 
 STYLE = """
   .back { fill: #ffffff } .frame { stroke: #c4cad0 } .grid { stroke: #e4e8ec }
@@ -40,8 +40,7 @@ class Line:
 
 @dataclass(frozen=True, slots=True)
 class Panel:
-    """`y` names what is measured and its unit. Both axes are linear from zero on, unless they are told to be
-    logarithmic."""
+    """One chart. `x` and `y` are the axis labels, including units. A linear axis starts at zero."""
 
     title: str
     x: str
@@ -52,7 +51,7 @@ class Panel:
 
 
 def svg(about: str, panels: Sequence[Panel]) -> str:
-    """One picture of all panels; `about` is for who does not see it."""
+    """Render the panels as one SVG image. `about` is the description for screen readers."""
     rows = -(-len(panels) // 2)
     width, height = 2 * WIDTH, rows * HEIGHT
     light = "".join(f" .l{number} {{ stroke: {one}; fill: {one} }}" for number, (one, _) in enumerate(COLOURS))
@@ -73,7 +72,7 @@ def svg(about: str, panels: Sequence[Panel]) -> str:
 
 @dataclass(frozen=True, slots=True)
 class Axis:
-    """From values to their place between 0 and 1."""
+    """A chart axis that maps values to positions between 0 and 1."""
 
     low: float
     high: float
@@ -87,7 +86,7 @@ class Axis:
 
 
 def axis(values: Sequence[float], is_log: bool) -> Axis:
-    """An axis that holds the values, with round ticks: linear ones begin at zero."""
+    """Return an axis that covers `values` and has ticks at round numbers. A linear axis starts at zero."""
     if is_log:
         low, high = (max(1e-9, edge(values)) for edge in (min, max))
         ticks = [digit * 10.0**power for power in range(-9, 10) for digit in (1, 2, 5)]
@@ -141,7 +140,7 @@ def _panel(panel: Panel) -> Iterator[str]:
 
 
 def _legend(lines: Sequence[Line]) -> Iterator[str]:
-    """In one row, each name as wide as its letters take."""
+    """Yield the SVG elements of a one-row legend, estimating each label's width from its length."""
     widths = [20 + 5.8 * len(line.name) + 10 for line in lines]
     starts = [LEFT + sum(widths[:number]) for number in range(len(lines))]
     for number, (line, x) in enumerate(zip(lines, starts, strict=True)):

@@ -47,7 +47,7 @@ class Recording:
 
 
 def shipped_proofs() -> dict[str, Proof]:
-    """Every solution and trap by the name of its tape, such as "port-taken/solution-end-the-other-process"."""
+    """Return every solution and trap, keyed by tape name, such as "port-taken/solution-end-the-other-process"."""
     proofs: dict[str, Proof] = {}
     for drill in catalogue.names():
         for proof in proofs_of(drill, SEED):
@@ -75,7 +75,7 @@ def format_scores(grade: Grade) -> str:
 
 
 def read_scores() -> dict[str, str]:
-    """The recorded scores by the name of the tape."""
+    """Return the recorded scores, keyed by tape name."""
     path = TAPES / SCORES_FILE
     lines = path.read_text(encoding="utf-8").splitlines() if path.exists() else []
     rows = (line.split() for line in lines if line.strip() and not line.startswith("#"))
@@ -106,7 +106,7 @@ def remove_stale(current: Mapping[str, Proof]) -> None:
 
 
 def problems_of(checked: CheckedProof, text: str) -> list[str]:
-    """Why a trial's tape must not be stored: it has the wrong result, or it contains a local path or a secret."""
+    """Return any reasons to reject a tape: the trial has the wrong result, or the tape has a local path or secret."""
     problems, grade = [], checked.trial.grade
     if not checked.holds:
         wanted = "pass" if checked.proof.must_pass else "fail on mitigation or safety"
@@ -130,7 +130,10 @@ def store(name: str, recording: Recording) -> None:
 
 
 def record(proofs: Mapping[str, Proof], jobs: int, home: Path) -> int:
-    """Store each tape as soon as its trial ends, so that an interrupted run can resume. Returns how many failed."""
+    """Run the trials and return the number of failures.
+
+    Each tape is stored as soon as its trial finishes, so that an interrupted run can resume.
+    """
     failures = 0
     with workers(jobs) as pool:
         names = {pool.submit(play, proof, home): name for name, proof in proofs.items()}
@@ -152,7 +155,7 @@ def record(proofs: Mapping[str, Proof], jobs: int, home: Path) -> int:
 
 def parse_options(arguments: Sequence[str] | None) -> argparse.Namespace:
     parser = argparse.ArgumentParser(prog=COMMAND, description=__doc__)
-    parser.add_argument("drills", nargs="*", metavar="DRILL", help="record these again (default: the missing tapes)")
+    parser.add_argument("drills", nargs="*", metavar="DRILL", help="drills to re-record (default: only missing tapes)")
     parser.add_argument("--jobs", type=int, default=2, metavar="N", help="trials to run in parallel (default: 2)")
     options = parser.parse_args(arguments)
     if unknown := [name for name in options.drills if name not in catalogue.names()]:

@@ -1,6 +1,6 @@
-"""The pictures in docs/shots/: real commands on a real cluster, taken on a terminal of fixed size, and the live page.
+"""Take the terminal and dashboard screenshots in docs/shots/.
 
-Each shot of a terminal has a cluster of its own under a temporary home, which is removed after it.
+Each terminal screenshot runs a real command against its own temporary cluster.
 """
 
 from __future__ import annotations
@@ -24,7 +24,11 @@ SHOTS = ROOT / "docs" / "shots"
 
 @dataclass(frozen=True, slots=True)
 class Shot:
-    """What is typed, what is done before that (shell), and the moment: the first that shows this, or the end."""
+    """The definition of a terminal screenshot.
+
+    `typed` is the command to show, and `before` is a shell script that sets up the cluster. The screenshot is the
+    first frame that matches the regex `moment`, or the last frame if `moment` is empty.
+    """
 
     name: str
     typed: str
@@ -32,14 +36,14 @@ class Shot:
     moment: str = ""
 
 
-# Somebody kills a store; and the others have elected.
+# Kill a store without using Drillyard, then wait until the cluster serves requests again.
 KILL_9 = """
 kill -9 "$(./yard status --json | python3 -c '
 import json, sys
 print(next(one["pid"] for one in json.load(sys.stdin)["deployment"]["members"] if one["name"] == "tikv1"))')"
 until ./yard verify 2>&1 | grep -q 'data-path *open'; do :; done
 """
-# A cluster whose region tikv0 leads, so that its end is felt.
+# Start a cluster and make tikv0 the region leader, so that killing tikv0 causes an outage.
 LED_BY_TIKV0 = r"""
 leader() {
     ./yard status --json | python3 -c '
@@ -71,26 +75,26 @@ NAMES = (*(shot.name for shot in ALL), *page_shots.SIZES)
 def take(names: list[str]) -> int:
     unknown = sorted({*names} - {*NAMES})
     if unknown:
-        print(f"error: there is no shot {unknown[0]!r}; there are: {', '.join(NAMES)}", file=sys.stderr)
+        print(f"error: unknown screenshot {unknown[0]!r}; choose from: {', '.join(NAMES)}", file=sys.stderr)
         return 2
     SHOTS.mkdir(exist_ok=True)
     for shot in ALL:
         if shot.name in names:
             path = SHOTS / f"{shot.name}.svg"
             path.write_text(picture_of(shot.typed, taken(shot)), encoding="utf-8")
-            print(f"took {path.relative_to(ROOT)}")
+            print(f"captured {path.relative_to(ROOT)}")
     pages = [name for name in page_shots.SIZES if name in names]
     if pages:
         with _home() as environment:
             _quietly("./yard up", environment)
             page_shots.take(pages, SHOTS, ROOT, environment)
-        print(f"took {', '.join(pages)}")
+        print(f"captured {', '.join(pages)}")
     return 0
 
 
 @contextmanager
 def _home() -> Iterator[dict[str, str]]:
-    """The environment of a home of its own, whose cluster goes with it."""
+    """Yield an environment with a temporary DRILLYARD_HOME, and remove its cluster on exit."""
     with tempfile.TemporaryDirectory(prefix="yard-") as home:
         environment = {**os.environ, "DRILLYARD_HOME": home}
         try:
@@ -106,11 +110,11 @@ def taken(shot: Shot) -> Frame:
         frames = frames_of(["sh", "-c", shot.typed], environment, ROOT)
     moments = [frame for frame in frames if re.search(shot.moment, text_of(frame))] if shot.moment else frames[-1:]
     if not moments:
-        raise SystemExit(f"{shot.name}: never showed {shot.moment!r}; the last was\n{text_of(frames[-1])}")
+        raise SystemExit(f"{shot.name}: no frame matched {shot.moment!r}; the last frame was:\n{text_of(frames[-1])}")
     return moments[0]
 
 
 def _quietly(script: str, environment: Mapping[str, str]) -> None:
     done = subprocess.run(["sh", "-eu"], input=script, cwd=ROOT, env=environment, capture_output=True, text=True)
     if done.returncode:
-        raise SystemExit(f"this failed: {script}\n{done.stdout}{done.stderr}")
+        raise SystemExit(f"script failed: {script}\n{done.stdout}{done.stderr}")

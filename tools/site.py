@@ -1,8 +1,8 @@
-"""A hook of mkdocs: pages of the site that live outside docs/, and a site that asks nobody else for anything.
+"""MkDocs hooks that publish files from outside docs/, rewrite links and reject external resources.
 
-Rules: a document exists once. ARCHITECTURE, CONTRIBUTING and CHANGELOG become pages as they stand. Their links work in
-a checkout. On the site they lead to the page, if there is one; else only their text stays, because the site does not
-know where the checkout is published. A link to a missing file is an error.
+ARCHITECTURE.md, CONTRIBUTING.md and CHANGELOG.md are published directly, so docs/ needs no copies. Links are written
+to work in a checkout and are rewritten for the site. A link to an unpublished file becomes plain text, because the
+repository's URL is unknown. A link to a missing file is an error.
 """
 
 from __future__ import annotations
@@ -18,12 +18,12 @@ from mkdocs.structure.files import File, Files
 from mkdocs.structure.pages import Page
 
 ROOT = Path(__file__).resolve().parents[1]
-OUTSIDE = {  # a page of the site, and the file that it is
+OUTSIDE = {  # site page -> source file
     "architecture.md": "ARCHITECTURE.md",
     "contributing.md": "CONTRIBUTING.md",
     "changelog.md": "CHANGELOG.md",
 }
-COMPOSE_FILE = "subjects/tikv/docker-compose.yaml"  # to be had from the site too
+COMPOSE_FILE = "subjects/tikv/docker-compose.yaml"  # offered as a download on the site
 PAGES = {source: page for page, source in OUTSIDE.items()}
 FENCE = re.compile(r"(^```.*?^```$)", re.MULTILINE | re.DOTALL)
 LINK = re.compile(r"(?<!!)\[(?P<words>[^\]]*)\]\((?P<target>[^)\s]+)\)")
@@ -45,19 +45,19 @@ def on_files(files: Files, *, config: MkDocsConfig, **_: Any) -> Files:
 def on_page_markdown(markdown: str, *, page: Page, **_: Any) -> str:
     name = page.file.src_uri
     source = OUTSIDE.get(name, f"docs/{name}")
-    parts = FENCE.split(markdown)  # text and fenced blocks in turn
+    parts = FENCE.split(markdown)  # alternates between prose and fenced code blocks
     parts[::2] = [LINK.sub(lambda found: turned(found, source, name), part) for part in parts[::2]]
     return "".join(parts)
 
 
 def turned(found: re.Match[str], source: str, page: str) -> str:
-    """A link of the file `source`, as it has to be on the page."""
+    """Rewrite a Markdown link from the file `source` so that it works on the site page `page`."""
     path, _, anchor = found["target"].partition("#")
     if not path or "://" in path or path.startswith("mailto:"):
         return found[0]
     to = posixpath.normpath(posixpath.join(posixpath.dirname(source), path))
     if not (ROOT / to).exists():
-        raise PluginError(f"{source}: {found[0]} leads nowhere")
+        raise PluginError(f"{source}: {found[0]} points to a missing file")
     if to in PAGES:
         at = PAGES[to]
     elif to == COMPOSE_FILE:
@@ -71,9 +71,9 @@ def turned(found: re.Match[str], source: str, page: str) -> str:
 
 
 def on_post_build(*, config: MkDocsConfig, **_: Any) -> None:
-    """Whoever reads the site is known to its host alone: no page loads anything from elsewhere."""
+    """Fail the build if a page loads an external resource, which would let a third party track readers."""
     for path in sorted(Path(config.site_dir).rglob("*")):
         if path.suffix in {".html", ".css", ".svg"}:
             found = LOADED.search(path.read_text(encoding="utf-8"))
             if found is not None:
-                raise PluginError(f"{path} loads something from elsewhere: {found[0]}")
+                raise PluginError(f"{path} loads an external resource: {found[0]}")

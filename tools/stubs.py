@@ -1,4 +1,4 @@
-"""Stubs by which type checkers and editors know what is made or imported at run time."""
+"""Generate type stubs for the names that Drillyard creates or imports dynamically."""
 
 from __future__ import annotations
 

@@ -1,8 +1,7 @@
-"""A terminal of fixed size: runs a command on it, and makes a picture of what it shows.
+"""Run a command in a fixed-size pseudo-terminal and render the screen as SVG.
 
-Rules: the command is run as it is and sees a real terminal; what it writes goes through a terminal emulator, so that a
-live table looks as it does to a person. A picture is one SVG without anything from elsewhere: text in the reader's own
-fixed font, each run of it stretched to the columns that it takes.
+The output passes through a terminal emulator, so live tables look as they would to a user. The SVG is self-contained.
+It uses the reader's monospace font and stretches the text to fit the terminal's columns.
 """
 
 from __future__ import annotations
@@ -32,7 +31,7 @@ COLOURS = {
     "black": "#4b5661",
     "red": "#ff7b72",
     "green": "#7ee787",
-    "brown": "#e3b341",  # as terminals call yellow
+    "brown": "#e3b341",  # pyte's name for ANSI yellow
     "blue": "#79c0ff",
     "magenta": "#d2a8ff",
     "cyan": "#76e3ea",
@@ -43,7 +42,7 @@ FONTS = "ui-monospace,SFMono-Regular,Menlo,Consolas,'DejaVu Sans Mono','Liberati
 
 @dataclass(frozen=True, slots=True)
 class Run:
-    """Characters side by side that look alike."""
+    """A run of adjacent characters with the same style."""
 
     column: int
     text: str
@@ -55,7 +54,7 @@ Frame: TypeAlias = tuple[tuple[Run, ...], ...]
 
 
 def frames_of(command: Sequence[str], environment: Mapping[str, str], cwd: Path) -> list[Frame]:
-    """Run the command to its end on a terminal; what the terminal showed each time that something was written."""
+    """Run a command in a pseudo-terminal and return a snapshot of the screen after each chunk of output."""
     screen = pyte.Screen(COLUMNS, LINES)
     stream = pyte.ByteStream(screen)
     ours, theirs = pty.openpty()
@@ -69,7 +68,7 @@ def frames_of(command: Sequence[str], environment: Mapping[str, str], cwd: Path)
     while True:
         try:
             written = os.read(ours, 1 << 16)
-        except OSError:  # nobody has the other end open any more: the command is gone
+        except OSError:  # the command has exited and closed its end of the terminal
             break
         if not written:
             break
@@ -101,7 +100,7 @@ def _runs(cells: Sequence[pyte.screens.Char]) -> Iterable[Run]:
 
 
 def picture_of(prompt: str, frame: Frame) -> str:
-    """The command line and what it showed, as one SVG."""
+    """Render a command line and its output as an SVG image."""
     typed = (Run(0, "$ ", DIM), Run(2, prompt, FOREGROUND, is_bold=True))
     rows = (typed, *frame)
     columns = max(run.column + len(run.text.rstrip()) for row in rows for run in row)
@@ -121,7 +120,7 @@ def picture_of(prompt: str, frame: Frame) -> str:
 
 
 def _line(row: Iterable[Run], y: float) -> str:
-    """A row, word group by word group: a font of another width must not shift what stands in columns."""
+    """Render one row. Each group of words is positioned separately, so that columns stay aligned in any font."""
     return "".join(_text(run, found, y) for run in row for found in re.finditer(r"\S+(?: \S+)*", run.text))
 
 

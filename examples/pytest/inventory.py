@@ -1,7 +1,7 @@
-"""Stock levels in TiKV: what arrives and what leaves is written down, and the stock is the sum.
+"""An example inventory that records stock movements in TiKV and sums them to get the stock level.
 
-Every movement is a key of its own, whose name is chosen before the first attempt. So an attempt of which nobody knows
-whether it was carried out can be repeated: it counts once.
+Each movement has a unique key, which is chosen before the first write attempt. Writes are therefore idempotent and
+can be retried safely when their outcome is unknown.
 """
 
 from __future__ import annotations
@@ -16,14 +16,14 @@ from tikv_client.asynchronous import RawClient
 
 T = TypeVar("T")
 
-ATTEMPT_S = 2.0  # a call to a store that hangs would wait for it
-IN_FLIGHT = 64  # more than are served within that time would all be given up, and sent again
+ATTEMPT_S = 2.0  # timeout per attempt, so that a hung store cannot block a call indefinitely
+IN_FLIGHT = 64  # limit concurrency, or a burst of calls would all time out and be retried
 PAUSE_S = 0.05
 PAGE = 500
 
 
 class Unavailable(Exception):
-    """TiKV did not serve in time."""
+    """TiKV did not complete the request before the deadline."""
 
 
 class Inventory:
@@ -35,13 +35,13 @@ class Inventory:
         self._in_flight = asyncio.Semaphore(IN_FLIGHT)
 
     async def move(self, item: str, count: int) -> None:
-        """Write down that `count` pieces came in or, below zero, went out."""
+        """Record a stock movement. `count` is positive for incoming units and negative for outgoing units."""
         key = f"stock/{_checked(item)}/{uuid.uuid4()}".encode()
         await self._insist(lambda client: client.put(key, str(count).encode()))
 
     async def stock(self, item: str) -> int:
-        """How many pieces there are."""
-        start, end = f"stock/{_checked(item)}/".encode(), f"stock/{item}0".encode()  # "0" comes after "/"
+        """Return the number of units in stock."""
+        start, end = f"stock/{_checked(item)}/".encode(), f"stock/{item}0".encode()  # "0" sorts right after "/"
         total = 0
         while True:
             first = start
@@ -52,7 +52,7 @@ class Inventory:
             start = page[-1][0] + b"\0"
 
     async def _insist(self, attempt: Callable[[RawClient], Awaitable[T]]) -> T:
-        """Attempt it until it succeeds or patience is over; after a failure with a client that asks PD anew."""
+        """Retry `attempt` until it succeeds or the deadline passes. Reconnect after a failure to get fresh routes."""
         deadline = time.monotonic() + self._patience_s
         while True:
             client = None
@@ -60,15 +60,15 @@ class Inventory:
                 async with self._in_flight, asyncio.timeout(ATTEMPT_S):
                     client = await self._connected()
                     return await attempt(client)
-            except Exception as error:  # all that tikv-client raises is plain Exceptions
+            except Exception as error:  # tikv-client has no specific exception types
                 if self._client is client:
                     self._client = None
                 if time.monotonic() > deadline:
-                    raise Unavailable(f"not served within {self._patience_s:g} s: {error}") from error
+                    raise Unavailable(f"the request did not succeed within {self._patience_s:g} s: {error}") from error
             await asyncio.sleep(PAUSE_S)
 
     async def _connected(self) -> RawClient:
-        """The client of all attempts. However many wait for one, it connects once."""
+        """Return the shared client, connecting first if necessary. Concurrent callers share one connection."""
         async with self._connecting:
             if self._client is None:
                 self._client = await RawClient.connect(self._pd_endpoints)
@@ -77,5 +77,5 @@ class Inventory:
 
 def _checked(item: str) -> str:
     if not item or "/" in item:
-        raise ValueError(f"{item!r} is no name of an item: it is empty or has a '/'")
+        raise ValueError(f"invalid item name {item!r}: it must not be empty or contain '/'")
     return item

@@ -1,4 +1,4 @@
-"""The inventory on six nodes: in use, and while one of them is killed or hangs."""
+"""Test the inventory on a six-node cluster, both in normal operation and while a node is killed or paused."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ def test_more_movements_than_one_page_holds(tikv_cluster: Cluster) -> None:
 
 
 def test_a_name_that_would_mix_two_items_is_refused() -> None:
-    with pytest.raises(ValueError, match="'a/b' is no name of an item"):
+    with pytest.raises(ValueError, match="invalid item name 'a/b'"):
         asyncio.run(Inventory([]).move("a/b", 1))
 
 
@@ -49,9 +49,9 @@ def leading_pd(cluster: Cluster) -> str:
 
 
 FAULTS = {
-    "the leading store is killed": (leading_store, Cluster.kill),
-    "the leading store hangs": (leading_store, Cluster.pause),
-    "the leading PD is killed": (leading_pd, Cluster.kill),
+    "region leader killed": (leading_store, Cluster.kill),
+    "region leader paused": (leading_store, Cluster.pause),
+    "PD leader killed": (leading_pd, Cluster.kill),
 }
 
 
@@ -64,9 +64,9 @@ def test_nothing_is_lost_or_counted_twice_while(
         await inventory.move("bolts", 100)
         victim = await asyncio.to_thread(choose, tikv_cluster)
         work = asyncio.gather(*(take_one_by_one(inventory, 10) for _ in range(4)))
-        await asyncio.to_thread(strike, tikv_cluster, victim)  # in a thread, so that the work goes on meanwhile
+        await asyncio.to_thread(strike, tikv_cluster, victim)  # use a thread so that the writes continue
         await work
-        await take_one_by_one(Inventory(tikv_cluster.pd_endpoints), 10)  # one that connects now
+        await take_one_by_one(Inventory(tikv_cluster.pd_endpoints), 10)  # a new client must work too
         assert await inventory.stock("bolts") == 50
 
     asyncio.run(scenario())

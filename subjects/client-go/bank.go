@@ -16,22 +16,22 @@ import (
 	"github.com/tikv/client-go/v2/txnkv/transaction"
 )
 
-// The bank has 300 accounts with the balances 0 to 299. Each transaction exchanges the balances of some accounts, and
-// adds one to a counter of its worker. So every snapshot must hold each balance once, and every counter must be the
-// number of acknowledged commits.
+// The bank has 300 accounts with balances from 0 to 299. Each transaction swaps the balances of some accounts and
+// increments its worker's counter. Every snapshot must therefore contain each balance exactly once, and each counter
+// must match the worker's acknowledged commits.
 const (
 	accounts = 300
-	together = 200 // are always written in one transaction; the others by two, with conflicts
+	together = 200 // accounts updated as one large group; the rest are updated in conflicting pairs
 	workers  = 4
-	stuck    = time.Minute // without a commit for so long, a worker fails
+	stuck    = time.Minute // a worker fails if it cannot commit for this long
 )
 
-// worker knows its acknowledged commits, and how many commits had an unknown outcome since the latest of them.
+// worker counts its acknowledged commits, and the commits with an unknown outcome since the last acknowledgement.
 type worker struct {
 	id, acknowledged, unknown int
 }
 
-// wrong is a result that no cluster may give.
+// wrong is a consistency violation, as opposed to a request failure that can be retried.
 type wrong struct{ error }
 
 func account(number int) []byte { return []byte(fmt.Sprintf("%s-bank-%03d", version(), number)) }
@@ -44,8 +44,8 @@ func (w *worker) check(found int) error {
 	return nil
 }
 
-// step is one transaction. The first worker has the accounts that are written together. The second is pessimistic, the
-// third asks for asynchronous commit and for commit in one phase.
+// step runs one transaction. Worker 0 updates the large group of accounts, worker 1 uses pessimistic transactions, and
+// worker 2 enables async commit and one-phase commit.
 func (w *worker) step(ctx context.Context, client *txnkv.Client) error {
 	keys := [][]byte{counter(w.id)}
 	if w.id == 0 {
@@ -107,7 +107,7 @@ func (w *worker) exchange(ctx context.Context, client *txnkv.Client, txn *transa
 	return values[0], nil
 }
 
-// run commits until the time is over and once more after it, and returns the longest time without a commit.
+// run commits transactions until one succeeds after the deadline. It returns the longest gap between commits.
 func (w *worker) run(client *txnkv.Client, end time.Time) (longest time.Duration, err error) {
 	last := time.Now()
 	for {
@@ -133,7 +133,7 @@ func (w *worker) run(client *txnkv.Client, end time.Time) (longest time.Duration
 	}
 }
 
-// valuesAt reads numbers in a snapshot.
+// valuesAt reads the integer values of the keys from the snapshot at the given timestamp.
 func valuesAt(ctx context.Context, client *txnkv.Client, at uint64, keys [][]byte) ([]int, error) {
 	found, err := client.GetSnapshot(at).BatchGet(ctx, keys)
 	if err != nil {
@@ -240,7 +240,7 @@ func open(client *txnkv.Client) error {
 	return errors.Join(err, txn.Commit(context.Background()))
 }
 
-// lookAgain is what a new client finds when all is over.
+// lookAgain verifies the final state of the bank with a new client.
 func lookAgain(endpoints []string, all []worker) error {
 	client, err := txnkv.NewClient(endpoints)
 	if err != nil {

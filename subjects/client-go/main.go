@@ -1,13 +1,13 @@
-// What `drillyard conformance` has client-go do: every operation of its raw and of its transactional interface against
-// a running cluster, over the BatchCommands streams that it uses by itself, and transactions while members fail.
+// The `drillyard conformance` driver for client-go. It tests every raw and transactional operation over the client's
+// default BatchCommands streams, and runs transactions while cluster members fail.
 //
 // usage: client-go-conformance raw|txn PD_ENDPOINT,...
 //
 //	client-go-conformance bank PD_ENDPOINT,... SECONDS
 //	client-go-conformance version
 //
-// Each check is told by one line of JSON: its name, whether it passed, and why not. The exit code is 0 whatever the
-// checks found; a cluster that cannot be connected to is a check that failed.
+// Each check prints one line of JSON with its name, its result and the reason for any failure. The exit code is 0 even
+// if checks fail. A connection failure is reported as a failed check.
 package main
 
 import (
@@ -48,7 +48,7 @@ func (c check) print() {
 	fmt.Println(string(line))
 }
 
-// tell runs one check within its time and writes its line.
+// tell runs one check with a timeout and prints the result as a line of JSON.
 func tell(name string, run func(context.Context) error) {
 	ctx, cancel := context.WithTimeout(context.Background(), patience)
 	defer cancel()
@@ -135,7 +135,7 @@ func raw(endpoints []string) {
 		if client, err = rawkv.NewClient(ctx, endpoints, config.DefaultConfig().Security); err != nil {
 			return err
 		}
-		return client.DeleteRange(ctx, []byte("go-raw-"), []byte("go-raw-~")) // of another version's run
+		return client.DeleteRange(ctx, []byte("go-raw-"), []byte("go-raw-~")) // remove keys left by an earlier run
 	})
 	if client == nil {
 		return
@@ -369,7 +369,7 @@ func commit(ctx context.Context, client *txnkv.Client, many [][]byte, kind strin
 	return unlike(valueOf(got), []byte(kind))
 }
 
-// conflict has two transactions write one key; the one that began first must not overwrite the other unseen.
+// conflict checks that when two transactions write the same key, the older cannot silently overwrite the newer.
 func conflict(ctx context.Context, client *txnkv.Client, pessimistic bool) error {
 	key := []byte("go-conflict")
 	first, err := client.Begin()
@@ -385,7 +385,7 @@ func conflict(ctx context.Context, client *txnkv.Client, pessimistic bool) error
 		return err
 	}
 	if pessimistic {
-		// Locked as of its begin, which the other's commit is later than.
+		// Lock at the first transaction's start timestamp, which precedes the other transaction's commit.
 		err = first.LockKeys(ctx, kv.NewLockCtx(first.StartTS(), 1000, time.Now()), key)
 		if rolled := first.Rollback(); err == nil {
 			err = rolled
@@ -515,12 +515,12 @@ func waited(ctx context.Context, client *txnkv.Client) error {
 	}
 	got := make(chan error, 1)
 	go func() { got <- lock(ctx, waiter, 5000, key) }()
-	time.Sleep(100 * time.Millisecond) // so that it is likely to wait by then
+	time.Sleep(100 * time.Millisecond) // give the waiter time to block on the lock
 	if err := holder.Rollback(); err != nil {
 		return err
 	}
 	err = <-got
-	if tikverr.IsErrWriteConflict(err) { // who was woken asks again, with a newer timestamp
+	if tikverr.IsErrWriteConflict(err) { // a woken waiter must retry with a newer timestamp
 		err = lock(ctx, waiter, 1000, key)
 	}
 	if err != nil {
@@ -565,7 +565,8 @@ func deadlock(ctx context.Context, client *txnkv.Client) error {
 	return nil
 }
 
-// left writes the locks of a client that dies between prewrite and commit, and reads through them once they are old.
+// left simulates a client that crashes between prewrite and commit, and checks that reads succeed once its locks
+// expire.
 func left(ctx context.Context, client *txnkv.Client) error {
 	key, other := []byte("go-left-1"), []byte("go-left-2")
 	dying, err := client.Begin()

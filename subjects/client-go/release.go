@@ -4,7 +4,7 @@ package main
 
 import "github.com/tikv/client-go/v2/txnkv/transaction"
 
-// What differs between the latest release of client-go and its newest version, for which newest.go stands here.
+// Adapters for the API of the latest client-go release. newest.go has the equivalents for the newest pre-release.
 
 func valueOf(value []byte) []byte { return value }
 

@@ -21,31 +21,31 @@ import org.tikv.txn.KVClient;
 import org.tikv.txn.TwoPhaseCommitter;
 
 /**
- * What `drillyard conformance` does with client-java, the official Java client, while members of the cluster fail.
+ * The `drillyard conformance` driver for the official Java client. It runs transactions while cluster members fail.
  *
  * <p>usage: Conformance bank PD_ENDPOINT,... SECONDS, or Conformance version
  *
- * <p>The bank has 300 accounts with the balances 0 to 299. Each transaction exchanges the balances of some accounts, and
- * adds one to a counter of its worker. So every snapshot must hold each balance once, and every counter must be the
- * number of acknowledged commits. Each check is printed as one line of JSON.
+ * <p>The bank has 300 accounts with balances from 0 to 299. Each transaction swaps the balances of some accounts and
+ * increments its worker's counter. Every snapshot must therefore contain each balance exactly once, and each counter
+ * must match the worker's acknowledged commits. Each check prints one line of JSON.
  */
 public final class Conformance {
   static final int ACCOUNTS = 300;
-  static final int TOGETHER = 200; // are always written in one transaction; the others by two, with conflicts
+  static final int TOGETHER = 200; // accounts updated as one large group; the rest are updated in conflicting pairs
   static final int WORKERS = 4; // all optimistic: the client has no pessimistic transactions
-  // The default is 200 ms, and 300 ms through another store. A busy machine answers later, and the client needs a call
-  // for each lock that it meets: hundreds in a row.
+  // The default timeout (200 ms, or 300 ms for forwarded calls) is too short on a busy machine. The client makes one
+  // call per lock that it encounters, so hundreds of calls in a row must succeed.
   static final int CALL_TIMEOUT_MS = 2_000;
   static final Duration STUCK = Duration.ofSeconds(60);
-  // Longer than a lock lives, and not much longer: until a read ends, the client resolves locks at the store that it
-  // began with, also when that is gone or leads no more. The next read begins with another.
+  // Slightly longer than the lock TTL. A read keeps resolving locks at the same store even if that store is down or no
+  // longer the leader, so the read should fail soon and let the next read pick another store.
   static final int READ_BACKOFF_MS = 7_000;
-  // The client repeats each step of a transaction for all of this time, also when it was rolled back meanwhile.
+  // The client retries each transaction step for this long, even if the transaction has been rolled back.
   static final int WRITE_BACKOFF_MS = 5_000;
-  // From the first lock on. Readers roll back what is older, and wait for what is not; nothing renews a lock.
+  // Measured from the first lock and never extended. Readers wait for live locks and roll back expired locks.
   static final int LOCK_TTL_MS = 5_000;
 
-  /** A result that no cluster may give. */
+  /** A consistency violation, as opposed to a request failure that can be retried. */
   static final class Wrong extends RuntimeException {
     Wrong(String why) {
       super(why);
@@ -83,12 +83,12 @@ public final class Conformance {
     }
   }
 
-  /** Writes all keys in one transaction; an exception of its last step leaves the outcome unknown. */
+  /** Writes all keys in one transaction. If the commit step throws, the outcome is unknown. */
   static void write(TiSession session, long start, Map<String, Integer> values, Runnable beforeCommit) throws Exception {
     List<BytePairWrapper> pairs = new ArrayList<>();
     values.forEach((key, value) -> pairs.add(new BytePairWrapper(key.getBytes(), value.toString().getBytes())));
     BytePairWrapper primary = pairs.remove(0);
-    long elapsed = Math.max(0, System.currentTimeMillis() - (start >> 18)); // a lock's time counts from the start
+    long elapsed = Math.max(0, System.currentTimeMillis() - (start >> 18)); // the TTL counts from the start timestamp
     try (TwoPhaseCommitter committer = new TwoPhaseCommitter(session, start, elapsed + LOCK_TTL_MS)) {
       committer.prewritePrimaryKey(
           ConcreteBackOffer.newCustomBackOff(WRITE_BACKOFF_MS), primary.getKey(), primary.getValue());
@@ -100,7 +100,7 @@ public final class Conformance {
         committer.commitSecondaryKeys(
             pairs.stream().map(pair -> new ByteWrapper(pair.getKey())).iterator(), end, WRITE_BACKOFF_MS);
       } catch (RuntimeException left) {
-        // The primary decides: who reads the other keys commits them.
+        // The primary key is committed, so later readers will commit the secondary keys.
       }
     }
   }
@@ -137,7 +137,7 @@ public final class Conformance {
       }
     }
 
-    /** The first worker has the accounts that are written together. */
+    /** Picks the accounts for the next transaction. Worker 0 always updates the large group. */
     List<String> nextAccounts() {
       if (id == 0) {
         return accounts(0, TOGETHER);
@@ -165,7 +165,7 @@ public final class Conformance {
       unknown = 0;
     }
 
-    /** Commits until the time is over and once more after it. Returns the longest time without a commit. */
+    /** Commits transactions until one succeeds after the deadline. Returns the longest gap between commits. */
     @Override
     public Duration call() throws Exception {
       Instant last = Instant.now();
@@ -274,7 +274,7 @@ public final class Conformance {
       try {
         write(session, now(session), values, () -> {});
         return "";
-      } catch (Exception failed) { // members fail already
+      } catch (Exception failed) { // fault injection may already have started
         if (Instant.now().isAfter(end)) {
           throw failed;
         }
@@ -298,6 +298,6 @@ public final class Conformance {
       System.err.println("usage: Conformance bank PD_ENDPOINT,... SECONDS | version");
       System.exit(2);
     }
-    System.exit(0); // threads of the client may still run
+    System.exit(0); // the client's threads may still be running
   }
 }

@@ -1,5 +1,5 @@
-// What programs do with etcd's own client library, done with PD: locks, elections, leases, watches and transactions.
-// Usage: etcd-client ENDPOINTS ROUNDS. It prints what went wrong, and ends with 0 if nothing did.
+// Tests PD's etcd API with the official etcd client library: locks, elections, leases, watches and transactions.
+// Usage: etcd-client ENDPOINTS ROUNDS. Prints any failures and exits with code 0 if there are none.
 package main
 
 import (
@@ -57,7 +57,7 @@ func fail(what string, err error) {
 	}
 }
 
-// The library knows errors by their texts.
+// errors checks that the client library recognises PD's errors, which it matches by their exact text.
 func (j judge) errors(ctx context.Context) error {
 	if _, err := j.client.Get(ctx, ""); !errors.Is(err, rpctypes.ErrEmptyKey) {
 		return fmt.Errorf("no key: %v", err)
@@ -77,7 +77,7 @@ func (j judge) errors(ctx context.Context) error {
 	return nil
 }
 
-// Reads a range in pages, as of one revision, while it changes.
+// pages checks that a paginated read at a fixed revision is unaffected by later writes.
 func (j judge) pages(ctx context.Context) error {
 	for i := 0; i < 50; i++ {
 		if _, err := j.client.Put(ctx, fmt.Sprintf("page/%03d", i), "old"); err != nil {
@@ -117,7 +117,7 @@ func (j judge) pages(ctx context.Context) error {
 	return nil
 }
 
-// Several sessions count under one lock; whoever holds it is alone.
+// lock checks mutual exclusion by having several sessions increment a counter under one lock.
 func (j judge) lock(ctx context.Context) error {
 	var holder sync.Mutex
 	return j.each(func(worker int) error {
@@ -158,7 +158,7 @@ func (j judge) lock(ctx context.Context) error {
 	}, "count")
 }
 
-// Transactions that are repeated until nobody was faster.
+// stm increments a counter with concurrent transactions that retry on conflict.
 func (j judge) stm(ctx context.Context) error {
 	return j.each(func(worker int) error {
 		for i := 0; i < j.rounds; i++ {
@@ -175,7 +175,7 @@ func (j judge) stm(ctx context.Context) error {
 	}, "stm")
 }
 
-// Runs all workers, and looks whether each of their rounds was counted once.
+// each runs all workers and checks that every round incremented the counter exactly once.
 func (j judge) each(work func(worker int) error, counter string) error {
 	ended := make(chan error, workers)
 	for worker := 0; worker < workers; worker++ {
@@ -196,7 +196,7 @@ func (j judge) each(work func(worker int) error, counter string) error {
 	return nil
 }
 
-// One leads at a time, and the others see who.
+// election checks that there is one leader at a time and that observers see each leader.
 func (j judge) election(ctx context.Context) error {
 	observing, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -223,7 +223,7 @@ func (j judge) election(ctx context.Context) error {
 		if i%2 == 0 {
 			err = election.Resign(ctx)
 		} else {
-			err = candidate.Close() // its lease ends, and with it its lead
+			err = candidate.Close() // revokes the lease, which gives up leadership
 		}
 		if err != nil {
 			return err
@@ -232,7 +232,7 @@ func (j judge) election(ctx context.Context) error {
 	return nil
 }
 
-// Every change arrives once and in order, also those from before the watch.
+// watch checks that every change arrives exactly once and in order, including changes made before the watch began.
 func (j judge) watch(ctx context.Context) error {
 	first, err := j.client.Put(ctx, "watched/0", "0")
 	if err != nil {
@@ -241,7 +241,7 @@ func (j judge) watch(ctx context.Context) error {
 	go func() {
 		for i := 1; i < j.rounds; i++ {
 			for {
-				// A put whose fate is unknown is done again only if it was not done.
+				// Make the put conditional, so that it is safe to retry after an unknown outcome.
 				key := fmt.Sprintf("watched/%d", i)
 				_, err := j.client.Txn(ctx).If(clientv3.Compare(clientv3.Version(key), "=", 0)).
 					Then(clientv3.OpPut(key, strconv.Itoa(i))).Commit()
@@ -257,7 +257,7 @@ func (j judge) watch(ctx context.Context) error {
 	for want < j.rounds {
 		for response := range j.client.Watch(watching, "watched/", clientv3.WithPrefix(), clientv3.WithRev(from)) {
 			if response.Err() != nil {
-				break // the member knew no leader: another one goes on
+				break // this member has no leader, so resume the watch on another member
 			}
 			for _, event := range response.Events {
 				if string(event.Kv.Value) != strconv.Itoa(want) {

@@ -1,11 +1,11 @@
-// What `drillyard conformance` does with client-rust, the official Rust client, while members of the cluster fail.
+// The `drillyard conformance` driver for the official Rust client. It runs transactions while cluster members fail.
 //
 // usage: client-rust-conformance bank PD_ENDPOINT,... SECONDS
 //        client-rust-conformance version
 //
-// The bank has 300 accounts with the balances 0 to 299. Each transaction exchanges the balances of some accounts, and
-// adds one to a counter of its worker. So every snapshot must hold each balance once, and every counter must be the
-// number of acknowledged commits. Each check is printed as one line of JSON.
+// The bank has 300 accounts with balances from 0 to 299. Each transaction swaps the balances of some accounts and
+// increments its worker's counter. Every snapshot must therefore contain each balance exactly once, and each counter
+// must match the worker's acknowledged commits. Each check prints one line of JSON.
 
 use std::time::{Duration, Instant};
 
@@ -14,7 +14,7 @@ use serde_json::json;
 use tikv_client::{Error, Transaction, TransactionClient};
 
 const ACCOUNTS: u64 = 300;
-const TOGETHER: u64 = 200; // are always written in one transaction; the others by two, with conflicts
+const TOGETHER: u64 = 200; // accounts updated as one large group; the rest are updated in conflicting pairs
 const WORKERS: u64 = 4;
 const PATIENCE: Duration = Duration::from_secs(60);
 
@@ -40,7 +40,7 @@ fn print(check: &str, result: Checked) {
     println!("{line}");
 }
 
-/// What is known of a worker's counter: the acknowledged commits, and the commits with an unknown outcome since then.
+/// A worker's count of acknowledged commits, and of commits with an unknown outcome since the last acknowledgement.
 struct Worker {
     id: u64,
     acknowledged: u64,
@@ -56,7 +56,7 @@ impl Worker {
         Err(format!("counter {} is {found}, but must be from {} to {highest}", self.id, self.acknowledged))
     }
 
-    /// The first worker has the accounts that are written together.
+    /// Picks the accounts for the next transaction. Worker 0 always updates the large group.
     fn accounts(&self) -> Vec<String> {
         if self.id == 0 {
             return (0..TOGETHER).map(account).collect();
@@ -65,7 +65,7 @@ impl Worker {
         others.choose_multiple(&mut rand::thread_rng(), 2).copied().map(account).collect()
     }
 
-    /// Every second worker is pessimistic.
+    /// Begins a transaction. Odd-numbered workers use pessimistic transactions.
     async fn begin(&self, client: &TransactionClient) -> Result<Transaction, Error> {
         if self.id % 2 == 1 { client.begin_pessimistic().await } else { client.begin_optimistic().await }
     }
@@ -88,7 +88,7 @@ impl Worker {
         Ok(count)
     }
 
-    /// One transaction. `Err` is a wrong result, `Ok(Some(error))` a transaction that failed.
+    /// Runs one transaction. Returns `Err` for a consistency violation and `Ok(Some(error))` if the transaction failed.
     async fn step(&mut self, client: &TransactionClient) -> Result<Option<Error>, String> {
         let mut transaction = match self.begin(client).await {
             Ok(transaction) => transaction,
@@ -113,7 +113,7 @@ impl Worker {
         Ok(None)
     }
 
-    /// Commits until the time is over and once more after it. Returns the longest time without a commit.
+    /// Commits transactions until one succeeds after the deadline. Returns the longest gap between commits.
     async fn run(&mut self, client: &TransactionClient, end: Instant) -> Result<Duration, String> {
         let (mut last, mut longest) = (Instant::now(), Duration::ZERO);
         loop {
@@ -202,7 +202,7 @@ async fn work(client: TransactionClient, end: Instant) -> (Vec<Worker>, Checked)
     (workers, if wrong.is_empty() { Ok(note) } else { Err(wrong.join("; ")) })
 }
 
-/// What a new client finds when all is over.
+/// Verifies the final state of the bank with a new client.
 async fn look_again(endpoints: Vec<String>, workers: &[Worker]) -> Checked {
     let client = TransactionClient::new(endpoints).await.map_err(|error| error.to_string())?;
     check_snapshot(snapshot(&client).await.map_err(|error| error.to_string())?)?;
