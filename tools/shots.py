@@ -41,7 +41,7 @@ KILL_9 = """
 kill -9 "$(./yard status --json | python3 -c '
 import json, sys
 print(next(one["pid"] for one in json.load(sys.stdin)["deployment"]["members"] if one["name"] == "tikv1"))')"
-until ./yard verify 2>&1 | grep -q 'data-path *open'; do :; done
+until ./yard verify 2>&1 | grep -q 'data-path *passed'; do :; done
 """
 # Start a cluster and make tikv0 the region leader, so that killing tikv0 causes an outage.
 LED_BY_TIKV0 = r"""
@@ -63,7 +63,7 @@ until [ "$(leader)" = tikv0 ]; do
 done
 """
 ALL = (
-    Shot("up-starting", "./yard up", moment=r"timestamps +open(.*\n)+.*replicated +(closed|unknown)"),
+    Shot("up-starting", "./yard up", moment=r"timestamps +passed(.*\n)+.*replicated +(failed|unknown)"),
     Shot("up", "./yard up"),
     Shot("failure", "./yard verify", before=f"./yard up{KILL_9}"),
     Shot("outage", "./yard kill tikv0 --measure", before=LED_BY_TIKV0),
