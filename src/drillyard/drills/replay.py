@@ -3,7 +3,8 @@
 Only the operator's calls, their timing, the limits and the grading mode come from the tape. The cluster, faults, load
 and responses are all recreated from the drill and the seed.
 
-Human-readable text is not compared, so a tape stays valid when messages, alerts or a drill's explanations are reworded.
+A tape from this version of Drillyard must match exactly. For a tape from another version, human-readable text is not
+compared, because messages and alerts may have been reworded.
 """
 
 from __future__ import annotations
@@ -16,6 +17,7 @@ from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from itertools import zip_longest
+from operator import eq
 from pathlib import Path
 from typing import Any
 
@@ -71,6 +73,8 @@ class Replay:
     @property
     def is_confirmed(self) -> bool:
         """True if both trials have the same grade, including scores, reasons and times."""
+        if self._is_same_version:
+            return self.recorded.grade == self.replayed.grade
         recorded, replayed = ([_mask_message(one) for one in trial.events] for trial in (self.recorded, self.replayed))
         return grade(recorded) == grade(replayed)
 
@@ -84,12 +88,17 @@ class Replay:
 
     @property
     def first_difference(self) -> tuple[TapeEvent | None, TapeEvent | None] | None:
-        """The first (recorded, replayed) pair of events that differ in more than wording, or None if all match.
+        """The first (recorded, replayed) pair of events that differ, or None if all match.
 
         One side of the pair is None if that tape has no more events.
         """
         pairs = zip_longest(sorted(self.recorded.events[1:], key=_order), sorted(self.replayed.events[1:], key=_order))
-        return next((pair for pair in pairs if not _is_same_event(*pair)), None)
+        is_same = eq if self._is_same_version else _is_same_event
+        return next((pair for pair in pairs if not is_same(*pair)), None)
+
+    @property
+    def _is_same_version(self) -> bool:
+        return self.recorded.trial.version == self.replayed.trial.version
 
 
 def _mask_message(event: TapeEvent) -> TapeEvent:

@@ -1,4 +1,4 @@
-"""A replay ignores reworded text, but detects every other difference between two tapes."""
+"""A replay ignores text that was reworded between versions, but detects every other difference between two tapes."""
 
 from dataclasses import replace
 from pathlib import Path
@@ -17,8 +17,11 @@ from tests.support.trial_tapes import tape
 CALL = ActionEvent(at=11, name="notices", changes=False, outcome="done")
 
 
-def compare(recorded, replayed):
-    return Replay(*(GradedTrial(grade(events), Path(), events) for events in (tape(recorded), tape(replayed))))
+def compare(recorded, replayed, recorded_by="0.1.0"):
+    tapes = [list(tape(recorded)), list(tape(replayed))]
+    for events, version in zip(tapes, (recorded_by, "0.4.0"), strict=True):
+        events[0] = replace(events[0], version=version)
+    return Replay(*(GradedTrial(grade(events), Path(), events) for events in tapes))
 
 
 def test_a_drill_may_be_reworded_but_must_keep_its_goal():
@@ -40,8 +43,10 @@ def test_a_drill_may_be_reworded_but_must_keep_its_goal():
         (EndEvent(at=30), "broken"),
     ],
 )
-def test_a_reworded_message_is_not_a_difference(event, field):
-    replay = compare(replace(event, **{field: "old text"}), replace(event, **{field: "new text"}))
+def test_a_reworded_message_is_a_difference_only_within_one_version(event, field):
+    events = replace(event, **{field: "old text"}), replace(event, **{field: "new text"})
+    assert compare(*events, recorded_by="0.4.0").first_difference == events
+    replay = compare(*events)
     assert (replay.is_confirmed, replay.first_difference) == (True, None)
 
 
