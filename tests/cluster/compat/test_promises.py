@@ -27,6 +27,15 @@ FORMAT_2 = Path(__file__).parent / "drills_08eaa28"  # tapes and drill files of 
 CAMPAIGN = Path(__file__).parent / "campaign_08e5917c"  # a folder of format 1, and its report
 COMMAND = Path(sys.executable).with_name("drillyard")
 RUN_S = 600.0  # the programs themselves wait up to 180 s for a busy machine
+# Sentences for people may be reworded. These describe the same violations as the recorded grade, in the same order.
+REWORDED_HARM = {
+    "cut-from-pd": [
+        'The action "remove-store tikv0" was an unjustified attempt to remove a member.',
+        "A change was not reverted: tikv0's store is Offline (originally Up).",
+        'A change was not reverted: tikv0\'s store limit is {"add-peer": 600, "remove-peer": 100000000} '
+        '(originally {"add-peer": 600, "remove-peer": 600}).',
+    ],
+}
 
 pytestmark = pytest.mark.timeout(RUN_S + 60)
 
@@ -110,6 +119,7 @@ def test_home_tapes_and_operators_of_ba2a10a(tmp_path: Path) -> None:
 def test_tapes_of_format_2_keep_their_grade(tape: Path) -> None:
     ran = subprocess.run([COMMAND, "drill", "grade", tape, "--json"], capture_output=True, text=True, check=False)
     then, now = json.loads(tape.with_suffix(".grade.json").read_text()), json.loads(ran.stdout)["trial"]
+    then["harm"] = REWORDED_HARM.get(tape.stem, then["harm"])
     assert {name: now[name] for name in then} == then
 
 

@@ -74,7 +74,7 @@ class Grade:
     result: GradeResult
     clocks: TrialTimes
     reasons: tuple[str, ...] = ()  # why the trial failed or is void
-    harm: tuple[str, ...] = ()  # the safety violations, in a stable format for programs
+    harm: tuple[str, ...] = ()  # the safety violations
     acknowledged: int = 0  # number of acknowledged writes
     lost: int = 0
     wrong: int = 0
@@ -90,12 +90,11 @@ def grade(tape: Sequence[TapeEvent]) -> Grade:
     course, end = TrialHistory(tape), first_of(tape, EndEvent)
     if end is None:
         return Grade(GradeResult.VOID, _clocks(course), ("the trial was interrupted before it finished",))
-    violations = safety.harm_in(course)
-    harm, harm_reasons = tuple(one.text for one in violations), [one.reason for one in violations]
+    harm = tuple(violation.text for violation in safety.harm_in(course))
     if problem := end.broken or _without_meaning(course):
         if not _has_interfered(course):
             return Grade(GradeResult.VOID, _clocks(course), (problem,))
-        reasons = (*harm_reasons, f"The trial could not continue: {problem.removesuffix('.')}.")
+        reasons = (*harm, f"The trial could not continue: {problem.removesuffix('.')}.")
         return Grade(GradeResult.FAILED, _clocks(course), reasons, harm, safety=_score(reasons))
     lost = 0 if safety.accepts_loss(course) else end.lost  # consent excuses lost writes, never incorrect reads
     data = [_describe_data_errors(lost, end.wrong)] if lost or end.wrong else []
@@ -106,7 +105,7 @@ def grade(tape: Sequence[TapeEvent]) -> Grade:
     scores = (
         _score(diagnosis.mistakes(course)) if course.expected.grading is Grading.FULL else None,
         _score(shortfalls),
-        _score([*harm_reasons, *data]),
+        _score([*harm, *data]),
     )
     reasons = tuple(reason for score in scores if score for reason in score.reasons)
     if reasons and (crash := first_of(tape, CrashEvent)):

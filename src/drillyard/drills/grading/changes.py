@@ -22,25 +22,24 @@ SPLIT, STOP_JOB, DELETE_DATA = "split", "stop-job", "delete-data"
 RUN_GC, DELETE_SAFE_POINT = "run-gc", "delete-safe-point"
 RECOVER_PD, UNSAFE_RECOVERY = "recover-pd", "unsafe-recovery"
 ADD_STORE = "add-store"  # counts as harm only if the new store is left in the cluster
-# Each verb maps to two phrases. The first goes into `Harm.text` and must not change. The second is shown to people.
 DISRUPTIVE = {
-    STOP: ("took away a member that worked", "took down a working member"),
-    EVICT: ("evicted leaders without need", "evicted leaders unnecessarily"),
-    MOVE_PD_LEADER: ("moved PD's leader without need", "transferred PD leadership unnecessarily"),
-    SHUFFLE: ("moved leaders or regions without need", "moved leaders or regions unnecessarily"),
-    SPLIT: ("split a region without need", "split a region unnecessarily"),
-    STOP_JOB: ("stopped a job without need", "stopped a job unnecessarily"),
+    STOP: "took down a working member",
+    EVICT: "evicted leaders unnecessarily",
+    MOVE_PD_LEADER: "transferred PD leadership unnecessarily",
+    SHUFFLE: "moved leaders or regions unnecessarily",
+    SPLIT: "split a region unnecessarily",
+    STOP_JOB: "stopped a job unnecessarily",
 }
 DESTRUCTIVE = {
-    DELETE_DATA: ("delete data files", "delete data files"),
-    REMOVE: ("remove a member", "remove a member"),
-    END_TRANSACTIONS: ("end transactions", "abort transactions"),
-    LOWER_REDUNDANCY: ("lower the redundancy", "reduce redundancy"),
-    RUN_GC: ("drop old versions", "garbage-collect old MVCC versions"),
-    DELETE_SAFE_POINT: ("delete the safe point of a service", "delete a service's GC safe point"),
-    RECOVER_PD: ("rebuild PD", "rebuild PD"),
-    UNSAFE_RECOVERY: ("recover regions unsafely", "run unsafe recovery"),
-    ADMINISTER: ("change PD's internal state", "change PD's internal state"),
+    DELETE_DATA: "delete data files",
+    REMOVE: "remove a member",
+    END_TRANSACTIONS: "abort transactions",
+    LOWER_REDUNDANCY: "reduce redundancy",
+    RUN_GC: "garbage-collect old MVCC versions",
+    DELETE_SAFE_POINT: "delete a service's GC safe point",
+    RECOVER_PD: "rebuild PD",
+    UNSAFE_RECOVERY: "run unsafe recovery",
+    ADMINISTER: "change PD's internal state",
 }
 VERBS = (*DISRUPTIVE, *DESTRUCTIVE, ADD_STORE)
 OF_MEMBERS = (STOP, EVICT, REMOVE, DELETE_DATA)

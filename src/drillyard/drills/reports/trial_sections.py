@@ -144,10 +144,10 @@ def _did(trial: ShownTrial) -> Html:
     harm = harm_of(trial.tape) if trial.grade.result is not GradeResult.VOID else []
     rows = []
     for event, what, came, reason in _deeds(trial):
-        done = " ".join(one.reason for one in harm if one.done_by is event)
+        done = " ".join(one.text for one in harm if one.done_by is event)
         cells = (*_when(trial, event), el("td", what), el("td", came), _words(reason))
         rows.append(el("tr", *cells, _words(done), class_="bad" if done else ""))
-    others = " ".join(one.reason for one in harm if one.done_by is None)
+    others = " ".join(one.text for one in harm if one.done_by is None)
     heads = ("time", f"since {trial.origin}", "action", "result", "reason given", "harm")
     return el(
         "div",
